@@ -1,5 +1,4 @@
 //! Commands on a draft: random histories, and the table of what each does.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use leasehold_model::command::{Cause, Changes, Command, Draft, Move, Outcome};
 use leasehold_model::message::Weight;

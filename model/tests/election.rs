@@ -1,5 +1,4 @@
 //! The candidacy: every transition as a table, then at random against a small model of the store.
-#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests")]
 
 use leasehold_model::election::{Call, CandidacyId, Effect, Election, End, Event, Kept, Leading, Note, Settings};
 use leasehold_model::lease::Allowance;

@@ -1,5 +1,4 @@
 //! Lease arithmetic: S5 on a grid and at random, and the table of R2 to R14.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use leasehold_model::lease::{
     Allowance, FIRST_PAUSE, HolderLease, Jitter, LONGEST_PAUSE, LeaseTimes, Profile, attempt_deadline,

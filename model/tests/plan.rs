@@ -1,5 +1,4 @@
 //! Placement: least movement against brute force and over 10,000 clusters, spread, limits, convergence.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use leasehold_model::command::{Command, Draft, Outcome};
 use leasehold_model::message::Weight;

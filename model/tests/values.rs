@@ -1,5 +1,4 @@
 //! Newtypes decode totally and never wrap; keys map to shards as docs/routing.md says.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use leasehold_model::message::{LeaseKey, Owner, Route, RoutingTable, Weight};
 use leasehold_model::refusal::{Credential, Mismatch};

@@ -1,11 +1,5 @@
 //! The conformance suite of blob storage, on every one that is built in.
 
-#![allow(missing_docs, reason = "a test binary has no public items; the lint sees those that macros make")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-#[cfg(all(feature = "files", feature = "s3"))]
-mod blob_places;
-
 mod memory {
     use leasehold_persistence::conformance::blobs::MemoryPlace;
 

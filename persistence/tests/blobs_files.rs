@@ -1,12 +1,8 @@
 //! What only a folder can suffer: a full, read-only or absent one, files that are none of the archive's, a crash in the middle of a put.
 
 #![cfg(all(feature = "files", feature = "s3"))]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod blob_places;
-
-use blob_places::Folder;
+use crate::blob_places::Folder;
 use futures::StreamExt;
 use leasehold_model::ClusterName;
 use leasehold_model::archive::ArchiveUrl;
@@ -127,7 +123,7 @@ fn child(mount: &str, part: &str, folder: &Path) {
 fn child_by(mut shell: Command, part: &str, folder: &Path) {
     let output = shell
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", part, "--nocapture"])
+        .args(["--exact", &format!("blobs_files::{part}"), "--nocapture"])
         .env(PART, folder)
         .output()
         .unwrap();

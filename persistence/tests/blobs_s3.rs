@@ -1,12 +1,8 @@
 //! What only S3-compatible storage can suffer: refusals, held and lost answers, keys that are wrong, whatever else answers at its place.
 
 #![cfg(all(feature = "files", feature = "s3"))]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod blob_places;
-
-use blob_places::{Bucket, PATIENCE};
+use crate::blob_places::{Bucket, PATIENCE};
 use futures::StreamExt;
 use leasehold_harness::{Certificates, Proxy, Relay, S3, Strike, wait_until};
 use leasehold_model::archive::{ArchiveUrl, Endpoint};

@@ -1,8 +1,5 @@
 //! The conformance suite of cluster stores, on every backend that is built in.
 
-#![allow(missing_docs, reason = "a test binary has no public items; the lint sees those that macros make")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
 use async_trait::async_trait;
 use leasehold_persistence::cluster::{Error, MemoryClusterStore};
 use leasehold_persistence::conformance::cluster::{Fixture, Opened};

@@ -1,12 +1,8 @@
 //! The cluster store on etcd: what only etcd can do to it. Real servers, started by the harness.
 
 #![cfg(feature = "etcd")]
-#![allow(missing_docs, reason = "a test binary has no public items; the lint sees those that macros make")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod etcd_support;
-
-use etcd_support::{Leading, assignment, cluster, count, draft, id, lead, lead_on, options, register, settled};
+use crate::etcd_support::{Leading, assignment, cluster, count, draft, id, lead, lead_on, options, register, settled};
 use leasehold_harness::{Certificates, Etcd, EtcdCluster, EtcdConfig, wait_until};
 use leasehold_model::command::Command;
 use leasehold_model::plan::Plan;
@@ -99,7 +95,7 @@ async fn a_leader_that_dies_between_the_parts_of_a_write_leaves_a_sound_state_an
         let mut commands = vec![Command::Reap(lives)];
         commands.extend((0..300).map(|number| Command::Register {
             id: id(generation + number),
-            executor: etcd_support::executor(number),
+            executor: crate::etcd_support::executor(number),
             replaces: None,
         }));
         commands.push(assignment(shards, generation..generation + 300));
@@ -378,7 +374,7 @@ async fn two_clusters_in_one_etcd_know_nothing_of_each_other() {
     let names = ["a", "a.", "a.b"].map(|name| ClusterName::new(name).unwrap());
     let mut states = Vec::new();
     for (at, name) in names.iter().enumerate() {
-        let leading = etcd_support::lead_cluster(&etcd, name).await;
+        let leading = crate::etcd_support::lead_cluster(&etcd, name).await;
         let empty = leading.store.load(name, count(64)).await.unwrap();
         assert_eq!(empty, ClusterState::empty(name.clone(), count(64)));
         let (write, state) = draft(&empty, 1, &[register(at as u128)]);
@@ -411,7 +407,7 @@ async fn a_standby_with_another_shard_count_is_told_before_it_leads() {
 async fn a_load_lives_with_compaction_under_it_and_is_of_one_revision() {
     let etcd = Etcd::start();
     let options = EtcdOptions { compaction_retention_revisions: 1, ..options(etcd.endpoints()) };
-    let leading = etcd_support::lead_options(&etcd, &cluster(), options).await;
+    let leading = crate::etcd_support::lead_options(&etcd, &cluster(), options).await;
     let empty = leading.store.load(&cluster(), count(20_000)).await.unwrap();
     let mut commands: Vec<_> = (0..100).map(register).collect();
     commands.push(assignment(20_000, 0..100));
@@ -454,7 +450,7 @@ async fn compaction_keeps_what_is_asked_for_and_never_compacts_when_that_is_zero
     for (retention, name) in [(0, "never"), (5, "five")] {
         let options = EtcdOptions { compaction_retention_revisions: retention, ..options(etcd.endpoints()) };
         let name = ClusterName::new(name).unwrap();
-        let leading = etcd_support::lead_options(&etcd, &name, options).await;
+        let leading = crate::etcd_support::lead_options(&etcd, &name, options).await;
         let mut state = leading.store.load(&name, count(64)).await.unwrap();
         for tag in 0..20 {
             let (write, after) = draft(&state, tag, &[register(tag)]);
@@ -480,7 +476,7 @@ async fn a_dead_endpoint_costs_at_most_one_request_timeout_and_only_once() {
     let frozen = Etcd::start();
     frozen.stop();
     let refused = format!("http://127.0.0.1:{}", leasehold_harness::free_port());
-    let (key, _) = etcd_support::election(&etcd, &cluster());
+    let (key, _) = crate::etcd_support::election(&etcd, &cluster());
     let timeout = Duration::from_secs(4);
     let endpoints = vec![refused, frozen.endpoint(), etcd.endpoint()];
     let began = Instant::now();
@@ -669,12 +665,12 @@ async fn user_password_and_certificates_are_used_and_their_absence_is_said_at_on
     let files = certificates.files();
     let config = EtcdConfig { tls: Some(files.clone()), ..EtcdConfig::default() };
     let etcd = Etcd::start_with(&config.with_args(["--auth-token-ttl=1"]));
-    let (key, _) = etcd_support::election(&etcd, &cluster());
+    let (key, _) = crate::etcd_support::election(&etcd, &cluster());
     enable_auth(&etcd);
     let with = |user: &str, password: &str| EtcdOptions {
         user: Some(user.into()),
         password: Some(password.into()),
-        tls: Some(etcd_support::tls(&files)),
+        tls: Some(crate::etcd_support::tls(&files)),
         ..options(etcd.endpoints())
     };
     let leading = lead_on(with("manager", "hunter3"), key).await;
@@ -692,14 +688,14 @@ async fn user_password_and_certificates_are_used_and_their_absence_is_said_at_on
     let refused = EtcdConnection::open(with("manager", "wrong")).await.unwrap_err();
     assert!(matches!(refused, Error::Incompatible(_)), "{refused}");
     assert!(!format!("{refused} {leading:?}").contains("hunter"));
-    let nobody = EtcdOptions { tls: Some(etcd_support::tls(&files)), ..options(etcd.endpoints()) };
+    let nobody = EtcdOptions { tls: Some(crate::etcd_support::tls(&files)), ..options(etcd.endpoints()) };
     let nobody = EtcdConnection::open(nobody).await;
     if let Ok(connection) = nobody {
         let refused = check_stored(&connection, &cluster(), count(64)).await.unwrap_err();
         assert!(matches!(refused, Error::Unavailable(_)), "{refused}");
     }
     let stranger = Certificates::make("etcd");
-    let stranger = Some(etcd_support::tls(&stranger.files()));
+    let stranger = Some(crate::etcd_support::tls(&stranger.files()));
     let refused = EtcdConnection::open(EtcdOptions { tls: stranger, ..with("manager", "hunter3") }).await;
     let refused = refused.unwrap_err();
     assert!(matches!(refused, Error::Unavailable(_)), "{refused}");
@@ -718,7 +714,7 @@ async fn a_leader_outlives_a_change_of_any_user_when_tokens_are_signed() {
     openssl(&["rsa", "-in", &file("key"), "-pubout", "-out", &file("pub")]);
     let token = format!("--auth-token=jwt,pub-key={},priv-key={},sign-method=RS256,ttl=10m", file("pub"), file("key"));
     let etcd = Etcd::start_with(&EtcdConfig::default().with_args([token]));
-    let (key, _) = etcd_support::election(&etcd, &cluster());
+    let (key, _) = crate::etcd_support::election(&etcd, &cluster());
     enable_auth(&etcd);
     let leading = lead_on(as_manager(etcd.endpoints()), key.clone()).await;
     let state = started(&leading, 64).await;
@@ -736,7 +732,7 @@ async fn a_leader_outlives_a_change_of_any_user_when_tokens_are_signed() {
 #[tokio::test]
 async fn credentials_may_be_configured_before_etcd_asks_for_them() {
     let etcd = Etcd::start();
-    let (key, _) = etcd_support::election(&etcd, &cluster());
+    let (key, _) = crate::etcd_support::election(&etcd, &cluster());
     let leading = lead_on(as_manager(etcd.endpoints()), key).await;
     let state = started(&leading, 64).await;
     enable_auth(&etcd);

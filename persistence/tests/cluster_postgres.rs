@@ -1,11 +1,8 @@
 //! What only a store on a PostgreSQL server can suffer: lost sessions, restarts, locks, limits, poolers, lost answers.
 
 #![cfg(feature = "postgres")]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod writes;
-
+use crate::writes::{SHARDS, cluster, count, first_write, raise};
 use leasehold_harness::{Pooler, Postgres, Process, free_port, wait_until};
 use leasehold_model::command::Command;
 use leasehold_model::state::ClusterState;
@@ -22,7 +19,6 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use writes::{SHARDS, cluster, count, first_write, raise};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -329,7 +325,7 @@ async fn a_full_disk_refuses_the_whole_write_and_takes_it_when_there_is_room() {
 fn raise_all(state: &ClusterState) -> (Write, ClusterState) {
     let above = ShardEpoch::new(state.revision.next().0).unwrap();
     let commands: Vec<_> = (0..SHARDS).map(|shard| Command::RaiseEpoch { shard: ShardId(shard), above }).collect();
-    writes::draft(state, u128::from(above.get()), &commands)
+    crate::writes::draft(state, u128::from(above.get()), &commands)
 }
 
 /// Case 26, on a disk that really is: a table cannot grow, the log still can.

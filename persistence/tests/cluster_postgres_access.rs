@@ -1,8 +1,6 @@
 //! How a PostgreSQL server is reached: TLS, certificates, passwords. A real server that speaks TLS.
 
 #![cfg(feature = "postgres")]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 use leasehold_harness::{Certificates, Postgres, wait_until};
 use leasehold_model::ClusterName;

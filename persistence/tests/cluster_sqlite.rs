@@ -1,9 +1,8 @@
 //! What only a store in a file can suffer: other processes, damage, full disks, kills.
 
 #![cfg(feature = "sqlite")]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+use crate::writes::{SHARDS, cluster, count, first_write, raise};
 use leasehold_model::Revision;
 use leasehold_model::state::ClusterState;
 use leasehold_persistence::ClusterStore;
@@ -18,9 +17,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use writes::{SHARDS, cluster, count, first_write, raise};
-
-mod writes;
 
 async fn load(store: &SqliteClusterStore) -> ClusterState {
     store.load(&cluster(), count(SHARDS)).await.unwrap()
@@ -491,7 +487,12 @@ impl ChildManager {
     fn start_by(mut shell: Process, part: &str, db: &Path) -> Self {
         let mut process = shell
             .arg(std::env::current_exe().unwrap())
-            .args(["--exact", "this_process_plays_the_manager_that_it_is_told_to", "--nocapture", "--quiet"])
+            .args([
+                "--exact",
+                "cluster_sqlite::this_process_plays_the_manager_that_it_is_told_to",
+                "--nocapture",
+                "--quiet",
+            ])
             .env(PART, part)
             .env(DB, db)
             .stdin(Stdio::piped())

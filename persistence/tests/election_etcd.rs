@@ -1,7 +1,5 @@
 //! The election on real etcd.
 
-#![allow(clippy::unwrap_used, missing_docs, reason = "a test")]
-
 use leasehold_harness::{Etcd, EtcdCluster, EtcdConfig};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};

@@ -1,18 +1,13 @@
 //! A store is read from outside the fence and proven or refuted: one suite, on every backend that keeps anything.
 
 #![cfg(all(feature = "sqlite", feature = "postgres", feature = "redis"))]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod backends;
-mod oplogs;
-
-use backends::{Backend, Change, checked, on_every_backend};
+use crate::backends::{Backend, Change, checked, on_every_backend};
+use crate::oplogs::{SHARD, agent, cluster, fill, keyed, one, writer};
 use leasehold_model::ClusterName;
 use leasehold_persistence::StoreUrl;
 use leasehold_persistence::oplog::audit::{self, Depth, Kind, Layers, Options, Rule, check};
 use leasehold_persistence::oplog::{Append, EntryIndex, EntryKind, Error, NewEntry, OplogStore, Writer};
-use oplogs::{SHARD, agent, cluster, fill, keyed, one, writer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,20 +1,15 @@
 //! What is archived is proven or refuted like the rest, on every backend that keeps anything.
 
 #![cfg(all(feature = "sqlite", feature = "postgres", feature = "redis"))]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod backends;
-mod oplogs;
-
-use backends::{Backend, Change, checked, on_every_backend};
+use crate::backends::{Backend, Change, checked, on_every_backend};
+use crate::oplogs::{SHARD, agent, fill, keyed, one, writer};
 use leasehold_model::AgentId;
 use leasehold_persistence::oplog::audit::{Depth, Layers, Options, Report, Rule, check};
 use leasehold_persistence::oplog::layers::blobs::{BlobCall, MemoryBlobs};
 use leasehold_persistence::oplog::layers::{Archive, Chunk, Content, Layered, Upto, chunk};
 use leasehold_persistence::oplog::memory::Fault;
 use leasehold_persistence::oplog::{Append, EntryIndex, EntryKind, Error, NewEntry, OplogStore, Writer};
-use oplogs::{SHARD, agent, fill, keyed, one, writer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -191,7 +186,7 @@ async fn an_archived_entry_above_its_record_or_of_a_rival_is_found(backend: &dyn
     for (name, writers, rule) in [
         ("fallen", [writer(5), writer(4)], Rule::EpochsNeverFall),
         ("above", [writer(5), writer(9)], Rule::RecordNotBelow),
-        ("rival", [writer(5), oplogs::rival(5, 99)], Rule::OneWriterPerEpoch),
+        ("rival", [writer(5), crate::oplogs::rival(5, 99)], Rule::OneWriterPerEpoch),
     ] {
         let agent = agent(name);
         fill(&*store, &agent, writer(5), 3).await;

@@ -1,11 +1,5 @@
 //! The conformance suite of oplog stores, on every backend that is built in.
 
-#![allow(missing_docs, reason = "a test binary has no public items; the lint sees those that macros make")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
-#[cfg(all(feature = "files", feature = "s3"))]
-mod blob_places;
-
 use async_trait::async_trait;
 use leasehold_persistence::conformance::layers::{Archived, ChunkFixture};
 use leasehold_persistence::conformance::oplog::Fixture;

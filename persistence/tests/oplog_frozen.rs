@@ -2,7 +2,6 @@
 //! stopped.
 
 #![cfg(feature = "sqlite")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::oplog::audit::{self, Layers, Options, Report};
@@ -124,7 +123,7 @@ struct Process {
 impl Process {
     fn start(folder: &Path, orders: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "a_child_process_does_as_it_is_told", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "oplog_frozen::a_child_process_does_as_it_is_told", "--nocapture", "--test-threads=1"])
             .env(FOLDER, folder)
             .env(ORDERS, orders)
             .stdout(Stdio::piped())

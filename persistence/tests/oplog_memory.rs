@@ -1,7 +1,5 @@
 //! The scriptable faults of the memory store, which other crates' tests rely on.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
-
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::oplog::memory::{Call, Fault};
 use leasehold_persistence::oplog::{

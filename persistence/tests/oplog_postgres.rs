@@ -1,20 +1,16 @@
 //! What only oplogs in a PostgreSQL server can suffer: held commits, locks, lost sessions, full disks, poolers, other builds' tables.
 
 #![cfg(feature = "postgres")]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod oplogs;
-
+use crate::oplogs::{
+    PATIENCE, SHARD, agent, appending, cluster, fenced, fill, keyed, keys, large, one, rivals_of_one_epoch, says,
+    sixteen_appenders, writer,
+};
 use leasehold_harness::{Pooler, Postgres, Process, Proxy, Relay, free_port, wait_until};
 use leasehold_model::{AgentId, ClusterName};
 use leasehold_persistence::oplog::layers::{Archive, Chunk, ChunkStore, Content, Layered, Upto, chunk};
 use leasehold_persistence::oplog::postgres::Settings;
 use leasehold_persistence::oplog::{Append, EntryIndex, Error, OplogStore, PostgresOplogStore, Warning};
-use oplogs::{
-    PATIENCE, SHARD, agent, appending, cluster, fenced, fill, keyed, keys, large, one, rivals_of_one_epoch, says,
-    sixteen_appenders, writer,
-};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -336,7 +332,7 @@ async fn a_table_that_takes_no_writes_starves_no_reads() {
     let locked = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareLock' AND granted AND locktype = 'relation'";
     wait_until("the table is locked", PATIENCE, || server.sql(locked) != "0");
     let writes: Vec<_> = (0..32)
-        .map(|number| appending(&store, one(&oplogs::agent(number), writer(5), 1, "1")))
+        .map(|number| appending(&store, one(&crate::oplogs::agent(number), writer(5), 1, "1")))
         .chain([appending(&store, one(&agent, writer(5), 3, "3"))])
         .collect();
     for _ in 0..20 {

@@ -1,11 +1,11 @@
 //! What only oplogs in a Redis server can suffer: settings that lose or evict, a full memory, lost and late answers.
 
 #![cfg(feature = "redis")]
-#![allow(missing_docs, reason = "a test binary has no public items")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod oplogs;
-
+use crate::oplogs::{
+    PATIENCE, SHARD, agent, appending, cluster, fenced, fill, keys, large, one, rivals_of_one_epoch, says,
+    sixteen_appenders, writer,
+};
 use futures::future::join_all;
 use futures::poll;
 use leasehold_harness::{Certificates, Proxy, Redis, Relay, free_port, wait_until};
@@ -14,10 +14,6 @@ use leasehold_persistence::oplog::audit::{Layers, Options, Rule, check};
 use leasehold_persistence::oplog::layers::{Archive, Chunk, ChunkStore, Content, Layered, Upto};
 use leasehold_persistence::oplog::redis::{RedisAudit, Settings};
 use leasehold_persistence::oplog::{EntryIndex, Error, OplogStore, RedisOplogStore, Warning};
-use oplogs::{
-    PATIENCE, SHARD, agent, appending, cluster, fenced, fill, keys, large, one, rivals_of_one_epoch, says,
-    sixteen_appenders, writer,
-};
 use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;

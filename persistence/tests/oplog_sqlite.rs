@@ -1,7 +1,6 @@
 //! What goes wrong with files and rows, and what grouping is worth.
 
 #![cfg(feature = "sqlite")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 use futures::future::join_all;
 use leasehold_model::{AgentId, ClusterName, ExecutorId, ShardEpoch, ShardId};

@@ -1,17 +1,14 @@
 //! The archive layer while the generations of a SQLite store change.
 
 #![cfg(feature = "sqlite")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
-mod oplogs;
-
+use crate::oplogs::{PATIENCE, SHARD, agent, fill, keys, one, says, writer};
 use leasehold_persistence::oplog::audit::{Layers, Options, check};
 use leasehold_persistence::oplog::layers::{Archive, Layered, Upto};
 use leasehold_persistence::oplog::sqlite::{Point, Settings, SqliteAudit};
 use leasehold_persistence::oplog::{
     Append, EntryIndex, EntryKind, Error, Gate, NewEntry, OplogStore, SqliteOplogStore,
 };
-use oplogs::{PATIENCE, SHARD, agent, fill, keys, one, says, writer};
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use std::path::Path;
@@ -55,7 +52,7 @@ async fn committed_and_not_checked(
         }) as futures::future::BoxFuture<'static, ()>
     };
     let slow = open(folder, Settings { probe: Some(Arc::new(probe)), ..Settings::default() }).await;
-    let held = oplogs::appending(&slow, append);
+    let held = crate::oplogs::appending(&slow, append);
     timeout(PATIENCE, gate.reached()).await.unwrap();
     (gate, slow, held)
 }

@@ -1,8 +1,6 @@
 //! Real clients against real servers over loopback.
-#![allow(clippy::unwrap_used, missing_docs, reason = "a test crate")]
 
-mod support;
-
+use crate::support::*;
 use futures::StreamExt;
 use leasehold_model::agents::AgentQuery;
 use leasehold_model::message::PushAnswer;
@@ -15,7 +13,6 @@ use leasehold_rpc::server::{Limits, ManagerServer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
-use support::*;
 use tokio::io::AsyncWriteExt;
 
 #[tokio::test]

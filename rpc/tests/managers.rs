@@ -1,9 +1,7 @@
 //! Several managers as one, over real connections.
-#![allow(clippy::unwrap_used, missing_docs, reason = "a test crate")]
 
+use crate::support::*;
 #[allow(dead_code, reason = "shared with other test crates")]
-mod support;
-
 use leasehold_model::*;
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::{ChannelSettings, Dialer};
@@ -12,7 +10,6 @@ use leasehold_rpc::server::Limits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use support::*;
 use tokio::net::TcpStream;
 
 fn standby(leader: Option<Address>) -> Arc<Fake> {

@@ -1,6 +1,5 @@
 //! The services, messages, fields, numbers and types of `leasehold.v1` against the committed snapshot: what is released
 //! never changes its meaning, what is removed stays reserved.
-#![allow(clippy::unwrap_used, missing_docs, reason = "a test crate")]
 
 use prost::Message;
 use prost_types::field_descriptor_proto::Label;

@@ -1,6 +1,6 @@
 //! The ways out.
 
-use crate::bench::*;
+use super::bench::*;
 use leasehold_model::holder::{DEREGISTER_LIMIT, Effect, Event, Purpose, Request, SWEEP_SLACK};
 use leasehold_model::refusal::Credential;
 use leasehold_model::{CallError, Refusal, ShardId, Tick};

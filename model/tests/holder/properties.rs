@@ -1,6 +1,6 @@
 //! What holds whatever happens, in whatever order.
 
-use crate::bench::*;
+use super::bench::*;
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Purpose, Request, Token, WorkId};
 use leasehold_model::message::Push;
 use leasehold_model::refusal::Credential;

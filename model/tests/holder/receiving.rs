@@ -1,6 +1,6 @@
 //! The one path of a set, whichever envelope it came in, and the end of a lease.
 
-use crate::bench::*;
+use super::bench::*;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Effect, Event, Ignored, Loss, Purpose};
 use leasehold_model::message::Push;

@@ -1,6 +1,6 @@
 //! Registering, renewing, and what ends a life.
 
-use crate::bench::*;
+use super::bench::*;
 use leasehold_model::holder::{Effect, Event, Purpose};
 use leasehold_model::refusal::{Credential, Mismatch};
 use leasehold_model::{CallError, ExecutorId, GrantSeq, Refusal, ShardCount, ShardEpoch, ShardId, Tick, Ttl};

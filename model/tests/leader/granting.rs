@@ -1,4 +1,4 @@
-use crate::world::{LEASE, World, executor, key_hash, nothing, settings};
+use super::world::{LEASE, World, executor, key_hash, nothing, settings};
 use leasehold_model::leader::{CommitFailure, Confirmation, Event, Note, Reply, Settings};
 use leasehold_model::set::Holdings;
 use leasehold_model::{Claim, GrantSeq, ManagerId, Refusal, Revision, ShardEpoch, ShardId, Tick, Ttl};

@@ -1,4 +1,4 @@
-use crate::world::{World, executor, nothing, settings};
+use super::world::{World, executor, nothing, settings};
 use leasehold_model::command::Command;
 use leasehold_model::leader::Settings;
 use leasehold_model::set::Holdings;

@@ -1,4 +1,4 @@
-use crate::world::{LEASE, World, executor, nothing, settings};
+use super::world::{LEASE, World, executor, nothing, settings};
 use leasehold_model::command::Command;
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Reply, Settings};
 use leasehold_model::{ManagerId, Refusal, Revision, Tick};

@@ -1,4 +1,4 @@
-use crate::world::{LEASE, World, executor, key_hash, settings};
+use super::world::{LEASE, World, executor, key_hash, settings};
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Reply, Settings};
 use leasehold_model::{Address, ClusterName, ManagerId, Refusal, ShardCount};
 use std::sync::Arc;

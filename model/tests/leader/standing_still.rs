@@ -1,6 +1,6 @@
 //! A leader that took no step for a while cannot tell who was silent from what it did not hear (R6, R39, L2).
 
-use crate::world::{LEASE, World, executor, settings};
+use super::world::{LEASE, World, executor, settings};
 use leasehold_model::command::Command;
 use leasehold_model::leader::{BatchId, CommitFailure, Confirmation, Effect, Event, Note, RequestId, Settings};
 use leasehold_model::{ManagerId, Refusal, Ttl};

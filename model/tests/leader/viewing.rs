@@ -1,4 +1,4 @@
-use crate::world::{LEASE, World, executor, nothing, settings};
+use super::world::{LEASE, World, executor, nothing, settings};
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Published, Settings, routing_table};
 use leasehold_model::message::{Condition, ExecutorStatus, Route, ShardTotals};
 use leasehold_model::state::ShardState;

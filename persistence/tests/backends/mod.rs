@@ -1,7 +1,5 @@
 //! Every backend that keeps anything, for tests of what is stored.
 
-#![allow(dead_code, reason = "each test binary uses some of it")]
-
 use crate::oplogs::cluster;
 use async_trait::async_trait;
 use leasehold_harness::{Postgres, Redis};

@@ -1,7 +1,5 @@
 //! Oplogs for the tests of stores on a server.
 
-#![allow(dead_code, reason = "each test binary uses some of it")]
-
 use leasehold_model::{AgentId, ClusterName, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::oplog::{Append, EntryIndex, EntryKind, Error, NewEntry, OplogStore, Writer};
 use std::sync::Arc;

@@ -1,0 +1,30 @@
+//! Every store against its real server. One binary, so that it is linked once.
+#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
+
+#[cfg(all(feature = "sqlite", feature = "postgres", feature = "redis"))]
+mod backends;
+#[cfg(all(feature = "files", feature = "s3"))]
+mod blob_places;
+mod blobs_conformance;
+mod blobs_files;
+mod blobs_s3;
+mod cluster_conformance;
+mod cluster_etcd;
+mod cluster_postgres;
+mod cluster_postgres_access;
+mod cluster_sqlite;
+#[cfg(feature = "etcd")]
+mod election_etcd;
+#[cfg(feature = "etcd")]
+mod etcd_support;
+mod oplog_audit;
+mod oplog_audit_layers;
+mod oplog_conformance;
+mod oplog_frozen;
+mod oplog_memory;
+mod oplog_postgres;
+mod oplog_redis;
+mod oplog_sqlite;
+mod oplog_sqlite_layers;
+mod oplogs;
+mod writes;
