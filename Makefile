@@ -83,7 +83,7 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 	$(CARGO) build --locked --bins --example zombie
 	target/debug/examples/zombie --rounds $(ROUNDS)
 
-mutants: tools ## break the deciding code one expression at a time; every survivor is a missing test; PACKAGE=model, actors or persistence for one
+mutants: tools ## break the deciding code one expression at a time; every survivor is a missing test; PACKAGE=model, actors, agents or persistence for one
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install cargo-mutants --locked
 	scripts/mutants.sh $(PACKAGE)
 

@@ -2,7 +2,7 @@
 #![allow(dead_code, reason = "each target uses one of them")]
 
 use leasehold::agents::{Decision, shipped};
-use leasehold_actors::executor::oplog_entry::{Body, EntryId};
+use leasehold_agents::oplog_entry::{Body, EntryId};
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, ManagerConfig, Sources, load};
 use leasehold_model::archive::{ArchiveUrl, Endpoint};
 use leasehold_persistence::oplog::EntryKind;

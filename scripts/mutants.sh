@@ -1,6 +1,6 @@
 #!/bin/sh
 # Breaks the deciding code one expression at a time and runs the tests that judge it: `scripts/mutants.sh [PACKAGE]`, one of model,
-# actors and persistence, or all of them. What survives stands in docs/mutants.md, or is a missing test.
+# actors, agents and persistence, or all of them. What survives stands in docs/mutants.md, or is a missing test.
 set -euf
 cargo=${CARGO:-cargo}
 
@@ -32,8 +32,12 @@ model() {
 }
 
 actors() {
-  mutate actors 'lib manager lease_holder' manager/persistence.rs manager/gate.rs executor/agent_core.rs 'executor/agent_core/*.rs' \
-    executor/agent_phase.rs executor/agent_outcome.rs executor/agent_recent.rs executor/recovery.rs
+  mutate actors 'lib manager lease_holder' manager/persistence.rs manager/gate.rs
+}
+
+agents() {
+  mutate agents lib agent_core.rs 'agent_core/*.rs' \
+    agent_phase.rs agent_outcome.rs agent_recent.rs recovery.rs
 }
 
 persistence() {
@@ -49,7 +53,7 @@ persistence() {
 }
 
 case ${1:-all} in
-  all) model && actors && persistence ;;
-  model | actors | persistence) "$1" ;;
-  *) echo "no such package: $1; one of model, actors, persistence" >&2 && exit 64 ;;
+  all) model && actors && agents && persistence ;;
+  model | actors | agents | persistence) "$1" ;;
+  *) echo "no such package: $1; one of model, actors, agents, persistence" >&2 && exit 64 ;;
 esac

@@ -16,14 +16,15 @@
 //!
 //! The protocol itself is `leasehold_model`; `docs/architecture.md` has the picture.
 
-pub mod agents;
-pub mod bridge;
 pub mod cli;
 pub mod dev;
-mod gateway;
 mod http;
-pub mod router;
 pub mod runtime;
 pub mod serve;
 #[cfg(feature = "testkit")]
 pub mod testkit;
+
+#[doc(inline)]
+pub use leasehold_agents::{bridge, types as agents};
+#[doc(inline)]
+pub use leasehold_gateway::router;

@@ -1,12 +1,12 @@
-//! The manager's and the executor's actors: each turns messages into events of the pure core and performs its effects.
+//! The manager's and the holder's actors: each turns messages into events of the pure core and performs its effects.
 
-mod backoff;
+pub mod backoff;
 pub mod clock;
-pub mod executor;
+pub mod holder;
+pub mod labels;
 pub mod lease_key;
+#[cfg(feature = "manager")]
 pub mod manager;
-#[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod planted;
-#[cfg(not(feature = "planted"))]
-mod planted;
-mod throttle;
+pub mod throttle;

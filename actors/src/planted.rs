@@ -72,17 +72,18 @@ mod switch {
         assert!(PLANTED.set(bug).is_ok(), "one bug at a time");
     }
 
-    pub(crate) fn is(bug: Bug) -> bool {
+    /// Whether `bug` is planted.
+    pub fn is(bug: Bug) -> bool {
         PLANTED.get() == Some(&bug)
     }
 }
 
 #[cfg(feature = "planted")]
-pub(crate) use switch::is;
-#[cfg(feature = "planted")]
-pub use switch::plant;
+pub use switch::{is, plant};
 
+/// No bug is planted in this build.
 #[cfg(not(feature = "planted"))]
-pub(crate) const fn is(_: Bug) -> bool {
+#[inline]
+pub const fn is(_: Bug) -> bool {
     false
 }

@@ -6,17 +6,18 @@ use crate::rounds::median;
 use actix::{Actor, Addr, Context, Handler};
 use leasehold::agents;
 use leasehold_actors::clock::{Clock, HolderClock};
-use leasehold_actors::executor::agent::Surroundings;
-use leasehold_actors::executor::agent_core::AgentLimits;
-use leasehold_actors::executor::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
-use leasehold_actors::executor::agent_type::AgentTypes;
-use leasehold_actors::executor::message::{CurrentLife, Fenced, Pulse, Recover};
-use leasehold_actors::executor::metrics::ExecutorMetrics;
+use leasehold_actors::holder::message::{CurrentLife, Fenced, Recover};
+use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent_core::AgentLimits;
+use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
+use leasehold_agents::agent_type::AgentTypes;
+use leasehold_agents::message::Pulse;
+use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_model::fence::{Admitted, FenceKeeper};
 use leasehold_model::message::Invocation;
 use leasehold_model::{AgentId, ExecutorId, ExecutorName, ShardCount, ShardEpoch, ShardId, Tick};
 
-use leasehold_actors::executor::oplog_entry::{Body, EntryId, Invoked};
+use leasehold_agents::oplog_entry::{Body, EntryId, Invoked};
 use leasehold_persistence::oplog::layers::{Archive, Layered, Upto};
 use leasehold_persistence::oplog::{
     Append, EntryIndex, EntryKind, MAX_ENTRIES_PER_APPEND, NewEntry, OplogStore, SqliteOplogStore, Writer,

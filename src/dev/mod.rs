@@ -9,7 +9,7 @@ mod running;
 pub use control::{Control, Reply, Request, ask};
 
 use crate::cli::{Exit, Failure};
-use crate::gateway::GatewayProcess;
+use crate::serve::gateway::GatewayProcess;
 use crate::serve::manager::ManagerProcess;
 use executor::ExecutorThread;
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, ManagerConfig, Sources, load};

@@ -1,8 +1,8 @@
 //! The archive of an executor's oplogs, as it is configured.
 
 use crate::cli::{Exit, Failure};
-use leasehold_actors::executor::agent_event::ArchivePolicy;
-use leasehold_actors::executor::archiver::Archiver;
+use leasehold_agents::agent_event::ArchivePolicy;
+use leasehold_agents::archiver::Archiver;
 use leasehold_config::{Archive, ArchiveTo, BlobStorage, ExecutorConfig};
 use leasehold_model::ClusterName;
 use leasehold_model::archive::ArchiveUrl;

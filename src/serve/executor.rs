@@ -8,18 +8,20 @@ use crate::cli::{Exit, Failure};
 use crate::http::{self, Operations};
 use actix::{Addr, AsyncContext, Context};
 use leasehold_actors::clock::{HolderClock, SharedClock};
-use leasehold_actors::executor::agent::Surroundings;
-use leasehold_actors::executor::agent_core::AgentLimits;
-use leasehold_actors::executor::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
-use leasehold_actors::executor::agent_type::{AgentType, AgentTypes};
-use leasehold_actors::executor::front::{Draining, ExecutorFront};
-use leasehold_actors::executor::lease_holder::{
+use leasehold_actors::holder::lease_holder::{
     Crash, ExitWatch, HolderParts, LeaseHolder, Shutdown, spawn_on_own_thread,
 };
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{CurrentLife, Pulse};
-use leasehold_actors::executor::metrics::ExecutorMetrics;
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
+use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent_core::AgentLimits;
+use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
+use leasehold_agents::agent_type::{AgentType, AgentTypes};
+use leasehold_agents::front::{Draining, ExecutorFront};
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
+use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{self, Life};
@@ -304,9 +306,7 @@ fn start_actors(
         keeper,
         clock: Arc::clone(&clock),
         current: life.clone(),
-        sweep: host.clone().recipient(),
-        recover: host.clone().recipient(),
-        pulse: Arc::clone(&pulse),
+        host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
         metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
     };
     let managers = config.executor.managers.clone();

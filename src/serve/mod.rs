@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 mod door;
 pub mod executor;
+pub(crate) mod gateway;
 pub mod manager;
 pub mod replica;
 

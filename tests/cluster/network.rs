@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold::router::ExecutorDialer;
-use leasehold_actors::executor::front::ExecutorFront;
 use leasehold_actors::manager::{ExecutorLinks, ManagerHandle};
+use leasehold_agents::front::ExecutorFront;
 use leasehold_model::Refusal;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,

@@ -6,15 +6,17 @@ use actix::{Addr, AsyncContext, Context};
 use leasehold::agents::{AgentTypes, shipped};
 use leasehold::router::{Router, RouterSettings};
 use leasehold_actors::clock::{Clock, SharedClock, VirtualClock, WallClock};
-use leasehold_actors::executor::agent::Surroundings;
-use leasehold_actors::executor::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
-use leasehold_actors::executor::front::{Draining, ExecutorFront};
-use leasehold_actors::executor::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{CurrentLife, Pulse};
-use leasehold_actors::executor::metrics::ExecutorMetrics;
+use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
 use leasehold_actors::manager::{self, ManagerMetrics, Running};
+use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
+use leasehold_agents::front::{Draining, ExecutorFront};
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
+use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::{self, Life};
 use leasehold_model::lease::Allowance;
@@ -269,9 +271,7 @@ impl World {
             keeper,
             clock: Arc::clone(&shared),
             current: life.clone(),
-            sweep: host.clone().recipient(),
-            recover: host.clone().recipient(),
-            pulse: Arc::clone(&pulse),
+            host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
             metrics: LeaseMetrics::register(&mut registry, fence.clone(), Arc::clone(&shared)),
         };
         let (holder, exit) = LeaseHolder::new(parts, Arc::new(self.network.managers(name, self.terms.seats)));

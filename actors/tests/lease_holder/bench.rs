@@ -4,10 +4,12 @@ use actix::{Actor, ActorContext, Addr, Context, Handler, Message, ResponseFuture
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_actors::clock::{Clock, VirtualClock};
-use leasehold_actors::executor::lease_holder::{ExitWatch, HolderParts, LeaseHolder};
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{Assign, CurrentLife, Pulse, Recover, Sweep};
+use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::{Assign, CurrentLife, Recover, Sweep};
 use leasehold_actors::lease_key::{fresh, key_hash};
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
 use leasehold_model::fence::{Closed, Fence, FenceKeeper};
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_model::lease::Allowance;
@@ -346,9 +348,7 @@ impl Bench {
             keeper,
             clock: shared,
             current: current.clone(),
-            sweep: host.clone().recipient(),
-            recover: host.clone().recipient(),
-            pulse: Arc::clone(&pulse),
+            host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
             metrics: metrics.clone(),
         };
         let (holder, exit) = LeaseHolder::new(parts, Arc::new(manager.clone()));

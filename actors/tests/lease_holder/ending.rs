@@ -1,7 +1,7 @@
 //! Shutdown, a dead host, a panic, patience.
 
 use crate::bench::*;
-use leasehold_actors::executor::lease_holder::Shutdown;
+use leasehold_actors::holder::lease_holder::Shutdown;
 use leasehold_model::Refusal;
 use leasehold_model::fence::Closed;
 use leasehold_model::message::Push;
@@ -160,7 +160,7 @@ async fn a_panic_closes_the_fence_and_is_told() {
         assert!(!bench.holder.connected());
         let push =
             Push { executor: bench.current.read(), key_hash: *bench.hash.lock().unwrap(), set: set(11, &[(3, 7)]) };
-        let answer = bench.holder.send(leasehold_actors::executor::message::Assign(push)).await;
+        let answer = bench.holder.send(leasehold_actors::holder::message::Assign(push)).await;
         assert!(answer.is_err(), "nothing reopens it");
     })
     .await;

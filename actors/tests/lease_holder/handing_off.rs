@@ -3,14 +3,16 @@
 use crate::bench::{FLOOR, ScriptedManager, TTL, identity, local, secs, set, settings};
 use actix::{Addr, AsyncContext, Context};
 use leasehold_actors::clock::{Clock, VirtualClock};
-use leasehold_actors::executor::agent::Surroundings;
-use leasehold_actors::executor::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
-use leasehold_actors::executor::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
-use leasehold_actors::executor::lease_holder::{HolderParts, LeaseHolder};
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{Assign, CurrentLife, Pulse};
-use leasehold_actors::executor::metrics::ExecutorMetrics;
+use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::{Assign, CurrentLife};
 use leasehold_actors::lease_key::key_hash;
+use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
+use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
+use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::Life;
 use leasehold_model::message::{Invocation, InvocationAnswer, LeaseKey, Push};
@@ -79,9 +81,7 @@ impl Executor {
             keeper,
             clock: shared.clone(),
             current: current.clone(),
-            sweep: host.clone().recipient(),
-            recover: host.clone().recipient(),
-            pulse: pulse.clone(),
+            host: Box::new(HostLink::new(&host, pulse.clone())),
             metrics: LeaseMetrics::default(),
         };
         let (holder, _) = LeaseHolder::new(parts, Arc::new(manager.clone()));

@@ -3,10 +3,12 @@
 use crate::bench::{M1, ScriptedHost, ScriptedManager, identity, local, settings, shards};
 use actix::{AsyncContext, Context};
 use leasehold_actors::clock::{Clock, HolderClock};
-use leasehold_actors::executor::lease_holder::{HolderParts, Shutdown, spawn_on_own_thread};
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{CurrentLife, Inspect, Pulse};
+use leasehold_actors::holder::lease_holder::{HolderParts, Shutdown, spawn_on_own_thread};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::{CurrentLife, Inspect};
 use leasehold_actors::lease_key::fresh;
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
 use leasehold_model::ShardId;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::Life;
@@ -49,9 +51,7 @@ async fn renewals_go_out_while_the_works_runtime_is_blocked_for_two_leases() {
             keeper,
             clock: clock.clone(),
             current: CurrentLife::new(leasehold_model::ExecutorId::from_u128(1)),
-            sweep: host.clone().recipient(),
-            recover: host.clone().recipient(),
-            pulse: Arc::new(Pulse::default()),
+            host: Box::new(HostLink::new(&host, Arc::new(Pulse::default()))),
             metrics: LeaseMetrics::default(),
         };
         let client = manager.clone();

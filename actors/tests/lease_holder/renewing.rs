@@ -1,7 +1,7 @@
 //! Renewals, grants that are late or lost, pushes, sleep.
 
 use crate::bench::*;
-use leasehold_actors::executor::message::{Assign, Fenced, Inspect};
+use leasehold_actors::holder::message::{Assign, Fenced, Inspect};
 use leasehold_model::fence::Closed;
 use leasehold_model::message::Push;
 use leasehold_model::refusal::Credential;
@@ -361,7 +361,7 @@ async fn renewals_are_counted_by_outcome() {
         bench.manager.conduct(Conduct::Refuse(Refusal::NotLeader { leader: None }));
         tokio::time::sleep(secs(10)).await;
         let count = |outcome: &'static str| {
-            let outcome = leasehold_actors::executor::metrics::Outcome { outcome };
+            let outcome = leasehold_actors::labels::Outcome { outcome };
             bench.metrics.renewals.get_or_create(&outcome).get()
         };
         assert_eq!(count("granted"), 1);

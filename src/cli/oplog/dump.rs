@@ -2,7 +2,7 @@
 
 use super::{Opened, check};
 use crate::cli::{Exit, Failure, number, say};
-use leasehold_actors::executor::oplog_entry::Body;
+use leasehold_agents::oplog_entry::Body;
 use leasehold_model::AgentId;
 use leasehold_persistence::oplog::audit::{ChunkPart, Damage, Depth, Part, Read, Standing, Unread};
 use leasehold_persistence::oplog::{EntryIndex, EntryKind};
@@ -128,7 +128,7 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold_actors::executor::oplog_entry::{EntryId, Invoked};
+    use leasehold_agents::oplog_entry::{EntryId, Invoked};
     use leasehold_model::{ExecutorId, ShardEpoch};
     use leasehold_persistence::oplog::{Entry, NewEntry, Writer};
 

@@ -3,7 +3,7 @@
 use crate::clock::{self, MachineClock};
 use crate::process::Machine;
 use leasehold_actors::clock::Clock;
-use leasehold_actors::executor::message::CurrentLife;
+use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::{Admitted, Fence};
 use leasehold_model::message::Registration;
 use leasehold_model::routing::shard_of;

@@ -10,15 +10,17 @@ use crate::world::{ALLOWANCE_PPM, Process, SHARDS};
 use actix::{Addr, AsyncContext, Context};
 use leasehold::agents::{AgentType, AgentTypes};
 use leasehold_actors::clock::SharedClock;
-use leasehold_actors::executor::agent::Surroundings;
-use leasehold_actors::executor::agent_core::AgentLimits;
-use leasehold_actors::executor::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
-use leasehold_actors::executor::front::{Draining, ExecutorFront};
-use leasehold_actors::executor::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
-use leasehold_actors::executor::lease_metrics::LeaseMetrics;
-use leasehold_actors::executor::message::{CurrentLife, Pulse};
-use leasehold_actors::executor::metrics::ExecutorMetrics;
+use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
+use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent_core::AgentLimits;
+use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
+use leasehold_agents::front::{Draining, ExecutorFront};
+use leasehold_agents::link::HostLink;
+use leasehold_agents::message::Pulse;
+use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{self, Life};
 use leasehold_model::lease::Allowance;
@@ -126,9 +128,7 @@ fn start(site: &Site, machine: &Machine) -> Actors {
         keeper,
         clock: Arc::clone(&clock),
         current: life.clone(),
-        sweep: host.clone().recipient(),
-        recover: host.clone().recipient(),
-        pulse: Arc::clone(&pulse),
+        host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
         metrics: LeaseMetrics::register(&mut registry, fence.clone(), Arc::clone(&clock)),
     };
     let (holder, exit) = LeaseHolder::new(parts, managers(site, machine));

@@ -1,0 +1,33 @@
+//! `ShardHost`: whatever does the work on the shards that a `LeaseHolder` holds.
+
+use super::message::{Recover, Sweep};
+use futures::future::LocalBoxFuture;
+use leasehold_model::Tick;
+use leasehold_model::message::Condition;
+
+/// The host has ended. The `LeaseHolder` closes the fence, gives its shards back and ends too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HostGone;
+
+/// Work that a host has accepted. Resolves when it is done.
+pub type HostWork = LocalBoxFuture<'static, Result<(), HostGone>>;
+
+/// What a `LeaseHolder` tells its host and asks of it.
+///
+/// The methods run on the thread that renews the lease, so they must not block. They are called in the order of the holder's
+/// decisions. To keep that order, a host accepts the work in the call itself, not when the [`HostWork`] is first polled.
+///
+/// A host reports a write that storage refused by sending [`Fenced`](super::message::Fenced) to the holder.
+pub trait ShardHost: Send + 'static {
+    /// Shards were assigned. The fence opens for them right after this call.
+    fn recover(&self, gained: Recover) -> HostWork;
+
+    /// Shards were revoked or lost. The fence is already closed for them.
+    fn sweep(&self, closed: Sweep) -> HostWork;
+
+    /// What renewals report about the host at `now`.
+    fn condition(&self, now: Tick) -> Condition;
+
+    /// Whether the host still runs. Asked before each registration and renewal, and at least once a second.
+    fn is_alive(&self) -> bool;
+}

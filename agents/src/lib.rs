@@ -1,0 +1,22 @@
+//! The agent runtime, one host of shards: `AgentHost`, `Agent`, the agent types and the bridge to applications.
+
+pub mod agent;
+mod agent_archive;
+pub mod agent_core;
+pub mod agent_event;
+pub mod agent_host;
+mod agent_outcome;
+mod agent_phase;
+mod agent_recent;
+pub mod agent_type;
+pub mod archiver;
+mod ask;
+pub mod bridge;
+pub mod front;
+pub mod link;
+pub mod message;
+pub mod metrics;
+pub mod oplog_entry;
+pub mod oplog_health;
+pub mod recovery;
+pub mod types;

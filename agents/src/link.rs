@@ -1,0 +1,47 @@
+//! The `AgentHost` as a [`ShardHost`].
+
+use crate::message::Pulse;
+use actix::{Actor, Addr, Context, Handler, Recipient};
+use futures::TryFutureExt;
+use leasehold_actors::holder::host::{HostGone, HostWork, ShardHost};
+use leasehold_actors::holder::message::{Recover, Sweep};
+use leasehold_model::Tick;
+use leasehold_model::message::Condition;
+use std::sync::Arc;
+
+/// Passes what the `LeaseHolder` says to the host's mailbox.
+pub struct HostLink {
+    sweep: Recipient<Sweep>,
+    recover: Recipient<Recover>,
+    pulse: Arc<Pulse>,
+}
+
+impl HostLink {
+    /// A link to `host`, which keeps `pulse` up to date.
+    #[must_use]
+    pub fn new<A>(host: &Addr<A>, pulse: Arc<Pulse>) -> Self
+    where
+        A: Actor<Context = Context<A>> + Handler<Sweep> + Handler<Recover>,
+    {
+        Self { sweep: host.clone().recipient(), recover: host.clone().recipient(), pulse }
+    }
+}
+
+// Each message is sent through a fresh clone. A clone queues at once even when the mailbox is full, which keeps the order.
+impl ShardHost for HostLink {
+    fn recover(&self, gained: Recover) -> HostWork {
+        Box::pin(self.recover.clone().send(gained).map_err(|_| HostGone))
+    }
+
+    fn sweep(&self, closed: Sweep) -> HostWork {
+        Box::pin(self.sweep.clone().send(closed).map_err(|_| HostGone))
+    }
+
+    fn condition(&self, now: Tick) -> Condition {
+        self.pulse.condition(now)
+    }
+
+    fn is_alive(&self) -> bool {
+        self.sweep.connected()
+    }
+}

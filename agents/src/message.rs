@@ -1,0 +1,64 @@
+//! What agents tell their host, and what the host shows to the `LeaseHolder`.
+
+use super::oplog_health::OplogHealth;
+use actix::Message;
+use leasehold_model::message::Condition;
+use leasehold_model::{AgentId, ShardEpoch};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How the `AgentHost` is doing, written by it and read by the `LeaseHolder` without asking: a wedged host cannot delay a renewal (R45).
+#[derive(Debug, Default)]
+pub struct Pulse {
+    /// Agents in memory.
+    pub agents: AtomicU32,
+    /// Agents at work: running an invocation or being recovered.
+    pub running: AtomicU32,
+    /// When the oldest of them began, in nanoseconds of the holder's clock; 0 when none runs.
+    pub oldest_began: AtomicU64,
+    /// Whether the agents' oplog store works.
+    pub oplogs: OplogHealth,
+    /// Which store that is ([`Condition::oplog_store`]).
+    pub store: u64,
+}
+
+impl Pulse {
+    /// The condition to report at `now`.
+    #[must_use]
+    pub fn condition(&self, now: leasehold_model::Tick) -> Condition {
+        let began = self.oldest_began.load(Ordering::Relaxed);
+        let oldest = if began == 0 { Duration::ZERO } else { now.since(leasehold_model::Tick(began)) };
+        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        Condition {
+            agents: self.agents.load(Ordering::Relaxed),
+            running: self.running.load(Ordering::Relaxed),
+            oldest_running_ms: millis(oldest),
+            oplog_failing_ms: millis(self.oplogs.failing(now)),
+            oplog_store: self.store,
+        }
+    }
+}
+
+/// `Agent` to `AgentHost`: it ended. Sent when the actor is dropped, so after a panic too.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub struct AgentStopped {
+    /// Which agent.
+    pub agent: AgentId,
+    /// Which of its incarnations in this process.
+    pub instance: u64,
+    /// Whether a panic ended it.
+    pub panicked: bool,
+}
+
+/// `Agent` to `AgentHost`: storage refused its writer; it latched and begins nothing more (F6).
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub struct AgentFenced {
+    /// Which agent.
+    pub agent: AgentId,
+    /// Which of its incarnations in this process.
+    pub instance: u64,
+    /// The epoch that storage has recorded, if a record exists.
+    pub recorded: Option<ShardEpoch>,
+}

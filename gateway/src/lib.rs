@@ -1,0 +1,7 @@
+//! How callers reach the owner of a shard: the [`router`], and the gateway's [`http`] routes in front of it.
+
+pub mod http;
+mod problem;
+pub mod router;
+#[cfg(test)]
+mod tests;

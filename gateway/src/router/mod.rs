@@ -1,0 +1,270 @@
+//! The router: from an agent to the executor that owns its shard, riding out moves within the caller's deadline.
+//!
+//! ```text
+//! call ─▶ table: agent ─▶ shard ─▶ owner ─▶ attempt ─▶ answer
+//!           ▲                                  │ refusal, connection error, time-out
+//!           └── refreshed ◀── policy::decide ◀─┘ (with the same idempotency key)
+//! ```
+//!
+//! The table is advisory, the executor decides admission; so a stale table costs time and never correctness. Every call carries
+//! an idempotency key (the caller's, or one made here), which is what makes it safe to repeat a call that may have run.
+
+mod call;
+mod connections;
+mod error;
+mod metrics;
+pub mod policy;
+mod request;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use call::Doubt;
+pub use connections::ExecutorDialer;
+pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
+pub use leasehold_model::routing::{Heard, judge};
+pub use metrics::RouterMetrics;
+#[doc(hidden)]
+pub use request::{Request, deleted};
+pub use table::Located;
+
+use async_trait::async_trait;
+use call::Call;
+use connections::Connections;
+use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
+use leasehold_model::refusal::Class;
+use leasehold_model::{AgentId, CallError, ClusterName, Refusal};
+use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::managers::Managers;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+/// The router's bounds. All have defaults that suit every lease profile.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouterSettings {
+    /// The only cluster whose executors are called; `None`: that of the first table that is heard.
+    pub cluster: Option<ClusterName>,
+    /// The most one attempt may take (2 s), and never more than a third of the time left; doubled each time that one owner
+    /// times out in a row, so that slow methods come to their end.
+    pub attempt_timeout: Duration,
+    /// The first back-off between attempts (10 ms). It doubles each time.
+    pub back_off_first: Duration,
+    /// The longest back-off between attempts (500 ms).
+    pub back_off_most: Duration,
+    /// How long one manager may take to answer a refresh (2 s); several are asked in turn.
+    pub refresh_timeout: Duration,
+    /// The least time between two refreshes (10 ms), whatever the number of waiting calls. While they bring nothing new it doubles, up
+    /// to `back_off_most`.
+    pub refresh_pace: Duration,
+    /// The first back-off before a watch is begun again (100 ms). It doubles each time.
+    pub watch_first: Duration,
+    /// The longest back-off before a watch is begun again (5 s).
+    pub watch_most: Duration,
+    /// How long the table in use is kept against an older one of another manager process (5 s): longer than a leader that was
+    /// replaced may believe that it leads.
+    pub doubt: Duration,
+    /// The most calls under way (4,096); further ones are refused as `OVERLOADED`.
+    pub calls_most: usize,
+    /// How many of them may be waiting for an owner that does not answer (3,072): one that died must not keep out the calls of other
+    /// shards. Calls beyond it that have surely not run are refused as `OVERLOADED` too.
+    pub waiting_most: usize,
+    /// The most executors to which connections are kept (1,024).
+    pub connections_most: usize,
+}
+
+impl RouterSettings {
+    /// With bounds for so many calls under way, of which three quarters may be waiting.
+    #[must_use]
+    pub fn with_calls(calls_most: usize) -> Self {
+        Self { calls_most, waiting_most: calls_most - calls_most / 4, ..Self::default() }
+    }
+}
+
+impl Default for RouterSettings {
+    fn default() -> Self {
+        Self {
+            cluster: None,
+            attempt_timeout: Duration::from_secs(2),
+            back_off_first: Duration::from_millis(10),
+            back_off_most: Duration::from_millis(500),
+            refresh_timeout: Duration::from_secs(2),
+            refresh_pace: Duration::from_millis(10),
+            watch_first: Duration::from_millis(100),
+            watch_most: Duration::from_secs(5),
+            doubt: Duration::from_secs(5),
+            calls_most: 4096,
+            waiting_most: 3072,
+            connections_most: 1024,
+        }
+    }
+}
+
+/// The longest time that a call may be given; longer ones are cut to it.
+pub const WITHIN_MOST: Duration = Duration::from_secs(60 * 60);
+
+struct Shared {
+    settings: RouterSettings,
+    tables: Arc<table::Tables>,
+    connections: Connections,
+    metrics: Arc<RouterMetrics>,
+    admitted: Semaphore,
+    /// Places of calls that wait for an owner.
+    waiting: Arc<Semaphore>,
+    _tasks: table::Tasks,
+}
+
+/// Routes calls to the owners of their agents' shards. Clones share everything; the last one ends the background tasks.
+#[derive(Clone)]
+pub struct Router(Arc<Shared>);
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Router").field("settings", &self.0.settings).finish_non_exhaustive()
+    }
+}
+
+impl Router {
+    /// A router that learns from `managers` (whichever of them leads) and calls executors over `dialer`.
+    /// It begins to fetch the table at once, on the tokio runtime it is made on.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    #[must_use]
+    pub fn new(managers: Managers, dialer: Arc<dyn ExecutorDialer>, settings: RouterSettings) -> Self {
+        let metrics = Arc::new(RouterMetrics::default());
+        let (tables, tasks) = table::start(managers, &settings, Arc::clone(&metrics));
+        tables.refresh();
+        let connections = Connections::new(dialer, settings.connections_most);
+        let [admitted, waiting] = [settings.calls_most, settings.waiting_most]
+            .map(|most| Semaphore::new(most.clamp(1, Semaphore::MAX_PERMITS)));
+        Self(Arc::new(Shared {
+            settings,
+            tables,
+            connections,
+            metrics,
+            admitted,
+            waiting: Arc::new(waiting),
+            _tasks: tasks,
+        }))
+    }
+
+    /// Where calls of `agent` go by the table in use; `None` while no table was ever heard.
+    #[must_use]
+    pub fn route(&self, agent: &AgentId) -> Option<Located> {
+        self.0.tables.locate(agent)
+    }
+
+    /// The table in use, now and after each change; `None` until the first is heard.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
+        self.0.tables.subscribe()
+    }
+
+    /// Why no call can be routed yet; `None` once one can.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<&'static str> {
+        self.0.tables.not_ready()
+    }
+
+    /// What this router counted.
+    #[must_use]
+    pub fn metrics(&self) -> &RouterMetrics {
+        &self.0.metrics
+    }
+
+    /// Runs `invocation` on its agent, wherever that lives and however often the shard moves meanwhile, within `within` (at most
+    /// [`WITHIN_MOST`]). It is run at most once: a call without an idempotency key is given one.
+    ///
+    /// # Errors
+    /// [`RouterError::Refused`] as soon as an executor refuses for good, [`RouterError::DeadlineExceeded`] when the time is up;
+    /// both say who was tried, how often, and what each answered.
+    pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, RouterError> {
+        self.call_in_doubt(invocation, within, &Doubt::default()).await
+    }
+
+    /// As [`Router::call`], for a caller that may stop waiting: `doubt` then says whether the call may have run.
+    ///
+    /// # Errors
+    /// As [`Router::call`].
+    pub async fn call_in_doubt(
+        &self,
+        invocation: Invocation,
+        within: Duration,
+        doubt: &Doubt,
+    ) -> Result<InvocationAnswer, RouterError> {
+        self.send(Request::invoke(invocation), within, doubt).await
+    }
+
+    /// Deletes `agent`, wherever it lives. What is not there is as good as deleted, so the deletion may be repeated, here and by the
+    /// caller; but one that is repeated after somebody has called the agent again deletes what was begun since.
+    ///
+    /// # Errors
+    /// As [`Router::call`].
+    pub async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, RouterError> {
+        self.send(Request::Delete(agent), within, &Doubt::default()).await.map(deleted)
+    }
+
+    /// Routes a request of either kind. For the command line.
+    #[doc(hidden)]
+    pub async fn send(
+        &self,
+        request: Request,
+        within: Duration,
+        doubt: &Doubt,
+    ) -> Result<InvocationAnswer, RouterError> {
+        let mut counted = Counted { metrics: &self.0.metrics, began: Instant::now(), outcome: "abandoned" };
+        let ended = match self.0.admitted.try_acquire() {
+            Ok(_admitted) => Call::new(&self.0, request, within.min(WITHIN_MOST), doubt).run().await,
+            Err(_) => Err(self.overloaded()),
+        };
+        counted.outcome = ended_as(&ended);
+        ended
+    }
+
+    fn overloaded(&self) -> RouterError {
+        let limit = u64::try_from(self.0.settings.calls_most).unwrap_or(u64::MAX);
+        let refusal = Refusal::Overloaded { resource: "calls under way in the router".into(), used: limit, limit };
+        RouterError::Refused { refusal, attempts: Attempts::default() }
+    }
+}
+
+/// Counts a call when it is dropped: also one whose caller has gone.
+struct Counted<'a> {
+    metrics: &'a RouterMetrics,
+    began: Instant,
+    outcome: &'static str,
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.metrics.ended(self.outcome, self.began.elapsed().as_secs_f64());
+    }
+}
+
+fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
+    match ended {
+        Ok(answer) if answer.replayed => "replayed",
+        Ok(_) => "answered",
+        Err(RouterError::DeadlineExceeded { .. }) => "deadline",
+        Err(RouterError::Refused { refusal, .. }) => match refusal.class() {
+            Class::Rejected => "rejected",
+            Class::Retry | Class::Fatal => "refused",
+        },
+    }
+}
+
+/// A router stands in for all executors: that is what a gateway serves.
+#[async_trait]
+impl InvokeApi for Router {
+    async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
+        self.call(invocation, within).await.map_err(CallError::from)
+    }
+
+    async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, CallError> {
+        Router::delete(self, agent, within).await.map_err(CallError::from)
+    }
+}

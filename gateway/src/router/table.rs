@@ -1,0 +1,294 @@
+//! The router's copy of the routing table, and the two tasks that keep it fresh.
+//!
+//! The *refresher* asks for the table when somebody wants it: one request at a time however many calls ask, and no more often
+//! than its pace allows. The *follower* watches for changes and comes back with back-off when the watch ends. Both hand what
+//! they hear to [`Tables::accept`]. While no manager answers the last table stays: it is advisory anyway.
+
+use super::RouterSettings;
+use super::metrics::RouterMetrics;
+use super::policy::back_off;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use leasehold_model::message::{Owner, RoutingTable};
+use leasehold_model::routing::{Heard, judge, shard_of};
+use leasehold_model::{AgentId, CallError, ClusterName, ExecutorId, ShardCount, ShardEpoch, ShardId};
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::managers::Managers;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, info, warn};
+
+/// The least time between two warnings of another cluster's manager.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// Where an agent's calls go, by one table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Located {
+    /// The agent's shard.
+    pub shard: ShardId,
+    /// The owner that may admit work, and its epoch; `None` while there is none.
+    pub owner: Option<(Owner, ShardEpoch)>,
+}
+
+impl Located {
+    /// Finds `agent` in `table`; `None` if the table has no shard at all.
+    #[must_use]
+    pub fn within(table: &RoutingTable, agent: &AgentId) -> Option<Self> {
+        let count = u32::try_from(table.routes.len()).ok().and_then(|count| ShardCount::new(count).ok())?;
+        let shard = shard_of(agent, count);
+        Some(Self { shard, owner: table.owner(shard).map(|(owner, epoch)| (owner.clone(), epoch)) })
+    }
+
+    /// The owner's life and epoch: what changes when the shard changes hands.
+    pub(super) fn hold(&self) -> Option<Hold> {
+        self.owner.as_ref().map(|(owner, epoch)| (owner.executor, *epoch))
+    }
+}
+
+pub(super) type Hold = (ExecutorId, ShardEpoch);
+
+/// The table in use; the tasks behind it end with it.
+pub(super) struct Tables {
+    table: watch::Sender<Option<Arc<RoutingTable>>>,
+    wanted: Notify,
+    metrics: Arc<RouterMetrics>,
+    /// Whose tables are used, if that was said.
+    cluster: Option<ClusterName>,
+    doubt: Duration,
+    /// Since when only older tables were heard.
+    doubted: Mutex<Option<Instant>>,
+    /// Whether no manager answered lately.
+    away: AtomicBool,
+    /// When another cluster's table was last warned of.
+    warned: Mutex<Option<Instant>>,
+}
+
+impl Tables {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
+        self.table.subscribe()
+    }
+
+    pub(super) fn locate(&self, agent: &AgentId) -> Option<Located> {
+        self.table.borrow().as_ref().and_then(|table| Located::within(table, agent))
+    }
+
+    /// Why no call can be routed yet.
+    pub(super) fn not_ready(&self) -> Option<&'static str> {
+        let strangers = self.warned.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        match (self.table.borrow().is_some(), strangers) {
+            (true, _) => None,
+            (false, false) => Some("no manager has answered with a routing table yet"),
+            (false, true) => {
+                Some("only managers of another cluster have answered: check cluster.name and route.managers")
+            }
+        }
+    }
+
+    /// Asks for a refresh that begins after now, and does not wait for it.
+    pub(super) fn refresh(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Waits until the table names an owner of `agent` that `accepts` likes.
+    pub(super) async fn owner(&self, agent: &AgentId, accepts: impl Fn(Hold) -> bool) {
+        let mut table = self.subscribe();
+        let named = table.wait_for(|table| {
+            let located = table.as_ref().and_then(|table| Located::within(table, agent));
+            located.and_then(|located| located.hold()).is_some_and(&accepts)
+        });
+        if named.await.is_err() {
+            // The sender lives in `self`, so this cannot be; waiting for ever is what "no such owner" means.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Takes a table that was heard. An older one of another manager process is used once nothing else was heard for the time of
+    /// doubt: so two managers that both answer cannot make the table flap, and a restored store is not held against anybody for long.
+    fn accept(&self, heard: Arc<RoutingTable>) -> Heard {
+        if self.away.swap(false, Ordering::Relaxed) {
+            info!(manager = %heard.manager, revision = heard.revision.0, "a manager answers again");
+        }
+        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut judgement = Heard::Nothing;
+        let expected = self.cluster.as_ref().is_none_or(|cluster| *cluster == heard.cluster);
+        self.table.send_if_modified(|known| {
+            judgement = if expected { judge(known.as_deref(), &heard) } else { Heard::Foreign };
+            if judgement == Heard::Older {
+                let since = *doubted.get_or_insert_with(Instant::now);
+                if since.elapsed() >= self.doubt {
+                    judgement = Heard::News;
+                }
+            }
+            if judgement == Heard::News {
+                *known = Some(Arc::clone(&heard));
+            }
+            judgement == Heard::News
+        });
+        match judgement {
+            Heard::News => {
+                *doubted = None;
+                self.metrics.table(heard.revision.0);
+                debug!(manager = %heard.manager, revision = heard.revision.0, "routing table changed");
+            }
+            Heard::Nothing => *doubted = None,
+            Heard::Older => {
+                info!(manager = %heard.manager, revision = heard.revision.0, "an older routing table is not used yet");
+            }
+            Heard::Foreign => self.warn_of(&heard),
+        }
+        judgement
+    }
+
+    fn warn_of(&self, foreign: &RoutingTable) {
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.is_some_and(|at| at.elapsed() < WARN_EVERY) {
+            return;
+        }
+        *warned = Some(Instant::now());
+        let used = self.table.borrow().as_ref().map(|table| table.cluster.clone());
+        let ours = self.cluster.clone().or(used).map(|cluster| cluster.to_string());
+        let (cluster, manager) = (&foreign.cluster, &foreign.manager);
+        warn!(%cluster, %manager, ours, "a manager of another cluster answers at an address of ours; its routing table is not used. If ours was renamed, mend cluster.name or restart this process");
+    }
+}
+
+/// Ends both tasks when the router goes.
+pub(super) struct Tasks([JoinHandle<()>; 2]);
+
+impl Drop for Tasks {
+    fn drop(&mut self) {
+        for task in &self.0 {
+            task.abort();
+        }
+    }
+}
+
+/// Starts both tasks on the present tokio runtime.
+pub(super) fn start(
+    managers: Managers,
+    settings: &RouterSettings,
+    metrics: Arc<RouterMetrics>,
+) -> (Arc<Tables>, Tasks) {
+    let tables = Arc::new(Tables {
+        table: watch::Sender::new(None),
+        wanted: Notify::new(),
+        metrics,
+        cluster: settings.cluster.clone(),
+        doubt: settings.doubt,
+        doubted: Mutex::default(),
+        away: AtomicBool::new(false),
+        warned: Mutex::default(),
+    });
+    let each = u32::try_from(managers.count()).unwrap_or(u32::MAX);
+    // One for both: who leads is learned once.
+    let managers = Arc::new(managers.deadline(settings.refresh_timeout.saturating_mul(each)));
+    let refresher =
+        Refresher { tables: Arc::clone(&tables), managers: Arc::clone(&managers), settings: settings.clone() };
+    let follower = Follower { tables: Arc::clone(&tables), managers, settings: settings.clone() };
+    (tables, Tasks([tokio::spawn(refresher.run()), tokio::spawn(follower.run())]))
+}
+
+struct Refresher {
+    tables: Arc<Tables>,
+    managers: Arc<Managers>,
+    settings: RouterSettings,
+}
+
+impl Refresher {
+    async fn run(self) {
+        // How many refreshes in a row brought nothing new: a shard without an owner keeps its callers asking, for a lease if need be.
+        let mut vain = 0_u32;
+        loop {
+            let rested = Instant::now();
+            self.tables.wanted.notified().await;
+            let begun = Instant::now();
+            if begun - rested >= self.settings.back_off_most {
+                vain = 0;
+            }
+            match self.managers.routing_table().await {
+                Ok(table) => {
+                    let heard = self.tables.accept(table);
+                    vain = if heard == Heard::News { 0 } else { vain.saturating_add(1) };
+                    if heard.is_of_no_use() {
+                        self.managers.pass_over();
+                    }
+                    self.tables.metrics.refreshed(match heard {
+                        Heard::News | Heard::Nothing => "answered",
+                        Heard::Older => "older",
+                        Heard::Foreign => "foreign",
+                    });
+                }
+                Err(error) => {
+                    if !self.tables.away.swap(true, Ordering::Relaxed) {
+                        warn!(%error, "no manager answers; the last routing table stays in use");
+                    }
+                    vain = vain.saturating_add(1);
+                    self.tables.metrics.refreshed("no_manager");
+                }
+            }
+            let RouterSettings { refresh_pace, back_off_most, .. } = self.settings;
+            let pace = refresh_pace.saturating_mul(2_u32.saturating_pow(vain.min(20)));
+            sleep_until(begun + pace.min(back_off_most).max(refresh_pace)).await;
+        }
+    }
+}
+
+type Watched = BoxStream<'static, Result<Arc<RoutingTable>, CallError>>;
+
+struct Follower {
+    tables: Arc<Tables>,
+    managers: Arc<Managers>,
+    settings: RouterSettings,
+}
+
+impl Follower {
+    async fn run(self) {
+        let mut failures = 0_u32;
+        loop {
+            match self.managers.watch_routing_table().await {
+                Ok(stream) => {
+                    self.tables.metrics.watch("begun");
+                    if self.follow(stream).await {
+                        failures = 0;
+                    }
+                    self.tables.metrics.watch("ended");
+                }
+                Err(_) => self.tables.metrics.watch("failed"),
+            }
+            sleep(back_off(failures, self.settings.watch_first, self.settings.watch_most, rand::random())).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Follows one watch to its end; true if it brought anything of use. Also ends it when a refresh heard of another manager
+    /// process, and when it brings what is older than the table in use: that manager's leadership is over, whether or not it knows.
+    async fn follow(&self, mut stream: Watched) -> bool {
+        let mut used = self.tables.subscribe();
+        let mut mine = None;
+        loop {
+            tokio::select! {
+                item = stream.next() => match item {
+                    Some(Ok(table)) => {
+                        let manager = table.manager;
+                        if self.tables.accept(table).is_of_no_use() {
+                            self.managers.pass_over();
+                            return false;
+                        }
+                        mine = Some(manager);
+                    }
+                    Some(Err(_)) | None => return mine.is_some(),
+                },
+                changed = used.changed() => {
+                    let current = used.borrow_and_update().as_ref().map(|table| table.manager);
+                    if changed.is_err() || (mine.is_some() && current != mine) {
+                        return mine.is_some();
+                    }
+                }
+            }
+        }
+    }
+}

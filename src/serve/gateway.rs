@@ -1,0 +1,80 @@
+//! The gateway (`shard-executor route`): a [`crate::router::Router`] served over gRPC and HTTP/JSON. Stateless, any number of replicas.
+
+use crate::cli::Failure;
+use crate::cli::target::router;
+use crate::http::Operations;
+use crate::router::{Router, RouterSettings};
+use crate::serve::manager::{serve, serve_or_tell, told};
+use crate::serve::{bind, limits};
+use leasehold_config::GatewayConfig;
+use leasehold_gateway::http;
+use leasehold_rpc::server::{Limits, serve_gateway};
+use prometheus_client::registry::Registry;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// A gateway that serves.
+pub struct GatewayProcess {
+    /// Where gRPC is served.
+    pub grpc: SocketAddr,
+    /// Where HTTP is served.
+    pub http: SocketAddr,
+    /// Why it cannot be called any more.
+    unreachable: watch::Sender<Option<String>>,
+    stop: watch::Sender<bool>,
+    servers: Vec<JoinHandle<()>>,
+}
+
+impl GatewayProcess {
+    /// Binds and serves at once, whether or not a manager answers yet: calls wait for the first table within their deadlines.
+    ///
+    /// # Errors
+    /// A port in use (1), with what to do.
+    pub async fn start(config: &GatewayConfig) -> Result<Self, Failure> {
+        let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
+        let (http_listener, http) = bind("listen.http", config.listen.http).await?;
+        let settings = RouterSettings::with_calls(config.limits.calls as usize);
+        let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
+        let router = router(&config.route.managers, settings);
+        let limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
+        let routes = http::routes(router.clone(), config.route.call_deadline, operations(&router));
+        let (stop, stopping) = watch::channel(false);
+        let connections = config.limits.connections as usize;
+        let unreachable = watch::Sender::new(None);
+        let tell = unreachable.clone();
+        let calls = serve_gateway(grpc_listener, Arc::new(router), limits, told(stopping.clone()));
+        let servers = vec![
+            serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
+            serve("HTTP", crate::http::serve(http_listener, routes, connections, told(stopping))),
+        ];
+        Ok(Self { grpc, http, unreachable, stop, servers })
+    }
+
+    /// Why nobody can call it any more, once that is so.
+    pub async fn ended(&self) -> String {
+        let mut unreachable = self.unreachable.subscribe();
+        // Its sender lives as long as `self`.
+        let ended = unreachable.wait_for(Option::is_some).await;
+        ended.ok().and_then(|why| why.clone()).unwrap_or_default()
+    }
+
+    /// Takes no more calls and waits for those under way, within the servers' grace.
+    pub async fn stop(self) {
+        self.stop.send_replace(true);
+        for server in self.servers {
+            // A server that panicked has said so; the other still ends in order.
+            drop(server.await);
+        }
+    }
+}
+
+/// Health and metrics. A gateway is ready once it has a routing table.
+fn operations(router: &Router) -> axum::Router {
+    let mut registry = Registry::with_prefix("leasehold");
+    router.metrics().register(&mut registry);
+    let asked = router.clone();
+    let not_ready = move || asked.not_ready().map(str::to_owned);
+    crate::http::operations(Operations { not_ready: Box::new(not_ready), registry })
+}
