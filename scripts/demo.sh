@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the binaries and runs a demo: `demo.sh demo` or `demo.sh demo_ha`, with its options; see docs/demo.md.
+# Builds the binaries and runs a demo: `demo.sh demo` or `demo.sh demo_ha`, with its options; see docs/testing.md.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 ${CARGO:-cargo} build --locked --bins

@@ -2,7 +2,7 @@
 """Kill leaders, etcd members and executors of a highly available cluster under load; every count must come out exact.
 
 Three etcd members, three managers, five executors that share one directory of oplogs, and two gateways run as processes
-on loopback. `docs/demo.md` says what each fault is and how its bound follows from the protocol. Exit code 0: all counts
+on loopback. `docs/testing.md` says what each fault is and how its bound follows from the protocol. Exit code 0: all counts
 were exact, no caller saw an error, no manager's death moved a shard, no executor was reaped, and no shard was without
 service for longer than the protocol allows. Every process is ended; the folder is removed, or kept when something failed.
 """

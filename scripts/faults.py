@@ -2,7 +2,7 @@
 """Break one part of a cluster after the other, in every way there is a row for, under load; nothing may come out wrong.
 
 Three etcd members, three managers, three executors that share one folder of oplogs, and two gateways run on hosts of
-their own, in network namespaces; clocks and disks are driven by a preloaded library. `docs/faults.md` is this script's own
+their own, in network namespaces; clocks and disks are driven by a preloaded library. `target/faults.md` is this script's own
 account (`--write`). Exit code 0: in every cell no invariant was violated, no shard was without service for longer than its
 bound, callers saw an error only where the cell says why, and the cluster healed. Needs root, ip, iptables, etcd, cc.
 """
@@ -33,7 +33,7 @@ LOOKS = 2  # how often per second each executor must say what it admits; on an i
 SILENCING = ("crash", "freeze", "sleep")  # while these last, whoever they are done to says nothing
 QUIET = 1.5  # for so long after healing no shard may move
 DISTINCT, WORDS = 40, 200  # the text whose words are counted; a pass through it takes about a second
-DOCUMENT = Path(__file__).parent.parent / "docs" / "faults.md"
+DOCUMENT = Path(__file__).parent.parent / "target" / "faults.md"
 NOT_RUN = {
     "slow-disk": "A manager (its state is in etcd) and a gateway keep nothing on a disk.",
     "etcd-leader": "A fault of the store.",
@@ -242,7 +242,7 @@ def parsed():
     parser.add_argument("--concurrency", type=int, default=4, help="how many calls the load has under way at once")
     parser.add_argument("--only", metavar="ROW/COLUMN,…", help="these cells alone; a row or a column alone is all of it")
     parser.add_argument("--keep", action="store_true", help="keep the folder with logs and data even if all is well")
-    parser.add_argument("--write", action="store_true", help="write docs/faults.md, when every cell was run")
+    parser.add_argument("--write", action="store_true", help="write target/faults.md, when every cell was run")
     return parser, parser.parse_args()
 
 
@@ -289,7 +289,7 @@ def machine():
 
 
 def document(run, loads, counts):
-    """docs/faults.md."""
+    """target/faults.md."""
     filled, notes = table(run)
     took = time.monotonic() - BEGAN
     rows = "\n".join(f"| `{row}` | {text} |" for row, text in ROWS.items())
@@ -324,8 +324,7 @@ two processors, anything well above 2 means that the machine had other work, and
 | healing | Every executor registered, every shard owned and answering, none with two shards more than another, within {HEAL + BUSY:g} s after the fault (in a new world, and its bound); then no shard moves for {QUIET} s. |
 | the fence (S6) | At the end `shard-executor oplog check` reads the oplogs. |
 
-In the rows `store-wiped` and `store-restored` an executor of the old world may *admit* for up to a lease beside its successor, and not write (docs/operations.md, "Backup and
-restore"); there the counters, the counts and the oplogs are what must be right.
+In the rows `store-wiped` and `store-restored` an executor of the old world may *admit* for up to a lease beside its successor, and not write (docs/concepts.md); there the counters, the counts and the oplogs are what must be right.
 
 ## The rows
 | row | what is done |
@@ -402,6 +401,7 @@ def main():
     well, counts = run_all(options, run)
     print("\n" + "\n\n".join(table(run)), flush=True)
     if options.write:
+        DOCUMENT.parent.mkdir(exist_ok=True)
         DOCUMENT.write_text(document(run, (before, os.getloadavg()[0]), counts))
     failed = [cell for cell in run if not (cell.result and cell.result.passed)]
     for cell in failed:

@@ -103,7 +103,7 @@ key!(
     Kind::SharedStorage("PATH"),
     "sqlite:leasehold-data/manager.db",
     "Where the manager keeps its state: a file of this machine, or a PostgreSQL server (?sslmode=verify-full&sslrootcert=FILE \
-     for TLS; its password rather in a passfile or PGPASSWORD than here; docs/operations.md). memory: forgets everything when the process ends."
+     for TLS; its password rather in a passfile or PGPASSWORD than here; docs/stores.md). memory: forgets everything when the process ends."
 );
 key!(
     REQUEST_TIMEOUT,
@@ -286,7 +286,7 @@ key!(
     "bridge.apps",
     Kind::Apps,
     unset "no application decides for any agent type" e.g. "cart=http://127.0.0.1:9000",
-    "Agent types whose behaviour is an application, called over HTTP or HTTPS (docs/agents.md, \"The bridge\")."
+    "Agent types whose behaviour is an application, called over HTTP or HTTPS (docs/bridge.md)."
 );
 key!(
     BRIDGE_CA_FILE,

@@ -1,4 +1,4 @@
-//! The table of docs/bad-input.md: each a clear message, its exit code, nothing lost.
+//! The table of tests/bad-input.md: each a clear message, its exit code, nothing lost.
 
 use crate::processes::{Place, free_address, text, wait_for};
 use std::fs;

@@ -1,4 +1,4 @@
-//! What a manager on etcd refuses: docs/bad-input.md's rows for distributed mode. Each a clear message and its exit code; nothing is
+//! What a manager on etcd refuses: tests/bad-input.md's rows for distributed mode. Each a clear message and its exit code; nothing is
 //! written.
 
 use crate::processes::{Place, Process, wait_for};

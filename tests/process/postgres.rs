@@ -235,7 +235,7 @@ fn a_full_disk_under_postgresql_keeps_a_registration_waiting_and_ends_nobody() {
     assert!(running.is_running() && executor.is_running());
 }
 
-/// docs/operations.md, "Backup and restore", with its very commands.
+/// The backup of a manager's store in docs/backup.md.
 #[test]
 fn a_dump_that_was_made_while_the_manager_ran_is_restored_and_led_on_from() {
     let (place, server) = (Place::new(), Postgres::start());

@@ -1,4 +1,4 @@
-//! The manager's counters, in Prometheus' conventions. Names are listed in docs/operations.md.
+//! The manager's counters, in Prometheus' conventions. Names are listed in docs/metrics.md.
 
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::state::ClusterState;

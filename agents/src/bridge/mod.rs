@@ -1,4 +1,4 @@
-//! Agents whose behaviour is an application beside the executor, in any language. docs/agents.md ("The bridge") is its contract.
+//! Agents whose behaviour is an application beside the executor, in any language. docs/bridge.md is its contract.
 //!
 //! The executor keeps the state, the oplog, the idempotency keys and the fence; the application gets a state and a payload and says
 //! what becomes of them. Replaying asks nobody: an entry holds the new state, or how it differs from the one before.

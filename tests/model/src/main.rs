@@ -1,4 +1,4 @@
-//! `model bound | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make help` and docs/how-we-know.md.
+//! `model bound | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make help` and docs/testing.md.
 
 mod bugs;
 mod share;

@@ -1,0 +1,57 @@
+//! The indexes of tests are complete and name only what exists.
+
+use crate::{files, is_word, quoted, read, root};
+use std::collections::BTreeSet;
+
+/// The cells of each table row, without the headers.
+fn rows(text: &str) -> Vec<Vec<&str>> {
+    let rows = text.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
+    rows.filter(|row| !row.ends_with("| Test") && !row.starts_with("---"))
+        .map(|row| row.split(" | ").collect())
+        .collect()
+}
+
+/// The names that follow `keyword` in `source`.
+fn defined<'a>(source: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a str> {
+    source.split(keyword).skip(1).filter_map(|rest| rest.split(|c| !is_word(c)).next())
+}
+
+#[test]
+fn every_row_of_an_index_names_tests_that_exist() {
+    let sources: Vec<_> = files(&[".rs"]).iter().map(|file| read(file)).collect();
+    let functions: BTreeSet<_> = sources.iter().flat_map(|source| defined(source, "fn ")).collect();
+    let mut wrong = Vec::new();
+    for index in ["tests/invariants.md", "tests/cases.md", "tests/bad-input.md"] {
+        for row in rows(&read(index)).iter().filter(|row| !row.contains(&"not built")) {
+            let tests: Vec<_> = quoted(row.last().unwrap()).collect();
+            if tests.is_empty() || tests.iter().any(|test| !functions.contains(test)) {
+                wrong.push(format!("{index}: {}: {tests:?}", row[0]));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn every_rule_that_is_built_names_an_owner_that_exists() {
+    let exists = |owner: &str| {
+        let Some((file, name)) = owner.split_once("::") else { return false };
+        let kinds = ["fn ", "struct ", "enum ", "trait ", "const ", "static ", "type "];
+        root().join(file).exists() && kinds.iter().any(|kind| defined(&read(file), kind).any(|found| found == name))
+    };
+    let text = read("tests/invariants.md");
+    let owners = rows(&text).into_iter().map(|row| row[2].trim_matches('`'));
+    let missing: Vec<_> = owners.filter(|owner| *owner != "not built" && !exists(owner)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn every_rule_and_case_has_one_row() {
+    let text = read("tests/invariants.md") + &read("tests/cases.md");
+    let rows = rows(&text);
+    for (prefix, numbers) in [("S", 1..=7), ("L", 1..=3), ("R", 1..=46), ("F", 1..=7), ("", 1..=48)] {
+        for id in numbers.map(|number| format!("{prefix}{number}")) {
+            assert_eq!(rows.iter().filter(|row| row[0] == id).count(), 1, "rows of {id}");
+        }
+    }
+}
