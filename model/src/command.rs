@@ -1,6 +1,7 @@
 //! The only ways to change a [`ClusterState`]. A command yields its outcome, or a refusal that leaves no trace.
 
-use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId};
+use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreMark};
+use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
 use crate::planted;
 use crate::refusal::{Credential, Refusal};
@@ -22,6 +23,10 @@ pub enum Command {
         /// elsewhere it is superseded, as any other life under the name (R35).
         replaces: Option<ExecutorId>,
     },
+    /// Applies a registration unless the cluster remembers another oplog store, and remembers this one.
+    WithOplogStore(OplogStoreRef, Box<Self>),
+    /// Moves the cluster to the oplog store with this mark. Refused while an executor is registered.
+    SetOplogStore(StoreMark),
     /// Removes a life that gave everything back.
     Deregister(ExecutorId),
     /// Removes lives whose lease has ended; unknown ones are left out.
@@ -139,6 +144,7 @@ pub struct Draft {
     state: ClusterState,
     next: Revision,
     changes: Changes,
+    oplog_store_changed: bool,
 }
 
 impl Draft {
@@ -151,7 +157,7 @@ impl Draft {
             changes.first =
                 Some(Head { cluster: committed.cluster.clone(), shard_count: committed.shard_count, revision: next });
         }
-        Self { state: committed.clone(), next, changes }
+        Self { state: committed.clone(), next, changes, oplog_store_changed: false }
     }
 
     /// The state with what was applied so far.
@@ -166,7 +172,7 @@ impl Draft {
     /// When an invariant is broken: a bug, and nothing has been written yet.
     #[must_use]
     pub fn finish(mut self) -> (ClusterState, Changes) {
-        if !self.changes.is_empty() {
+        if !self.changes.is_empty() || self.oplog_store_changed {
             self.state.revision = self.next;
         }
         // Debug builds look at everything, in case the reasoning about what a change can break is wrong.
@@ -184,6 +190,13 @@ impl Draft {
     pub fn apply(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
             Command::Register { id, executor, replaces } => self.register(*id, executor, *replaces),
+            Command::WithOplogStore(store, registration) => {
+                store.check(self.state.oplog_store())?;
+                let outcome = self.apply(registration)?;
+                self.remember(store);
+                Ok(outcome)
+            }
+            Command::SetOplogStore(mark) => self.set_oplog_store(*mark),
             Command::Deregister(id) => match self.remove(&[*id], Cause::Deregistered) {
                 Outcome::Changed => Ok(Outcome::Changed),
                 Outcome::Unchanged => Err(Refusal::UnknownExecutor),
@@ -219,6 +232,30 @@ impl Draft {
         self.put(id, Arc::new(Executor { draining, ..row.clone() }));
         self.changes.touched.insert(id);
         Ok(Outcome::Changed)
+    }
+
+    /// A registered executor would go on writing to the former store.
+    fn set_oplog_store(&mut self, mark: StoreMark) -> Result<Outcome, Refusal> {
+        if self.state.oplog_store().is_some_and(|store| store.mark() == mark) {
+            return Ok(Outcome::Unchanged);
+        }
+        if let Some((_, row)) = self.state.executors().next() {
+            let accepted = format!(
+                "no change of the oplog store while executors are registered ({} in all, such as {}); stop them first",
+                self.state.executors().len(),
+                row.name
+            );
+            return Err(Refusal::InvalidField(crate::ids::InvalidValue::new("mark", mark, accepted)));
+        }
+        self.remember(&OplogStoreRef::new(mark, ""));
+        Ok(Outcome::Changed)
+    }
+
+    fn remember(&mut self, store: &OplogStoreRef) {
+        if self.state.oplog_store() != Some(store) {
+            self.state.oplog_store = Some(Arc::new(store.clone()));
+            self.oplog_store_changed = true;
+        }
     }
 
     /// Frees what the removed held, in one pass over the shards however many they are.

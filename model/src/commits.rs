@@ -8,6 +8,7 @@
 use crate::command::{Changes, Command, Draft, Outcome};
 use crate::ids::Revision;
 use crate::leader::{BatchId, CommitFailure, Committed};
+use crate::oplog_store::OplogStoreRef;
 use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use std::sync::Arc;
@@ -70,6 +71,8 @@ pub struct Due {
     pub next: Revision,
     /// What it changes.
     pub changes: Arc<Changes>,
+    /// The oplog store to remember, if the write changes it.
+    pub oplog_store: Option<OplogStoreRef>,
 }
 
 /// A batch's end, for whoever waits for it.
@@ -184,8 +187,9 @@ impl<W> Commits<W> {
         let (state, changes) = draft.finish();
         let (expected, next) = (self.committed.revision, state.revision);
         let (state, changes) = (Arc::new(state), Arc::new(changes));
-        let unchanged = changes.is_empty();
-        let due = Due { expected, next, changes: Arc::clone(&changes) };
+        let unchanged = next == expected;
+        let oplog_store = state.oplog_store().filter(|store| Some(*store) != self.committed.oplog_store()).cloned();
+        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store };
         self.flight = Some(Flight { batches, state, changes });
         if unchanged { Begun::Unchanged(self.end(&WriteEnd::Applied)) } else { Begun::Write(due) }
     }

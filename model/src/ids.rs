@@ -86,6 +86,11 @@ macro_rules! uuid_id {
 }
 
 uuid_id! {
+    /// Identifies an oplog store. It is drawn when the store is first opened and kept inside it, so a restored backup has the same one.
+    StoreMark
+}
+
+uuid_id! {
     /// One life of an executor process; a restarted process has another.
     ExecutorId
 }

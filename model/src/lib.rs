@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | [`ids`], [`time`] | newtypes for identities, epochs, revisions, instants |
 //! | [`set`] | shard sets, claims, grants |
-//! | [`message`], [`agents`] | what the two sides say to each other, as plain values |
+//! | [`message`], [`extras`], [`report`], [`agents`] | what the two sides say to each other, as plain values |
 //! | [`refusal`] | the error contract: every refusal with its evidence |
 //! | [`state`], [`command`] | the stored cluster state and the only ways to change it |
 //! | [`rows`] | what a write changes, row by row, for stores that cannot take it whole |
@@ -23,6 +23,7 @@
 //! | [`secret`] | what of a URL may be shown |
 //! | [`fence`] | admission on the executor |
 //! | [`oplog`] | who may write an oplog |
+//! | [`oplog_store`] | which oplog store a cluster uses |
 //! | [`routing`] | key to shard |
 //! | [`planted`] | bugs for the checker to find; none without the feature |
 
@@ -31,6 +32,7 @@ pub mod archive;
 pub mod command;
 pub mod commits;
 pub mod election;
+pub mod extras;
 pub mod fence;
 pub mod holder;
 pub mod ids;
@@ -38,9 +40,11 @@ pub mod leader;
 pub mod lease;
 pub mod message;
 pub mod oplog;
+pub mod oplog_store;
 pub mod plan;
 pub mod planted;
 pub mod refusal;
+pub mod report;
 pub mod routing;
 pub mod rows;
 pub mod secret;
@@ -50,7 +54,7 @@ pub mod time;
 
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
-    ShardCount, ShardEpoch, ShardId,
+    ShardCount, ShardEpoch, ShardId, StoreMark,
 };
 pub use refusal::{CallError, Refusal};
 pub use set::{Claim, Grant, ShardSet};

@@ -5,6 +5,7 @@ use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId,
 };
 use crate::message::{Owner, ShardTotals, Weight};
+use crate::oplog_store::OplogStoreRef;
 use crate::set::Holdings;
 use crate::time::Ttl;
 use serde::{Deserialize, Serialize};
@@ -138,6 +139,7 @@ pub struct ClusterState {
     pub revision: Revision,
     pub(crate) shards: Shards,
     pub(crate) executors: BTreeMap<ExecutorId, Arc<Executor>>,
+    pub(crate) oplog_store: Option<Arc<OplogStoreRef>>,
 }
 
 /// A stored or computed state that breaks an invariant; says which and where.
@@ -160,7 +162,20 @@ impl ClusterState {
             revision: Revision(0),
             shards: Shards::new(shard_count),
             executors: BTreeMap::new(),
+            oplog_store: None,
         }
+    }
+
+    /// The oplog store that the cluster remembers, once an executor has named one.
+    #[must_use]
+    pub fn oplog_store(&self) -> Option<&OplogStoreRef> {
+        self.oplog_store.as_deref()
+    }
+
+    /// The same state with the oplog store that was stored beside its rows.
+    #[must_use]
+    pub fn with_oplog_store(self, store: Option<OplogStoreRef>) -> Self {
+        Self { oplog_store: store.map(Arc::new), ..self }
     }
 
     /// Puts a state together from stored rows. Shards without a row are unassigned at epoch 0.

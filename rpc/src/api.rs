@@ -4,11 +4,13 @@
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +22,14 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn register(&self, registration: Registration) -> Result<Grant, CallError>;
+
+    /// `Register` with its optional parts. The default drops them, so an implementation that forwards calls must forward this one.
+    ///
+    /// # Errors
+    /// As [`ManagerApi::register`].
+    async fn register_with(&self, registration: Registration, _: RegistrationExtras) -> Result<Grant, CallError> {
+        self.register(registration).await
+    }
 
     /// `RenewShardLease`.
     ///
@@ -50,6 +60,22 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason.
     async fn status(&self) -> Result<ClusterStatus, CallError>;
+
+    /// `GetClusterStatus` with details. The default has none.
+    ///
+    /// # Errors
+    /// A refusal with its reason; `STORE_UNAVAILABLE` when nobody can lead because etcd has no quorum.
+    async fn report(&self) -> Result<ClusterReport, CallError> {
+        self.status().await.map(ClusterReport::from)
+    }
+
+    /// `SetOplogStore`: moves the cluster to the oplog store with this mark.
+    ///
+    /// # Errors
+    /// `INVALID_FIELD` while an executor is registered, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn set_oplog_store(&self, _: StoreMark) -> Result<(), CallError> {
+        Err(Refusal::UnknownMethod { what: "setting the oplog store".to_owned() }.into())
+    }
 
     /// `ExplainShard`.
     ///

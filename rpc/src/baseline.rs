@@ -133,6 +133,13 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn set_oplog_store(
+        &self,
+        _: Request<wire::SetOplogStoreRequest>,
+    ) -> Result<Response<wire::SetOplogStoreResponse>, Status> {
+        absent()
+    }
+
     async fn explain_shard(
         &self,
         _: Request<wire::ExplainShardRequest>,

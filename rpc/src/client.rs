@@ -12,11 +12,13 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
@@ -77,8 +79,12 @@ impl ManagerClient {
 #[async_trait]
 impl ManagerApi for ManagerClient {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
         let mut client = self.client.clone();
-        let message = encode::registration(registration);
+        let message = encode::registration_with(registration, &extras);
         let answer = send(message, self.deadline, move |request| async move { client.register(request).await }).await?;
         decode::grant(answer.grant).map_err(unusable)
     }
@@ -120,11 +126,28 @@ impl ManagerApi for ManagerClient {
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         let mut client = self.client.clone();
-        let message = wire::GetClusterStatusRequest {};
+        let message = wire::GetClusterStatusRequest { details: false };
         let answer =
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
                 .await?;
         decode::status(answer).map_err(unusable)
+    }
+
+    async fn report(&self) -> Result<ClusterReport, CallError> {
+        let mut client = self.client.clone();
+        let message = wire::GetClusterStatusRequest { details: true };
+        let answer =
+            send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
+                .await?;
+        decode::report(answer).map_err(unusable)
+    }
+
+    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
+        let mut client = self.client.clone();
+        let message = wire::SetOplogStoreRequest { mark: mark.as_bytes().to_vec() };
+        send(message, self.deadline, move |request| async move { client.set_oplog_store(request).await })
+            .await
+            .map(drop)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

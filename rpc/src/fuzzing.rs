@@ -24,14 +24,14 @@ macro_rules! again {
 #[rustfmt::skip]
 pub fn all() -> Vec<(&'static str, Again)> {
     vec![
-        again!(RegisterRequest, w => decode::registration(w), v => encode::registration(v)),
+        again!(RegisterRequest, w => decode::registration_with(w), v => encode::registration_with(v.0, &v.1)),
         again!(RegisterResponse, w => decode::grant(w.grant), v => wire::RegisterResponse { grant: encode::grant(&v) }),
         again!(RenewShardLeaseRequest, w => decode::renewal(w), v => encode::renewal(&v)),
         again!(RenewShardLeaseResponse, w => decode::grant(w.grant), v => wire::RenewShardLeaseResponse { grant: encode::grant(&v) }),
         again!(DeregisterRequest, w => decode::deregistration(&w), v => encode::deregistration(&v)),
         again!(GetRoutingTableResponse, w => decode::routing_table(w.table), v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) }),
         again!(WatchRoutingTableResponse, w => decode::routing_table(w.table), v => wire::WatchRoutingTableResponse { table: encode::routing_table(&v) }),
-        again!(GetClusterStatusResponse, w => decode::status(w), v => encode::status(v)),
+        again!(GetClusterStatusResponse, w => decode::report(w), v => encode::report(v)),
         again!(ExplainShardRequest, w => decode::shard(w), v => encode::shard(v)),
         again!(ExplainShardResponse, w => decode::explanation(w), v => encode::explanation(v)),
         again!(SetDrainingRequest, w => decode::draining(w), v => encode::draining(v.0, v.1)),

@@ -22,10 +22,12 @@ use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -354,8 +356,12 @@ impl Drop for Waiting<'_> {
 #[async_trait]
 impl ManagerApi for Managers {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        let registration = &registration;
-        self.once(|manager| async move { manager.register(registration.clone()).await }).await
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+        let (registration, extras) = (&registration, &extras);
+        self.once(|manager| async move { manager.register_with(registration.clone(), extras.clone()).await }).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
@@ -378,6 +384,25 @@ impl ManagerApi for Managers {
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         self.of_all(|manager| async move { manager.status().await }).await
+    }
+
+    async fn report(&self) -> Result<ClusterReport, CallError> {
+        // A manager that cannot use its store does not lead, but another one may. If none does, the store is the cause to name.
+        let outage = &OnceLock::new();
+        let answer = self.of_all(|manager| async move {
+            match manager.report().await {
+                Err(error @ CallError::Refused(Refusal::StoreUnavailable { .. })) => {
+                    outage.get_or_init(|| error);
+                    Err(Refusal::NotLeader { leader: None }.into())
+                }
+                answer => answer,
+            }
+        });
+        answer.await.map_err(|error| outage.get().filter(|_| is_for_another(&error)).cloned().unwrap_or(error))
+    }
+
+    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
+        self.of_all(|manager| async move { manager.set_oplog_store(mark).await }).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -89,6 +89,7 @@ impl ExecutorProcess {
             zone: config.executor.zone.clone(),
             weight: config.executor.weight,
             shard_count: config.shard_count,
+            oplog_store: None,
         };
         let opened = config.clone();
         let layers = aside(async move { open_oplogs(&opened).await }).await??;

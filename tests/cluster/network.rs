@@ -7,6 +7,7 @@ use leasehold::router::ExecutorDialer;
 use leasehold_actors::manager::{ExecutorLinks, ManagerHandle};
 use leasehold_agents::front::ExecutorFront;
 use leasehold_model::Refusal;
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -224,8 +225,12 @@ impl ToManager {
 #[async_trait]
 impl ManagerApi for ToManager {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
         let id = registration.executor;
-        let grant = self.ask("register", move |m| async move { m.register(registration).await }).await?;
+        let grant = self.ask("register", move |m| async move { m.register_with(registration, extras).await }).await?;
         self.network.told(id, &grant.set);
         Ok(grant)
     }

@@ -183,6 +183,7 @@ fn identity(name: &str, address: &Address) -> holder::Identity {
         zone: None,
         weight: Weight::default(),
         shard_count: None,
+        oplog_store: None,
     }
 }
 

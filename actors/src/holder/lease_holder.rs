@@ -312,8 +312,8 @@ impl LeaseHolder {
         let manager = Arc::clone(&self.manager);
         let gone = !self.host.is_alive();
         let handle = match request {
-            Request::Register(registration) => {
-                let answer = timed(within, async move { manager.register(registration).await });
+            Request::Register(registration, extras) => {
+                let answer = timed(within, async move { manager.register_with(registration, extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
                     holder.step(Event::Answered { attempt, result }, ctx);

@@ -5,8 +5,10 @@ use super::gate::Gate;
 use super::handle::ManagerHandle;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::ManagerApi;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -82,8 +84,12 @@ impl Leadership {
 #[async_trait]
 impl ManagerApi for ManagerFront {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.register(registration).await)
+        leadership.still(leadership.handle.register_with(registration, extras).await)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
@@ -105,6 +111,14 @@ impl ManagerApi for ManagerFront {
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         self.leadership()?.handle.status().await
+    }
+
+    async fn report(&self) -> Result<ClusterReport, CallError> {
+        self.leadership()?.handle.report().await
+    }
+
+    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
+        self.leadership()?.handle.set_oplog_store(mark).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -1,13 +1,18 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
-use super::leader::{Abandon, AreYouThere, AskStatus, Deregister, Explain, Leader, Register, Renew, SetDraining, Stop};
+use super::leader::{
+    Abandon, AreYouThere, AskReport, AskStatus, Deregister, Explain, Leader, Register, Renew, SetDraining,
+    SetOplogStore, Stop,
+};
 use actix::prelude::*;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::Published;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
@@ -94,8 +99,12 @@ fn closed(_: MailboxError) -> CallError {
 #[async_trait]
 impl ManagerApi for ManagerHandle {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
         let _room = self.room()?;
-        self.ask(|reply| Register(registration, reply)).await
+        self.ask(|reply| Register(registration, extras, reply)).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
@@ -118,6 +127,16 @@ impl ManagerApi for ManagerHandle {
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         let _room = self.room()?;
         self.leader.send(AskStatus).await.map_err(closed)
+    }
+
+    async fn report(&self) -> Result<ClusterReport, CallError> {
+        let _room = self.room()?;
+        self.leader.send(AskReport).await.map_err(closed)
+    }
+
+    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| SetOplogStore(mark, reply)).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -15,11 +15,13 @@ use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::command::{Changes, Move};
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::{self, Effect, Event, Note, Published, RenewalFacts, Reply, RequestId};
 use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
+use leasehold_model::report::ClusterReport;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
-    Address, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, ManagerId, Refusal, ShardId, Tick,
+    Address, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
 };
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -45,7 +47,7 @@ pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 /// An executor introduces itself.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Register(pub Registration, pub GrantReply);
+pub struct Register(pub Registration, pub RegistrationExtras, pub GrantReply);
 
 /// An executor renews.
 #[derive(Debug, Message)]
@@ -73,6 +75,16 @@ pub struct SetDraining {
 #[derive(Debug, Message)]
 #[rtype(result = "ClusterStatus")]
 pub struct AskStatus;
+
+/// The status with its details.
+#[derive(Debug, Message)]
+#[rtype(result = "ClusterReport")]
+pub struct AskReport;
+
+/// An operator moves the cluster to another oplog store.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SetOplogStore(pub StoreMark, pub DoneReply);
 
 /// Why a shard is as it is.
 #[derive(Debug, Message)]
@@ -422,11 +434,11 @@ impl Actor for Leader {
 
 impl Handler<Register> for Leader {
     type Result = ();
-    fn handle(&mut self, Register(registration, reply): Register, ctx: &mut Self::Context) {
+    fn handle(&mut self, Register(registration, extras, reply): Register, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Register(reply));
         let key_hash = key_hash(&registration.lease_key);
         let at_ms = self.clock.wall_ms();
-        self.step(Event::Register { request, registration, key_hash, at_ms }, ctx);
+        self.step(Event::Register { request, registration, extras, key_hash, at_ms }, ctx);
     }
 }
 
@@ -462,6 +474,21 @@ impl Handler<AskStatus> for Leader {
     type Result = MessageResult<AskStatus>;
     fn handle(&mut self, _: AskStatus, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.core.status(self.clock.now()))
+    }
+}
+
+impl Handler<AskReport> for Leader {
+    type Result = MessageResult<AskReport>;
+    fn handle(&mut self, _: AskReport, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.report(self.clock.now()))
+    }
+}
+
+impl Handler<SetOplogStore> for Leader {
+    type Result = ();
+    fn handle(&mut self, SetOplogStore(mark, reply): SetOplogStore, ctx: &mut Self::Context) {
+        let request = self.request(ReplyTo::Done(reply));
+        self.step(Event::SetOplogStore(request, mark), ctx);
     }
 }
 

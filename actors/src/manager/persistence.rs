@@ -14,6 +14,7 @@ use actix::prelude::*;
 use leasehold_model::command::{Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Ended, Said, WriteEnd, looked_up};
 use leasehold_model::leader::{BatchId, CommitFailure, Committed, Confirmation};
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::{Class, Error, Write};
@@ -116,7 +117,7 @@ impl Persistence {
                 let (commands, began) = (self.commits.commands(), Instant::now());
                 let changes = Changes::clone(&due.changes);
                 let write = Write { tag: rand::random(), expected: due.expected, next: due.next, changes };
-                let end = write_and_learn(Arc::clone(&self.store), write, self.patience);
+                let end = write_and_learn(Arc::clone(&self.store), write, due.oplog_store, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);
                     let ended = actor.commits.end(&end);
@@ -171,13 +172,19 @@ fn evidence(error: Error) -> String {
 }
 
 /// Writes, and where the answer is unknown looks it up by the write's tag until it is known or `patience` is over.
-async fn write_and_learn(store: Arc<dyn ClusterStore>, write: Write, patience: Duration) -> WriteEnd {
+async fn write_and_learn(
+    store: Arc<dyn ClusterStore>,
+    write: Write,
+    oplog_store: Option<OplogStoreRef>,
+    patience: Duration,
+) -> WriteEnd {
     if planted::is(Bug::ToldBeforeStored) {
         tokio::spawn(async move { store.commit(&write).await });
         return WriteEnd::Applied;
     }
     let mut until = Instant::now() + patience;
-    let unknown = match answered(&mut until, patience, store.commit(&write)).await.map(said) {
+    let unknown = match answered(&mut until, patience, store.commit_with(&write, oplog_store.as_ref())).await.map(said)
+    {
         Some(said) => match said.end() {
             Ok(end) => return end,
             Err(unknown) => unknown,

@@ -300,6 +300,7 @@ pub fn identity() -> Identity {
         zone: None,
         weight: Weight::default(),
         shard_count: None,
+        oplog_store: None,
     }
 }
 

@@ -3,6 +3,7 @@
 use super::event::{Attempt, Effect, Exit, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
 use super::{Following, Holder, Phase};
+use crate::extras::RegistrationExtras;
 use crate::ids::{GrantSeq, ManagerId, Revision};
 use crate::lease::{attempt_deadline, retry_pause};
 use crate::message::{Condition, Registration, Renewal};
@@ -68,7 +69,7 @@ impl Holder {
         self.again = false;
         self.asked = true;
         let request = match self.following {
-            None => Request::Register(self.registration()),
+            None => Request::Register(self.registration(), self.registration_extras()),
             Some(following) => Request::Renew(self.renewal(following)),
         };
         out.push(Effect::Call { attempt, request, within: self.within() });
@@ -94,6 +95,10 @@ impl Holder {
             weight: identity.weight,
             lease_key: self.life.lease_key.clone(),
         }
+    }
+
+    fn registration_extras(&self) -> RegistrationExtras {
+        RegistrationExtras { oplog_store: self.identity.oplog_store.clone(), previous_life: self.previous_life }
     }
 
     fn renewal(&self, following: Following) -> Renewal {
@@ -254,6 +259,7 @@ impl Holder {
             return;
         }
         self.phase = Phase::Active;
+        self.previous_life = Some(self.life.executor);
         self.life = life;
         self.asked = false;
         if self.failures == 0 {

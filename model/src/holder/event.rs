@@ -1,9 +1,11 @@
 //! What happens to a holder, and what it wants done.
 
+use crate::extras::RegistrationExtras;
 use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
 };
 use crate::message::{Deregistration, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
+use crate::oplog_store::OplogStoreRef;
 use crate::refusal::{CallError, Refusal};
 use crate::set::Grant;
 use crate::time::Tick;
@@ -24,6 +26,8 @@ pub struct Identity {
     pub weight: Weight,
     /// The shard count it was configured with; `None` takes the first that it hears.
     pub shard_count: Option<ShardCount>,
+    /// The oplog store that it uses, if any.
+    pub oplog_store: Option<OplogStoreRef>,
 }
 
 /// One life: an id and its secret, both fresh. A holder whose registration is gone asks for another (R16).
@@ -132,7 +136,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
     /// Introduces this life.
-    Register(Registration),
+    Register(Registration, RegistrationExtras),
     /// Claims and asks for more time. The shell fills in the condition.
     Renew(Renewal),
     /// Gives everything back.

@@ -20,7 +20,7 @@ pub use event::{Attempt, Effect, Event, Exit, Identity, Ignored, Life, Loss, Not
 pub use leaving::{DEREGISTER_LIMIT, SWEEP_SLACK};
 
 use crate::fence::Fence;
-use crate::ids::{GrantSeq, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
+use crate::ids::{ExecutorId, GrantSeq, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use crate::lease::{Allowance, HolderLease, Jitter};
 use crate::message::{Condition, Inspection};
 use crate::set::Claim;
@@ -76,6 +76,8 @@ pub struct Holder {
     settings: Settings,
     identity: Identity,
     life: Life,
+    /// The life whose registration was lost last.
+    previous_life: Option<ExecutorId>,
     phase: Phase,
     random: Random,
     /// Heard or configured; never changes once it is known (R23).
@@ -124,6 +126,7 @@ impl Holder {
             settings,
             identity,
             life,
+            previous_life: None,
             phase: Phase::New,
             random: Random(0),
             sized: false,

@@ -3,6 +3,7 @@
 //! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The shell (the
 //! `Leader` actor) performs them and brings results back as events.
 
+mod missing;
 mod pass;
 mod registration;
 mod renewal;
@@ -13,7 +14,10 @@ mod view;
 pub use view::{Published, routing_table};
 
 use crate::command::{Changes, Command, Outcome};
-use crate::ids::{Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardEpoch, ShardId};
+use crate::extras::RegistrationExtras;
+use crate::ids::{
+    Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardEpoch, ShardId, StoreMark,
+};
 use crate::message::{Condition, Push, Registration};
 use crate::refusal::Refusal;
 use crate::set::{Claim, Grant, ShardSet};
@@ -119,6 +123,8 @@ pub enum Event {
         request: RequestId,
         /// What it said.
         registration: Registration,
+        /// What it added.
+        extras: RegistrationExtras,
         /// Hash of its key.
         key_hash: LeaseKeyHash,
         /// Unix milliseconds, for showing only.
@@ -163,6 +169,8 @@ pub enum Event {
         /// To leave?
         draining: bool,
     },
+    /// An operator moves the cluster to the oplog store with this mark.
+    SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].
     Confirmed(Confirmation),
     /// A commit ended.
@@ -309,6 +317,7 @@ pub struct Leader {
     /// Boxed: a map that grows in order is half empty, and pays for its room by the size of a value.
     standings: BTreeMap<ExecutorId, Box<Standing>>,
     departed: Departed,
+    missing: missing::Missing,
     knocking: BTreeMap<RequestId, Knocking>,
     /// Requests that wait for a confirmation that has not begun.
     waiting: Vec<Waiting>,
@@ -341,6 +350,7 @@ impl Leader {
             state: Arc::clone(&state),
             standings: BTreeMap::new(),
             departed: Departed::default(),
+            missing: missing::Missing::default(),
             knocking: BTreeMap::new(),
             waiting: Vec::new(),
             confirming: None,
@@ -367,12 +377,12 @@ impl Leader {
         }
         self.notice_standstill(now, out);
         match event {
-            Event::Register { request, registration, key_hash, at_ms } => {
-                if let Err(refusal) = self.screen(&registration) {
+            Event::Register { request, registration, extras, key_hash, at_ms } => {
+                if let Err(refusal) = self.screen(&registration, &extras) {
                     return Self::refuse(request, refusal, out);
                 }
                 let (id, row) = self.introduce(registration, key_hash, at_ms);
-                self.on_register(request, id, row, out);
+                self.on_register(request, (id, row), extras, out);
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
@@ -380,6 +390,9 @@ impl Leader {
             Event::Deregister { request, id, key_hash } => self.on_deregister(request, id, key_hash, out),
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
+            }
+            Event::SetOplogStore(request, mark) => {
+                self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
@@ -394,6 +407,7 @@ impl Leader {
             Event::Register { request, .. }
             | Event::Renew { request, .. }
             | Event::Deregister { request, .. }
+            | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {
                 out.push(Effect::Reply(request, Reply::Refused(Refusal::NotLeader { leader: None })));
             }
@@ -526,6 +540,7 @@ impl Leader {
         if committed.state.revision <= self.state.revision {
             return;
         }
+        self.track_missing(now, &committed.state, &committed.changes);
         self.state = Arc::clone(&committed.state);
         let changes = &committed.changes;
         for id in &changes.removed {

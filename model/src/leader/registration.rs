@@ -2,7 +2,8 @@
 
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::Command;
-use crate::ids::{ExecutorId, LeaseKeyHash};
+use crate::extras::RegistrationExtras;
+use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash};
 use crate::message::Registration;
 use crate::planted;
 use crate::refusal::{Mismatch, Refusal};
@@ -14,12 +15,13 @@ use crate::state::Executor;
 pub(super) struct Knocking {
     id: ExecutorId,
     row: Executor,
+    extras: RegistrationExtras,
     predecessor: ExecutorId,
 }
 
 impl Leader {
-    /// Two clusters or two builds must never mix.
-    pub(super) fn screen(&self, registration: &Registration) -> Result<(), Refusal> {
+    /// Two clusters, two builds or two oplog stores must never mix.
+    pub(super) fn screen(&self, registration: &Registration, extras: &RegistrationExtras) -> Result<(), Refusal> {
         let differs = |what, expected: String, actual: String| Err(Refusal::Mismatch { what, expected, actual });
         let (cluster, count) = (&self.state.cluster, self.state.shard_count);
         if registration.cluster != *cluster {
@@ -30,7 +32,7 @@ impl Leader {
         }
         match registration.shard_count {
             Some(other) if other != count => differs(Mismatch::ShardCount, count.to_string(), other.to_string()),
-            Some(_) | None => Ok(()),
+            Some(_) | None => extras.oplog_store.as_ref().map_or(Ok(()), |store| store.check(self.state.oplog_store())),
         }
     }
 
@@ -55,16 +57,22 @@ impl Leader {
     }
 
     /// R34, R35: a life that was here before and left stays gone; whoever takes over a name is called first.
-    pub(super) fn on_register(&mut self, request: RequestId, id: ExecutorId, row: Executor, out: &mut Vec<Effect>) {
+    pub(super) fn on_register(
+        &mut self,
+        request: RequestId,
+        (id, row): (ExecutorId, Executor),
+        extras: RegistrationExtras,
+        out: &mut Vec<Effect>,
+    ) {
         if self.state.executor(id).is_some() {
             return self.register_again(request, id, row.key_hash, out);
         }
         match self.predecessor(id, &row) {
             Some(predecessor) => {
                 out.push(Effect::Probe { request, address: row.address.clone() });
-                self.knocking.insert(request, Knocking { id, row, predecessor });
+                self.knocking.insert(request, Knocking { id, row, extras, predecessor });
             }
-            None => self.admit(request, (id, row), None, out),
+            None => self.admit(request, (id, row, extras), None, out),
         }
     }
 
@@ -88,26 +96,54 @@ impl Leader {
     /// R35: a port is bound once. So if the new process itself answers, its predecessor at that address is gone; and if it does not, it is
     /// not there: most likely it is the one that died, and its registration was late.
     pub(super) fn on_probed(&mut self, request: RequestId, answered_by: Option<ExecutorId>, out: &mut Vec<Effect>) {
-        let Some(Knocking { id, row, predecessor }) = self.knocking.remove(&request) else { return };
+        let Some(Knocking { id, row, extras, predecessor }) = self.knocking.remove(&request) else { return };
         if self.state.executor(id).is_some() {
             // Another copy of this registration was quicker.
             return self.register_again(request, id, row.key_hash, out);
         }
         if planted::is(planted::Bug::BelievesWhoRegisters) {
-            return self.admit(request, (id, row), None, out);
+            return self.admit(request, (id, row, extras), None, out);
+        }
+        let same_address = self.state.executor(predecessor).is_some_and(|earlier| earlier.address == row.address);
+        let gone = (same_address && answered_by != Some(predecessor)).then_some(predecessor);
+        if let Err(refusal) = self.screen_returning((id, &row), &extras, gone) {
+            return Self::refuse(request, refusal, out);
         }
         if answered_by != Some(id) && self.predecessor(id, &row).is_some() {
             let who = answered_by.map_or_else(|| "nobody".to_owned(), |other| format!("executor {other}"));
             let why = format!("{who} answered the manager at {} in its place", row.address);
             return Self::refuse(request, Refusal::NameTaken { name: row.name.to_string(), why }, out);
         }
-        self.admit(request, (id, row), Some(predecessor), out);
+        self.admit(request, (id, row, extras), Some(predecessor), out);
+    }
+
+    /// A process that lost its registration is no newcomer: it takes the name only from its own previous life, or from one that is
+    /// `gone` from the same address. It is superseded once the name's holder is seen to run, and waits until then: the holder may have died, or be a row of a
+    /// restored backup.
+    fn screen_returning(
+        &self,
+        (id, row): (ExecutorId, &Executor),
+        extras: &RegistrationExtras,
+        gone: Option<ExecutorId>,
+    ) -> Result<(), Refusal> {
+        let (Some(previous), Some(holder)) = (extras.previous_life, self.predecessor(id, row)) else { return Ok(()) };
+        if holder == previous || Some(holder) == gone {
+            return Ok(());
+        }
+        // A registration alone is no sign of life: it may arrive after its process has died.
+        let seen =
+            self.standings.get(&holder).is_some_and(|it| it.is_found() == Some(true) || it.granted > GrantSeq(1));
+        if seen && self.renews(self.active, holder) {
+            return Err(Refusal::Superseded);
+        }
+        let why = format!("executor {holder} has it until its lease ends");
+        Err(Refusal::NameTaken { name: row.name.to_string(), why })
     }
 
     fn admit(
         &mut self,
         request: RequestId,
-        (id, executor): (ExecutorId, Executor),
+        (id, executor, extras): (ExecutorId, Executor, RegistrationExtras),
         replaces: Option<ExecutorId>,
         out: &mut Vec<Effect>,
     ) {
@@ -115,6 +151,10 @@ impl Leader {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         }
         let name = executor.name.clone();
-        self.commit(Purpose::Register(request, id, name), vec![Command::Register { id, executor, replaces }], out);
+        let mut command = Command::Register { id, executor, replaces };
+        if let Some(store) = extras.oplog_store {
+            command = Command::WithOplogStore(store, Box::new(command));
+        }
+        self.commit(Purpose::Register(request, id, name), vec![command], out);
     }
 }

@@ -61,7 +61,7 @@ pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
     RoutingTable { cluster: state.cluster.clone(), manager, revision: state.revision, owners, routes }
 }
 
-fn millis(span: Duration) -> u64 {
+pub(super) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 

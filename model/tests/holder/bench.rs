@@ -56,6 +56,7 @@ pub fn identity() -> Identity {
         zone: None,
         weight: Weight::default(),
         shard_count: None,
+        oplog_store: None,
     }
 }
 
@@ -191,7 +192,7 @@ impl Bench {
 
     pub fn registration(&self) -> &Registration {
         match &self.call {
-            Some((_, Request::Register(registration), _)) => registration,
+            Some((_, Request::Register(registration, _), _)) => registration,
             other => panic!("not a registration: {other:?}"),
         }
     }
@@ -240,7 +241,7 @@ impl Bench {
                 let attempt = *attempt;
                 self.step(Event::Deregistered { attempt, result: Err(CallError::Unreachable("gone".to_owned())) })
             }
-            Some((_, Request::Register(_) | Request::Renew(_), _)) | None => effects,
+            Some((_, Request::Register(..) | Request::Renew(_), _)) | None => effects,
         }
     }
 }

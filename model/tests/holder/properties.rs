@@ -212,7 +212,7 @@ impl World {
         let call = if late { self.given_up.pop() } else { self.call.take() };
         let Some((attempt, request)) = call else { return };
         match request {
-            Request::Register(_) | Request::Renew(_) => {
+            Request::Register(..) | Request::Renew(_) => {
                 // A late answer of a manager that is not followed is as good as lost.
                 let lost = late && self.holder.claim().is_some_and(|claim| claim.manager != grant.set.manager);
                 let counts = !lost && attempt.executor == self.holder.life().executor;
@@ -237,7 +237,7 @@ impl World {
             _ => CallError::Unknown("deadline".to_owned()),
         };
         match request {
-            Request::Register(_) | Request::Renew(_) => {
+            Request::Register(..) | Request::Renew(_) => {
                 if !matches!(error, CallError::Refused(_)) {
                     self.given_up.push((attempt, request));
                 }

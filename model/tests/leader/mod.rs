@@ -2,8 +2,10 @@
 
 mod granting;
 mod moving;
+mod oplog_store;
 mod passes;
 mod registering;
+mod returning;
 mod standing_still;
 mod viewing;
 mod world;

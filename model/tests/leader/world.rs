@@ -1,6 +1,7 @@
 //! A store that applies what the core commits, and a record of everything that the core wanted done.
 
 use leasehold_model::command::{Command, Draft};
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::{
     BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, RenewalFacts, Reply, RequestId,
     Settings,
@@ -204,8 +205,12 @@ impl World {
     }
 
     pub fn ask_to_register(&mut self, n: u128, registration: Registration) -> RequestId {
+        self.register_with(n, registration, RegistrationExtras::default())
+    }
+
+    pub fn register_with(&mut self, n: u128, registration: Registration, extras: RegistrationExtras) -> RequestId {
         let request = self.request();
-        self.step(Event::Register { request, registration, key_hash: key_hash(n), at_ms: 0 });
+        self.step(Event::Register { request, registration, extras, key_hash: key_hash(n), at_ms: 0 });
         request
     }
 

@@ -5,6 +5,7 @@
 //! transaction open.
 
 use super::{Counters, Error, Write};
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, ShardCount};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub(super) enum Job {
     },
     Commit {
         write: Box<Write>,
+        oplog_store: Option<OplogStoreRef>,
         reply: Reply<()>,
     },
     Outcome {
@@ -43,7 +45,7 @@ pub(super) trait Worker {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error>;
 
     /// Answers how many rows were written.
-    async fn commit(&mut self, write: &Write) -> Result<u64, Error>;
+    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error>;
 
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error>;
 
@@ -59,8 +61,8 @@ impl Job {
             Self::Load { cluster, shard_count, reply } => {
                 let _ = reply.send(worker.load(&cluster, shard_count).await);
             }
-            Self::Commit { write, reply } => {
-                let written = worker.commit(&write).await;
+            Self::Commit { write, oplog_store, reply } => {
+                let written = worker.commit(&write, oplog_store.as_ref()).await;
                 match &written {
                     Ok(rows) => counters.committed(*rows, write.bytes()),
                     Err(_) => Counters::add(&counters.refused, 1),
@@ -105,11 +107,11 @@ impl Jobs {
         self.ask(|reply| Job::Load { cluster, shard_count, reply }, ended()).await
     }
 
-    pub async fn commit(&self, write: &Write) -> Result<(), Error> {
+    pub async fn commit(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
         write.check()?;
         let write = Box::new(write.clone());
         let lost = Error::Unknown("the store's worker ended during the write".into());
-        self.ask(|reply| Job::Commit { write, reply }, lost).await
+        self.ask(|reply| Job::Commit { write, oplog_store: oplog_store.cloned(), reply }, lost).await
     }
 
     pub async fn outcome(&self, tag: u128) -> Result<bool, Error> {

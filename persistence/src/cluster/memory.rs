@@ -14,6 +14,7 @@ pub use stored::Snapshot;
 
 use super::{ClusterStore, Counters, Error, Write, check_head};
 use async_trait::async_trait;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use script::{Course, Script};
@@ -256,12 +257,16 @@ impl ClusterStore for MemoryClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
+        self.commit_with(write, None).await
+    }
+
+    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
         write.check()?;
         let (token, counters) = (self.token, self.counters());
-        let owned = write.clone();
+        let (owned, oplog_store) = (write.clone(), oplog_store.cloned());
         self.call(Op::Commit, Some(write), move |inner| {
             inner.owned_by(token)?;
-            let rows = inner.stored.apply(&owned)?;
+            let rows = inner.stored.apply(&owned, oplog_store)?;
             counters.committed(rows, owned.bytes());
             Ok(())
         })

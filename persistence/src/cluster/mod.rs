@@ -27,6 +27,7 @@ pub use sqlite::SqliteClusterStore;
 use crate::url::StoreUrl;
 use async_trait::async_trait;
 use leasehold_model::command::Changes;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Head, ShardState};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use std::sync::Arc;
@@ -156,6 +157,15 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// # Errors
     /// Three kinds: refused (nothing written), unavailable (nothing written), unknown.
     async fn commit(&self, write: &Write) -> Result<(), Error>;
+
+    /// As [`ClusterStore::commit`], and stores the cluster's oplog store in the same write, if one is given. [`ClusterStore::load`] gives it
+    /// back by [`ClusterState::with_oplog_store`]. The default does not store it: then a cluster remembers it for one leadership only.
+    ///
+    /// # Errors
+    /// As [`ClusterStore::commit`].
+    async fn commit_with(&self, write: &Write, _: Option<&OplogStoreRef>) -> Result<(), Error> {
+        self.commit(write).await
+    }
 
     /// Whether the write tagged `tag` is the last one stored. Asked only by its writer, before it writes anything else.
     ///

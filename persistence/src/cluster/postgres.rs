@@ -4,6 +4,7 @@
 //! every write compares (see `writer`): docs/decisions/0007. What is acknowledged is on the server's disk.
 
 pub(crate) mod address;
+pub(crate) mod columns;
 pub(crate) mod error;
 mod lock;
 mod passfile;
@@ -15,6 +16,7 @@ mod writer;
 use super::jobs::Jobs;
 use super::{ClusterStore, Counters, Error, Write};
 use async_trait::async_trait;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use lock::LockHandle;
@@ -114,7 +116,11 @@ impl ClusterStore for PostgresClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.jobs.commit(write).await
+        self.commit_with(write, None).await
+    }
+
+    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+        self.jobs.commit(write, oplog_store).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

@@ -2,6 +2,7 @@
 
 use super::{Error, check_head};
 use leasehold_model::message::Weight;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor, Head, Shard, ShardState, StateRows};
 use leasehold_model::{
     Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId, Ttl,
@@ -85,6 +86,14 @@ fn decode_head(row: &Stored<'_>) -> Result<Head, Error> {
     })
 }
 
+fn decode_oplog_store(row: &Stored<'_>) -> Result<Option<OplogStoreRef>, Error> {
+    if row.row.text("oplog_mark") == Ok(None) {
+        return Ok(None);
+    }
+    let mark = row.text("oplog_mark", str::parse)?;
+    row.text("oplog_location", |location| Ok::<_, String>(Some(OplogStoreRef::new(mark, location))))
+}
+
 fn decode_shard(row: &Stored<'_>) -> Result<Shard, Error> {
     let epoch = ShardEpoch::new(row.unsigned("epoch")?).map_err(|what| row.corrupt("epoch", what))?;
     let state = row.text("state", |state| Ok::<_, String>(state.to_owned()))?;
@@ -121,6 +130,7 @@ pub(super) struct StateReader {
     /// Whether there was a head.
     stored: bool,
     rows: StateRows,
+    oplog_store: Option<OplogStoreRef>,
     executors: usize,
     shards: usize,
 }
@@ -136,15 +146,16 @@ impl StateReader {
         cluster: &ClusterName,
         shard_count: ShardCount,
     ) -> Result<Self, Error> {
-        let decode = |row| decode_head(&Stored { row, place: format!("{store}, table head") });
-        let head = head.map(decode).transpose()?;
+        let row = head.map(|row| Stored { row, place: format!("{store}, table head") });
+        let head = row.as_ref().map(decode_head).transpose()?;
         if let Some(head) = &head {
             check_head(head, cluster, shard_count)?;
         }
+        let oplog_store = row.as_ref().map_or(Ok(None), decode_oplog_store)?;
         let stored = head.is_some();
         let empty = || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) };
         let rows = StateRows::new(head.unwrap_or_else(empty));
-        Ok(Self { store: store.to_owned(), shard_count, stored, rows, executors: 0, shards: 0 })
+        Ok(Self { store: store.to_owned(), shard_count, stored, rows, oplog_store, executors: 0, shards: 0 })
     }
 
     pub fn executor(&mut self, row: &dyn Columns) -> Result<(), Error> {
@@ -179,6 +190,7 @@ impl StateReader {
                 what: format!("no row, beside {} executors and {} shards", self.executors, self.shards),
             });
         }
-        self.rows.finish().map_err(|broken| Error::Corrupt { place: self.store, what: broken.to_string() })
+        let state = self.rows.finish().map(|state| state.with_oplog_store(self.oplog_store));
+        state.map_err(|broken| Error::Corrupt { place: self.store, what: broken.to_string() })
     }
 }

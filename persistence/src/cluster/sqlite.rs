@@ -11,6 +11,7 @@ mod worker;
 use super::jobs::{self, Jobs};
 use super::{ClusterStore, Counters, Error, Write};
 use async_trait::async_trait;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use owner::Title;
@@ -135,7 +136,11 @@ impl ClusterStore for SqliteClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.jobs().commit(write).await
+        self.commit_with(write, None).await
+    }
+
+    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+        self.jobs().commit(write, oplog_store).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

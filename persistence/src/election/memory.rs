@@ -6,6 +6,7 @@ use super::Elections;
 use crate::cluster::{ClusterStore, Error, MemoryClusterStore, Write};
 use async_trait::async_trait;
 use leasehold_model::election::{Call, CandidacyId, Kept, Leading};
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use std::collections::{BTreeMap, VecDeque};
@@ -344,8 +345,12 @@ impl ClusterStore for Led {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
+        self.commit_with(write, None).await
+    }
+
+    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
         self.reach().await?;
-        self.data.commit(write).await
+        self.data.commit_with(write, oplog_store).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

@@ -41,6 +41,7 @@ pub(crate) fn status(status: ClusterStatus) -> wire::GetClusterStatusResponse {
         troubles: status.troubles,
         executors: status.executors.into_iter().map(executor).collect(),
         leading_ms: status.leading_ms,
+        ..Default::default()
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
         zone: registration.zone,
         weight: registration.weight.get(),
         lease_key: registration.lease_key.0.to_vec(),
+        ..Default::default()
     }
 }
 

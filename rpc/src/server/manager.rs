@@ -8,6 +8,7 @@ use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::{decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use leasehold_model::StoreMark;
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -63,8 +64,8 @@ impl ManagerService for Handlers {
         request: Request<wire::RegisterRequest>,
     ) -> Result<Response<wire::RegisterResponse>, Status> {
         let _slot = self.call()?;
-        let registration = decode::registration(request.into_inner()).map_err(invalid)?;
-        let outcome = self.api.register(registration).await;
+        let (registration, extras) = decode::registration_with(request.into_inner()).map_err(invalid)?;
+        let outcome = self.api.register_with(registration, extras).await;
         answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
     }
 
@@ -115,10 +116,23 @@ impl ManagerService for Handlers {
 
     async fn get_cluster_status(
         &self,
-        _: Request<wire::GetClusterStatusRequest>,
+        request: Request<wire::GetClusterStatusRequest>,
     ) -> Result<Response<wire::GetClusterStatusResponse>, Status> {
         let _slot = self.call()?;
-        answered(self.api.status().await, encode::status)
+        if request.get_ref().details {
+            answered(self.api.report().await, encode::report)
+        } else {
+            answered(self.api.status().await, encode::status)
+        }
+    }
+
+    async fn set_oplog_store(
+        &self,
+        request: Request<wire::SetOplogStoreRequest>,
+    ) -> Result<Response<wire::SetOplogStoreResponse>, Status> {
+        let _slot = self.call()?;
+        let mark = StoreMark::from_slice("mark", &request.get_ref().mark).map_err(invalid)?;
+        answered(self.api.set_oplog_store(mark).await, |()| wire::SetOplogStoreResponse {})
     }
 
     async fn explain_shard(

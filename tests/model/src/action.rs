@@ -269,7 +269,7 @@ impl fmt::Display for Message {
         match self {
             Self::Call(from, attempt, request) => {
                 let what = match request {
-                    Request::Register(_) => "registers".to_owned(),
+                    Request::Register(..) => "registers".to_owned(),
                     Request::Renew(renewal) => {
                         let claim = &renewal.claim;
                         format!("renews, claiming {} at revision {}", shards(&claim.shards), claim.applied)

@@ -39,6 +39,7 @@ impl State {
             zone: None,
             weight: Weight::default(),
             shard_count: None,
+            oplog_store: None,
         };
         let settings = Settings {
             handoff_grace: UNIT,
@@ -308,7 +309,7 @@ impl Process {
                 renewal.claim = self.claim(bug, renewal.claim);
                 Request::Renew(renewal)
             }
-            Request::Register(_) | Request::Deregister(_) => request,
+            Request::Register(..) | Request::Deregister(_) => request,
         }
     }
 

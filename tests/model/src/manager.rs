@@ -392,7 +392,7 @@ impl State {
     ) -> Stepped {
         let Some(manager) = self.managers[to].clone() else { return Ok(()) };
         let event = match request {
-            Request::Register(registration) => {
+            Request::Register(registration, extras) => {
                 let mut registration = registration.clone();
                 if protocol.bug == Some(Bug::AssumesPredecessorGone)
                     && let Some((_, earlier)) = self.store.state.named(&registration.name)
@@ -401,7 +401,7 @@ impl State {
                 }
                 let request = self.wait(to, Waits::Registration(from, attempt));
                 let key_hash = key_hash(registration.executor);
-                Event::Register { request, registration, key_hash, at_ms: 0 }
+                Event::Register { request, registration, extras: extras.clone(), key_hash, at_ms: 0 }
             }
             Request::Renew(renewal) => {
                 let follows = renewal.claim.manager == manager.leader.manager();

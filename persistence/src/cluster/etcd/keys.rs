@@ -19,6 +19,11 @@ impl Keys {
         format!("{}head", self.prefix)
     }
 
+    /// A key of its own: builds that do not know it would refuse another field in the head.
+    pub fn oplog_store(&self) -> String {
+        format!("{}oplog-store", self.prefix)
+    }
+
     /// The beginning of every chunk's key.
     pub fn chunks(&self) -> String {
         format!("{}shards/", self.prefix)

@@ -1,7 +1,7 @@
 //! Reads the whole state, page by page at one revision.
 
 use super::keys::Keys;
-use super::values::{corrupt, decode_chunk, decode_executor};
+use super::values::{corrupt, decode_chunk, decode_executor, decode_oplog_store};
 use super::wire::{Page, Seen, Wire};
 use crate::cluster::{Error, check_head};
 use leasehold_model::state::{ClusterState, Head, StateRows};
@@ -47,6 +47,8 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
         }
         let Some(executors) = pages(wire, false, seen.at).await? else { continue };
         let Some(chunks) = pages(wire, true, seen.at).await? else { continue };
+        let Page::Keys(oplog_store, _) = wire.oplog_store(seen.at).await? else { continue };
+        let oplog_store = oplog_store.first().map(|(key, value)| decode_oplog_store(key, value)).transpose()?;
         let is_stored = stored.is_some();
         let head = stored.map_or_else(
             || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) },
@@ -55,7 +57,7 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
         if !is_stored && let Some((key, _)) = executors.iter().chain(&chunks).next() {
             return Err(corrupt(&wire.keys.head(), format!("there is none, beside {key}")));
         }
-        return Ok((assemble(&wire.keys, head, executors, chunks)?, seen));
+        return Ok((assemble(&wire.keys, head, executors, chunks)?.with_oplog_store(oplog_store), seen));
     }
     Err(Error::Unavailable(format!("etcd: compacted under {MAX_BEGINNINGS} attempts to read the state")))
 }

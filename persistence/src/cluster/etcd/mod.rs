@@ -17,6 +17,7 @@ use super::{ClusterStore, Counters, Error, Write};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey, Limit};
 use async_trait::async_trait;
 use keys::Keys;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use load::not_ours;
@@ -264,7 +265,7 @@ impl EtcdClusterStore {
     }
 
     /// Begins `write` on top of what is known.
-    async fn begin(&self, inner: &mut Inner, write: &Write) -> Result<(), Error> {
+    async fn begin(&self, inner: &mut Inner, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
         self.settle(inner).await?;
         let found = inner.known.as_ref().map(|known| known.rows.revision);
         let found = match found {
@@ -285,7 +286,7 @@ impl EtcdClusterStore {
         inner.pending = Some(Pending {
             tag: write.tag,
             expected: write.expected,
-            planned: known.rows.plan(&self.wire.keys, write, inner.limits),
+            planned: known.rows.plan(&self.wire.keys, write, oplog_store, inner.limits),
             rows: (1 + changes.shards.len() + changes.executors.len() + changes.removed.len()) as u64,
             bytes: write.bytes(),
             landed: 0,
@@ -376,9 +377,13 @@ impl ClusterStore for EtcdClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
+        self.commit_with(write, None).await
+    }
+
+    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
         write.check()?;
         let mut inner = self.inner.lock().await;
-        let begun = self.begin(&mut inner, write).await;
+        let begun = self.begin(&mut inner, write, oplog_store).await;
         let stuck = match begun {
             Ok(()) => match self.drive(&mut inner).await {
                 Ok(()) => return Ok(()),

@@ -4,9 +4,10 @@
 //! Shards are stored in chunks: those of one chunk change together.
 
 use super::keys::Keys;
-use super::values::{HeadValue, encode, encode_chunk, encode_executor};
+use super::values::{HeadValue, encode, encode_chunk, encode_executor, encode_oplog_store};
 use crate::cluster::Write;
 use crate::etcd::Limit;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::rows::RowChange;
 use leasehold_model::state::{CHUNK, ClusterState, Executor, Head, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount};
@@ -131,8 +132,12 @@ impl Rows {
     ///
     /// # Panics
     /// When the write changes a shard that does not exist.
-    pub fn plan(&self, keys: &Keys, write: &Write, limits: Limits) -> Planned {
-        let (mut after, ops) = self.apply(keys, write);
+    pub fn plan(&self, keys: &Keys, write: &Write, oplog_store: Option<&OplogStoreRef>, limits: Limits) -> Planned {
+        let (mut after, mut ops) = self.apply(keys, write);
+        if let Some(store) = oplog_store {
+            // First, so that no executor is stored without the oplog store that it brought.
+            ops.insert(0, Op { key: keys.oplog_store(), value: Some(encode_oplog_store(store)) });
+        }
         if let Some(first) = &write.changes.first {
             (after.cluster, after.shard_count) = (first.cluster.clone(), first.shard_count);
         }

@@ -5,9 +5,10 @@
 
 use crate::cluster::Error;
 use leasehold_model::message::Weight;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{Executor, Head, Shard, ShardState};
 use leasehold_model::{
-    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, Ttl,
+    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, StoreMark, Ttl,
 };
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -122,6 +123,22 @@ impl HeadValue {
     pub fn head(&self) -> Head {
         Head { cluster: self.cluster.clone(), shard_count: self.shard_count, revision: self.revision }
     }
+}
+
+/// The value of `oplog-store`.
+#[derive(Serialize, Deserialize)]
+struct OplogStoreValue {
+    schema: u32,
+    mark: StoreMark,
+    location: String,
+}
+
+pub(super) fn encode_oplog_store(store: &OplogStoreRef) -> Vec<u8> {
+    encode(&OplogStoreValue { schema: SCHEMA, mark: store.mark(), location: store.location().to_owned() })
+}
+
+pub(super) fn decode_oplog_store(key: &str, bytes: &[u8]) -> Result<OplogStoreRef, Error> {
+    decode(key, bytes).map(|value: OplogStoreValue| OplogStoreRef::new(value.mark, &value.location))
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -199,6 +199,15 @@ impl Wire {
         // Every prefix ends with '/', and '0' is the byte after it.
         let end = format!("{}0", prefix.trim_end_matches('/'));
         let options = GetOptions::new().with_range(end).with_limit(limit).with_revision(revision);
+        self.get(from, options).await
+    }
+
+    /// The cluster's oplog store at `revision`: one key or none.
+    pub async fn oplog_store(&self, revision: i64) -> Result<Page, Error> {
+        self.get(self.keys.oplog_store(), GetOptions::new().with_revision(revision)).await
+    }
+
+    async fn get(&self, from: String, options: GetOptions) -> Result<Page, Error> {
         let answer = self.connection.call(|client| {
             let (from, options) = (from.clone(), options.clone());
             let mut client = client.kv_client().max_decoding_message_size(MAX_ANSWER);

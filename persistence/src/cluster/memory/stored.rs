@@ -1,6 +1,7 @@
 //! The rows of a store in memory.
 
 use crate::cluster::{Error, Write};
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor, Head, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount, ShardId};
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ pub(super) struct Stored {
     head: Option<(Head, u128)>,
     shards: BTreeMap<ShardId, Shard>,
     executors: BTreeMap<ExecutorId, Arc<Executor>>,
+    oplog_store: Option<OplogStoreRef>,
 }
 
 /// The tag of writes by others: no writer of ours mints it.
@@ -35,11 +37,12 @@ impl Stored {
         let shards = self.shards.iter().map(|(shard, row)| (*shard, *row));
         let executors = self.executors.iter().map(|(id, row)| (*id, Executor::clone(row)));
         ClusterState::from_rows(head.clone(), shards, executors)
+            .map(|state| state.with_oplog_store(self.oplog_store.clone()))
             .map_err(|broken| Error::Corrupt { place: "memory".into(), what: broken.to_string() })
     }
 
     /// Applies `write` if its condition holds; answers how many rows it changed.
-    pub fn apply(&mut self, write: &Write) -> Result<u64, Error> {
+    pub fn apply(&mut self, write: &Write, oplog_store: Option<OplogStoreRef>) -> Result<u64, Error> {
         let found = self.head().map_or(Revision(0), |head| head.revision);
         if found != write.expected {
             return Err(Error::Conflict { expected: write.expected, found });
@@ -49,6 +52,7 @@ impl Stored {
             Some((head, tag)) => (head.revision, *tag) = (write.next, write.tag),
             None => self.head = changes.first.clone().map(|head| (head, write.tag)),
         }
+        self.oplog_store = oplog_store.or(self.oplog_store.take());
         self.shards.extend(&changes.shards);
         self.executors.extend(changes.executors.iter().map(|(id, row)| (*id, Arc::clone(row))));
         changes.removed.iter().for_each(|id| {

@@ -5,6 +5,7 @@ use super::lock::Title;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
 use crate::cluster::{Error, Write};
 use futures::TryStreamExt;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, ShardCount};
 use sqlx::postgres::{PgConnection, PgRow};
@@ -19,7 +20,8 @@ pub(super) const REJOIN: &str = "UPDATE head SET writer = $3 WHERE id = $1 AND o
 /// condition is then asked of what that one has left (isolation level "read committed").
 const WRITE: &str = "\
 WITH condition AS ( \
-    UPDATE head SET revision = $5, tag = $6, shard_count = coalesce($7, shard_count) \
+    UPDATE head SET revision = $5, tag = $6, shard_count = coalesce($7, shard_count), \
+        oplog_mark = coalesce($24, oplog_mark), oplog_location = coalesce($25, oplog_location) \
     WHERE id = $1 AND owner = $2 AND writer = $3 AND revision = $4 RETURNING id \
 ), removed AS ( \
     DELETE FROM executors USING condition WHERE executors.cluster = condition.id AND executors.id = ANY($8) RETURNING 1 \
@@ -47,6 +49,7 @@ pub(super) async fn write(
     connection: &mut PgConnection,
     (title, writer): (Title, i64),
     write: &Write,
+    oplog_store: Option<&OplogStoreRef>,
 ) -> Result<u64, sqlx::Error> {
     let changes = &write.changes;
     let executors: Vec<_> = changes.executors.iter().collect();
@@ -85,6 +88,8 @@ pub(super) async fn write(
         .bind(states.iter().map(|(state, _)| *state).collect::<Vec<_>>())
         .bind(shards.iter().map(|(_, row)| row.state.executor().map(|it| it.to_string())).collect::<Vec<_>>())
         .bind(states.iter().map(|(_, since)| *since).collect::<Vec<_>>())
+        .bind(oplog_store.map(|store| store.mark().to_string()))
+        .bind(oplog_store.map(OplogStoreRef::location))
         // To the end of the answer, which comes after the commit; the row alone comes before it.
         .fetch_all(connection)
         .await?;
@@ -122,12 +127,10 @@ pub(super) async fn read_state(
     };
     let begin = raw_sql("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY").execute(&mut *connection).await;
     begin.map_err(unreadable("head"))?;
-    let heads = query("SELECT cluster, shard_count, revision, owner = $2 AS ours FROM head WHERE id = $1")
-        .bind(title.id)
-        .bind(title.owner)
-        .fetch_all(&mut *connection)
-        .await
-        .map_err(unreadable("head"))?;
+    let head =
+        "SELECT cluster, shard_count, revision, oplog_mark, oplog_location, owner = $2 AS ours FROM head WHERE id = $1";
+    let heads =
+        query(head).bind(title.id).bind(title.owner).fetch_all(&mut *connection).await.map_err(unreadable("head"))?;
     let ours = heads.first().map_or(Ok(false), |row| row.try_get::<bool, _>("ours")).map_err(unreadable("head"))?;
     if !ours {
         return Err(Error::NotOwner(format!("{place}: its row in table head is gone, or another manager's")));

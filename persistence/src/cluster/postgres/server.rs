@@ -105,6 +105,15 @@ impl Server {
 
     /// Makes the tables, unless they are there; refuses those of a newer build.
     pub async fn prepare(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        self.migrate(connection).await?;
+        for column in ["oplog_mark", "oplog_location"] {
+            let added = self.bounded(super::columns::add_text(connection, "head", column)).await;
+            added.map_err(|failed| self.refused(&failed))?;
+        }
+        Ok(())
+    }
+
+    async fn migrate(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let newest = self.bounded(newest_version(connection)).await;
         let newest = newest.map_err(|failed| self.refused(&failed))?;
         schema::refuse_newer(&self.place, newest, &MIGRATIONS)?;

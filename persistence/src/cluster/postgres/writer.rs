@@ -10,6 +10,7 @@ use super::rows;
 use super::server::Server;
 use crate::cluster::jobs::{Job, Worker};
 use crate::cluster::{Counters, Error, Write};
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::PgConnection;
@@ -148,12 +149,13 @@ impl Worker for Writer {
         Ok(stored.is_some_and(|stored| stored == tag.to_be_bytes()))
     }
 
-    async fn commit(&mut self, write: &Write) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error> {
         if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.server.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
         }
         let mut connection = self.connection().await?;
-        let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write)).await;
+        let written =
+            self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write, oplog_store)).await;
         let rows = self.keep(connection, written).map_err(|failed| of_commit(&self.server.place, &failed))?;
         if rows == 0 {
             return Err(self.refusal(write).await);

@@ -4,6 +4,7 @@ use super::error::unwritten;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
 use crate::cluster::{Error, Write};
 use futures::TryStreamExt;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor, Shard};
 use leasehold_model::{ClusterName, ExecutorId, ShardCount, ShardId};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
@@ -52,7 +53,7 @@ const COMMIT: &str = "commit";
 
 /// A whole write in one call, since each call goes to another thread and back. Immediate: a transaction that read first would be refused
 /// at once when it wants to write beside another writer.
-fn script(write: &Write) -> Script {
+fn script(write: &Write, oplog_store: Option<&OplogStoreRef>) -> Script {
     let changes = &write.changes;
     let mut script = Script { sql: QueryBuilder::new(""), about: Vec::new() };
     script.next(HEAD).push("BEGIN IMMEDIATE");
@@ -66,6 +67,10 @@ fn script(write: &Write) -> Script {
         sql.push(" WHERE id = 1 AND revision = ").push_bind(signed(write.expected.0));
     }
     script.next(HEAD).push(OR_FAIL);
+    if let Some(store) = oplog_store {
+        let sql = script.next(HEAD).push("UPDATE head SET oplog_mark = ").push_bind(store.mark().to_string());
+        sql.push(", oplog_location = ").push_bind(store.location().to_owned());
+    }
     let removed: Vec<_> = changes.removed.iter().collect();
     for ids in removed.chunks(ROWS_PER_STATEMENT) {
         let sql = script.next(EXECUTORS);
@@ -89,8 +94,12 @@ fn script(write: &Write) -> Script {
 }
 
 /// Writes everything, the condition first, and commits; answers how many rows. Whoever gets an error rolls back.
-pub(super) async fn write(connection: &mut SqliteConnection, write: &Write) -> Result<u64, Failed> {
-    let Script { mut sql, about } = script(write);
+pub(super) async fn write(
+    connection: &mut SqliteConnection,
+    write: &Write,
+    oplog_store: Option<&OplogStoreRef>,
+) -> Result<u64, Failed> {
+    let Script { mut sql, about } = script(write, oplog_store);
     let changes = &write.changes;
     let kept = changes.removed.len() + changes.executors.len() + changes.shards.len() <= KEPT_ROWS;
     // One result for each statement that was carried out.
@@ -186,6 +195,20 @@ impl Columns for SqliteRow {
     }
 }
 
+/// Adds the columns for the cluster's oplog store unless they are there. This is no migration: builds that do not know the columns
+/// ignore them, but would refuse a newer schema version.
+pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Result<(), sqlx::Error> {
+    // A table that is gone is reported by the load.
+    const LACKING: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'head' \
+        AND NOT EXISTS (SELECT 1 FROM pragma_table_info('head') WHERE name = 'oplog_mark')";
+    const ADD: &str = "BEGIN IMMEDIATE; ALTER TABLE head ADD COLUMN oplog_mark TEXT; \
+        ALTER TABLE head ADD COLUMN oplog_location TEXT; COMMIT";
+    if !query(LACKING).fetch_all(&mut *connection).await?.is_empty() {
+        sqlx::raw_sql(ADD).execute(connection).await?;
+    }
+    Ok(())
+}
+
 /// Reads the whole state. The caller has a transaction open, so that it is one state.
 pub(super) async fn read_state(
     connection: &mut SqliteConnection,
@@ -194,7 +217,9 @@ pub(super) async fn read_state(
     shard_count: ShardCount,
 ) -> Result<ClusterState, Error> {
     let unreadable = |table: &'static str| move |error| unwritten(&format!("{file}, {table}"), &error);
-    let heads = query("SELECT cluster, shard_count, revision FROM head").fetch_all(&mut *connection).await;
+    let heads = query("SELECT cluster, shard_count, revision, oplog_mark, oplog_location FROM head")
+        .fetch_all(&mut *connection)
+        .await;
     let heads = heads.map_err(unreadable(HEAD))?;
     let head = heads.first().map(|row| row as &dyn Columns);
     let mut state = StateReader::new(file, head, cluster, shard_count)?;

@@ -6,6 +6,7 @@ use super::{Options, rows};
 use crate::cluster::jobs::{self, Job, Reply};
 use crate::cluster::{Counters, Error, Write, schema};
 use futures::executor::block_on;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::migrate::Migrator;
@@ -90,7 +91,8 @@ impl Worker {
                 "{file}: the file system allows no write-ahead log (got {mode:?})"
             )));
         }
-        MIGRATIONS.run(connection).await.map_err(|error| schema::migration(&file, &error, unwritten))?;
+        MIGRATIONS.run(&mut *connection).await.map_err(|error| schema::migration(&file, &error, unwritten))?;
+        rows::add_oplog_columns(connection).await.map_err(|error| unwritten(&file, &error))?;
         // SQLite has opened the file by its name: make sure that it was the locked one.
         self.ownership.title().check()
     }
@@ -184,12 +186,12 @@ impl jobs::Worker for Worker {
         Ok(stored == tag.to_be_bytes())
     }
 
-    async fn commit(&mut self, write: &Write) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error> {
         // A file that was deleted would take the write and lose it.
         self.ownership.title().check()?;
         let file = self.file.clone();
         let connection = self.connection().await?;
-        let failed = match rows::write(connection, write).await {
+        let failed = match rows::write(connection, write, oplog_store).await {
             Ok(rows) => return Ok(rows),
             Err(failed) => failed,
         };

@@ -119,6 +119,7 @@ fn start(site: &Site, machine: &Machine) -> Actors {
             zone: None,
             weight: Weight::default(),
             shard_count: None,
+            oplog_store: None,
         },
         mint: Box::new(|| {
             let (executor, lease_key) = lease_key::fresh();

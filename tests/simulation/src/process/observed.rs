@@ -6,6 +6,7 @@ use crate::world::{Event, LEASE, World};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_actors::manager::ExecutorLinks;
+use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -66,11 +67,15 @@ impl<M> HeardManager<M> {
 #[async_trait]
 impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
+        self.register_with(registration, RegistrationExtras::default()).await
+    }
+
+    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
         let id = registration.executor;
         if self.ear == Ear::Executor {
             self.world.registers(registration.clone());
         }
-        let answer = self.granted(id, self.inner.register(registration).await);
+        let answer = self.granted(id, self.inner.register_with(registration, extras).await);
         if self.ear == Ear::Executor && answer.is_ok() {
             self.world.happen(Event::Registered(id));
         }

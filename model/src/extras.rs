@@ -1,0 +1,14 @@
+//! Optional parts of a registration. They travel beside [`Registration`](crate::message::Registration), whose fields are fixed.
+
+use crate::ids::ExecutorId;
+use crate::oplog_store::OplogStoreRef;
+
+/// What an executor may add to its registration. The default adds nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub struct RegistrationExtras {
+    /// The oplog store that it uses. An executor that names none is not checked.
+    pub oplog_store: Option<OplogStoreRef>,
+    /// The id that this process had before it lost its registration. Such a process takes the name from no other process.
+    pub previous_life: Option<ExecutorId>,
+}

@@ -1,0 +1,126 @@
+//! What `shard-manager status` shows: the leader's status, the managers, the members of their store, and who is missing.
+
+use crate::ids::{Address, ExecutorName};
+use crate::message::ClusterStatus;
+use crate::oplog_store::OplogStoreRef;
+use serde::Serialize;
+use std::time::Duration;
+
+/// How long a process that vanished without a clean stop is reported, unless it comes back.
+pub const MISSING_REPORTED_FOR: Duration = Duration::from_secs(15 * 60);
+
+/// A [`ClusterStatus`] with details. Whatever is wrong in the details is also among the status' troubles.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterReport {
+    /// The leader's status.
+    #[serde(flatten)]
+    pub status: ClusterStatus,
+    /// The oplog store that the cluster remembers.
+    pub oplog_store: Option<OplogStoreRef>,
+    /// Executors whose lease lapsed lately and whose name has not come back.
+    pub missing_executors: Vec<MissingExecutor>,
+    /// The managers, the leader first. Empty in local mode.
+    pub managers: Vec<ManagerStatus>,
+    /// The members of etcd. Empty in local mode.
+    pub store_members: Vec<StoreMember>,
+}
+
+impl From<ClusterStatus> for ClusterReport {
+    fn from(status: ClusterStatus) -> Self {
+        Self {
+            status,
+            oplog_store: None,
+            missing_executors: Vec::new(),
+            managers: Vec::new(),
+            store_members: Vec::new(),
+        }
+    }
+}
+
+impl ClusterReport {
+    /// Adds the managers, and a trouble for each missing one.
+    pub fn add_managers(&mut self, managers: Vec<ManagerStatus>) {
+        for ManagerStatus { address, .. } in managers.iter().filter(|it| it.role == ManagerRole::Missing) {
+            self.status.troubles.push(format!(
+                "manager {address} left the election without a clean stop: start it again, or check its connection to etcd"
+            ));
+        }
+        self.managers = managers;
+    }
+
+    /// Adds the members of etcd, and a trouble for each that does not serve.
+    pub fn add_store_members(&mut self, members: Vec<StoreMember>) {
+        self.status.troubles.extend(members.iter().filter_map(StoreMember::trouble));
+        self.store_members = members;
+    }
+}
+
+/// An executor that was removed because its lease lapsed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct MissingExecutor {
+    /// Its name.
+    pub name: ExecutorName,
+    /// Where it was.
+    pub address: Address,
+    /// Milliseconds since it was removed.
+    pub missing_ms: u64,
+}
+
+/// One manager process.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ManagerStatus {
+    /// Where it serves gRPC.
+    pub address: Address,
+    /// What it does.
+    pub role: ManagerRole,
+}
+
+/// What a manager does in the election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ManagerRole {
+    /// It leads.
+    Leader,
+    /// It waits to lead.
+    Standby,
+    /// It left the election lately, without a clean stop.
+    Missing,
+}
+
+/// One member of etcd.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct StoreMember {
+    /// Its name in etcd, if that is known.
+    pub name: Option<String>,
+    /// Its client URL.
+    pub endpoint: String,
+    /// How it answered.
+    pub state: MemberState,
+}
+
+/// How a member of etcd answered a linearizable read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberState {
+    /// It served the read.
+    Healthy,
+    /// It said that it has no leader.
+    NoLeader,
+    /// It did not answer in time, or answered with another error.
+    Unavailable,
+    /// It was not asked, because `store.url` does not name it.
+    Unchecked,
+}
+
+impl StoreMember {
+    /// What is wrong with this member, if anything.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        match self.state {
+            MemberState::Healthy | MemberState::Unchecked => None,
+            MemberState::NoLeader => Some(format!("etcd member {} has no leader", self.endpoint)),
+            MemberState::Unavailable => Some(format!("etcd member {} is unavailable", self.endpoint)),
+        }
+    }
+}

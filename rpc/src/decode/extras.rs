@@ -1,0 +1,73 @@
+//! The optional parts of a registration and of a status.
+
+use super::{Decoded, Path, at_most, millis};
+use crate::bounds::MAX_LIST;
+use crate::wire;
+use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::message::Registration;
+use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember};
+use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, StoreMark};
+use std::mem::take;
+
+/// `Register` with its optional parts.
+pub(crate) fn registration_with(wire: wire::RegisterRequest) -> Decoded<(Registration, RegistrationExtras)> {
+    let mut extras = RegistrationExtras::default();
+    extras.oplog_store = wire.oplog_store.as_ref().map(oplog_store).transpose()?;
+    let previous = wire.previous_executor_id.as_deref();
+    extras.previous_life = previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?;
+    Ok((super::registration(wire)?, extras))
+}
+
+fn oplog_store(wire: &wire::OplogStore) -> Decoded<OplogStoreRef> {
+    Ok(OplogStoreRef::new(StoreMark::from_slice("oplog_store.mark", &wire.mark)?, &wire.location))
+}
+
+/// The answer to `GetClusterStatus` with details.
+pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<ClusterReport> {
+    let store = wire.oplog_store.as_ref().map(oplog_store).transpose()?;
+    let missing = list("missing_executors", take(&mut wire.missing_executors), missing)?;
+    let managers = list("managers", take(&mut wire.managers), manager)?;
+    let members = list("store_members", take(&mut wire.store_members), |wire| Ok(member(wire)))?;
+    let mut report = ClusterReport::from(super::status(wire)?);
+    report.oplog_store = store;
+    report.missing_executors = missing;
+    report.managers = managers;
+    report.store_members = members;
+    Ok(report)
+}
+
+fn list<W, T>(field: &str, list: Vec<W>, decode: fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
+    at_most(field, list.len(), MAX_LIST)?;
+    list.into_iter().enumerate().map(|(at, wire)| decode(wire).within(&format!("{field}[{at}]"))).collect()
+}
+
+fn missing(wire: wire::MissingExecutor) -> Decoded<MissingExecutor> {
+    Ok(MissingExecutor {
+        name: ExecutorName::new(wire.name)?,
+        address: Address::new(wire.address)?,
+        missing_ms: millis("missing_ms", wire.missing_ms)?,
+    })
+}
+
+fn manager(wire: wire::ManagerStatus) -> Decoded<ManagerStatus> {
+    let role = match wire.role() {
+        wire::ManagerRole::Leader => ManagerRole::Leader,
+        wire::ManagerRole::Standby => ManagerRole::Standby,
+        wire::ManagerRole::Missing => ManagerRole::Missing,
+        wire::ManagerRole::Unspecified => {
+            return Err(InvalidValue::new("role", wire.role, "1 (leader), 2 (standby), 3 (missing)"));
+        }
+    };
+    Ok(ManagerStatus { address: Address::new(wire.address)?, role })
+}
+
+fn member(wire: wire::StoreMember) -> StoreMember {
+    let state = match wire.state() {
+        wire::MemberState::Healthy => MemberState::Healthy,
+        wire::MemberState::NoLeader => MemberState::NoLeader,
+        wire::MemberState::Unavailable => MemberState::Unavailable,
+        wire::MemberState::Unspecified => MemberState::Unchecked,
+    };
+    StoreMember { name: wire.name, endpoint: wire.endpoint, state }
+}

@@ -1,0 +1,54 @@
+//! The optional parts of a registration and of a status.
+
+use crate::wire;
+use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::message::Registration;
+use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember};
+
+/// `Register` with its optional parts.
+pub(crate) fn registration_with(registration: Registration, extras: &RegistrationExtras) -> wire::RegisterRequest {
+    wire::RegisterRequest {
+        oplog_store: extras.oplog_store.as_ref().map(oplog_store),
+        previous_executor_id: extras.previous_life.map(|id| id.as_bytes().to_vec()),
+        ..super::registration(registration)
+    }
+}
+
+fn oplog_store(store: &OplogStoreRef) -> wire::OplogStore {
+    wire::OplogStore { mark: store.mark().as_bytes().to_vec(), location: store.location().to_owned() }
+}
+
+/// The answer to `GetClusterStatus` with details.
+pub(crate) fn report(report: ClusterReport) -> wire::GetClusterStatusResponse {
+    wire::GetClusterStatusResponse {
+        oplog_store: report.oplog_store.as_ref().map(oplog_store),
+        missing_executors: report.missing_executors.into_iter().map(missing).collect(),
+        managers: report.managers.into_iter().map(manager).collect(),
+        store_members: report.store_members.into_iter().map(member).collect(),
+        ..super::status(report.status)
+    }
+}
+
+fn missing(MissingExecutor { name, address, missing_ms }: MissingExecutor) -> wire::MissingExecutor {
+    wire::MissingExecutor { name: name.into(), address: address.into(), missing_ms }
+}
+
+fn manager(manager: ManagerStatus) -> wire::ManagerStatus {
+    let role = match manager.role {
+        ManagerRole::Leader => wire::ManagerRole::Leader,
+        ManagerRole::Standby => wire::ManagerRole::Standby,
+        ManagerRole::Missing => wire::ManagerRole::Missing,
+    };
+    wire::ManagerStatus { address: manager.address.into(), role: role.into() }
+}
+
+fn member(member: StoreMember) -> wire::StoreMember {
+    let state = match member.state {
+        MemberState::Healthy => wire::MemberState::Healthy,
+        MemberState::NoLeader => wire::MemberState::NoLeader,
+        MemberState::Unavailable => wire::MemberState::Unavailable,
+        MemberState::Unchecked => wire::MemberState::Unspecified,
+    };
+    wire::StoreMember { name: member.name, endpoint: member.endpoint, state: state.into() }
+}
