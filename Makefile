@@ -83,6 +83,10 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 	$(CARGO) build --locked --bins --example zombie
 	target/debug/examples/zombie --rounds $(ROUNDS)
 
+.PHONY: protos
+protos: ## regenerate rpc/src/wire/leasehold.v1.rs after a change to rpc/proto
+	WRITE_GENERATED=1 $(CARGO) test --package leasehold-codegen
+
 mutants: tools ## break the deciding code one expression at a time; every survivor is a missing test; PACKAGE=model, actors, agents or persistence for one
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install cargo-mutants --locked
 	scripts/mutants.sh $(PACKAGE)

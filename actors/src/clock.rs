@@ -14,7 +14,8 @@ pub trait Clock: Send + Sync + 'static {
 
     /// What the wall clock shows, in milliseconds since 1970: for people to read, never to decide by.
     fn wall_ms(&self) -> i64 {
-        chrono::Utc::now().timestamp_millis()
+        let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        i64::try_from(since_1970.as_millis()).unwrap_or(i64::MAX)
     }
 }
 

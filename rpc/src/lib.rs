@@ -6,11 +6,12 @@
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`managers`] | several managers as one, of which at most one leads |
 //! | [`probe`] | what answers at an address that was meant for something else |
-//! | [`server`] | serve something that implements the traits, with health and reflection |
+//! | `server` | serve something that implements the traits, with health and reflection (feature `server`) |
 //! | [`status`] | the only home of refusal to status and back |
 //! | [`bounds`] | what a message may carry at most |
 //!
 //! Decoding is total (R8): every absent, zero, negative or giant value is refused with the path of its field.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports, reason = "a client uses half of each codec"))]
 
 pub mod api;
 #[cfg(feature = "baseline")]
@@ -25,6 +26,7 @@ pub mod fuzzing;
 mod guard;
 pub mod managers;
 pub mod probe;
+#[cfg(feature = "server")]
 pub mod server;
 pub mod status;
 mod wire;
@@ -33,4 +35,5 @@ mod wire;
 mod tests;
 
 /// The descriptors of package `leasehold.v1` as an encoded `google.protobuf.FileDescriptorSet`.
+#[cfg(feature = "server")]
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/leasehold.v1.bin"));
