@@ -1,5 +1,6 @@
 //! Lease keys (R36): how one is made, hashed and compared. Only the hash is ever stored or sent to an executor.
 
+use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
 use leasehold_model::{ExecutorId, LeaseKeyHash};
 use sha2::{Digest, Sha256};
@@ -10,6 +11,13 @@ use uuid::Uuid;
 #[must_use]
 pub fn fresh() -> (ExecutorId, LeaseKey) {
     (ExecutorId(Uuid::new_v4()), LeaseKey(rand::random()))
+}
+
+/// [`fresh`], as a `LeaseHolder` takes it.
+#[must_use]
+pub fn fresh_life() -> Life {
+    let (executor, lease_key) = fresh();
+    Life { executor, lease_key }
 }
 
 /// SHA-256 of `key`.

@@ -11,6 +11,7 @@ mod agent_recent;
 pub mod agent_type;
 pub mod archiver;
 mod ask;
+pub mod assembly;
 pub mod bridge;
 pub mod front;
 pub mod link;

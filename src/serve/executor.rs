@@ -6,27 +6,20 @@ use super::{aside, bind, limits, store_url};
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Operations};
-use actix::{Addr, AsyncContext, Context};
-use leasehold_actors::clock::{HolderClock, SharedClock};
-use leasehold_actors::holder::lease_holder::{
-    Crash, ExitWatch, HolderParts, LeaseHolder, Shutdown, spawn_on_own_thread,
-};
-use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::clock::HolderClock;
+use leasehold_actors::holder::lease_holder::Crash;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
-use leasehold_agents::agent::Surroundings;
 use leasehold_agents::agent_core::AgentLimits;
-use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
+use leasehold_agents::agent_host::{HostLimits, HostQueue};
 use leasehold_agents::agent_type::{AgentType, AgentTypes};
-use leasehold_agents::front::{Draining, ExecutorFront};
-use leasehold_agents::link::HostLink;
+use leasehold_agents::assembly::{Executor, ExecutorParts};
+use leasehold_agents::front::ExecutorFront;
 use leasehold_agents::message::Pulse;
-use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl};
+use leasehold_model::ExecutorName;
 use leasehold_model::fence::FenceKeeper;
-use leasehold_model::holder::{self, Life};
-use leasehold_model::message::LeaseKey;
-use leasehold_model::{ExecutorId, ExecutorName};
+use leasehold_model::holder;
 use leasehold_persistence::oplog::{self, Error as OplogError};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::channel::Dialer;
@@ -54,20 +47,11 @@ pub struct ExecutorProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
-    lease_holder: Addr<LeaseHolder>,
-    exit: ExitWatch,
-    draining: Draining,
+    actors: Executor,
     /// Why it cannot be called any more.
     unreachable: watch::Sender<Option<String>>,
     stop: watch::Sender<bool>,
     servers: Vec<JoinHandle<()>>,
-}
-
-/// The actors of one executor, and what the network side needs of them.
-struct Actors {
-    lease_holder: Addr<LeaseHolder>,
-    exit: ExitWatch,
-    front: Arc<ExecutorFront>,
 }
 
 impl ExecutorProcess {
@@ -94,8 +78,8 @@ impl ExecutorProcess {
         let opened = config.clone();
         let layers = aside(async move { open_oplogs(&opened).await }).await??;
         let mut registry = Registry::default();
-        let Actors { lease_holder, exit, front } = start_actors(config, identity, layers, (types, &mut registry))?;
-        let draining = front.draining.clone();
+        let actors = start_actors(config, identity, layers, (types, &mut registry))?;
+        let front = Arc::clone(&actors.front);
         let (stop, stopping) = watch::channel(false);
         let routes = http::operations(Operations { not_ready: not_ready(&front), registry });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
@@ -109,13 +93,13 @@ impl ExecutorProcess {
             serve("HTTP", http::serve(http_listener, routes, connections, told(stopping))),
         ];
         tracing::info!(executor = %name, %grpc, %http, "serving");
-        Ok(Self { name, grpc, http, lease_holder, exit, draining, unreachable, stop, servers })
+        Ok(Self { name, grpc, http, actors, unreachable, stop, servers })
     }
 
     /// How the executor ended by itself: it could not register, was superseded, lost an actor, or its gRPC listener died. Then it
     /// gives its shards back first: renewing what nobody can call would keep them from everybody.
     pub async fn ended(&self) -> holder::Exit {
-        let (mut exit, mut unreachable) = (self.exit.clone(), self.unreachable.subscribe());
+        let (mut exit, mut unreachable) = (self.actors.exit.clone(), self.unreachable.subscribe());
         let lost = async move {
             let lost = unreachable.wait_for(Option::is_some).await;
             lost.map(|why| why.clone().unwrap_or_default())
@@ -124,7 +108,7 @@ impl ExecutorProcess {
             end = exit.ended() => end,
             // Its sender lives as long as `self`.
             Ok(why) = lost => {
-                self.give_back().await;
+                self.actors.shut_down().await;
                 holder::Exit { code: 1, why: format!("{why}; its shards were given back") }
             }
         }
@@ -133,22 +117,14 @@ impl ExecutorProcess {
     /// R37: admits nothing new, lets running invocations finish within the grace, deregisters, closes the ports. Safe to drop:
     /// then it goes on by itself.
     pub async fn shut_down(self) -> holder::Exit {
-        let end = self.give_back().await;
+        let end = self.actors.shut_down().await;
         self.close().await;
         end
     }
 
-    /// Asked for again, it goes on: the `LeaseHolder` takes a second [`Shutdown`] for the wish to end at once.
-    async fn give_back(&self) -> holder::Exit {
-        if self.draining.begin() {
-            self.lease_holder.do_send(Shutdown);
-        }
-        self.exit.clone().ended().await
-    }
-
     /// Ends as a crash would: nothing is drained, nothing is given back. For `dev` and for tests; connections end with the runtime.
     pub fn crash(self) {
-        self.lease_holder.do_send(Crash);
+        self.actors.holder.do_send(Crash);
     }
 
     /// Closes the ports.
@@ -282,83 +258,35 @@ fn which_store(url: &StorageUrl) -> u64 {
     known.map_or(0, |known| xxh3_64(known.as_bytes()) >> 16)
 }
 
-/// `AgentHost` and `LeaseHolder` know each other: the host's address exists before the host does.
+/// Starts the actors with the real clock and network.
 fn start_actors(
     config: &ExecutorConfig,
     identity: holder::Identity,
     layers: Layers,
     (types, registry): (AgentTypes, &mut Registry),
-) -> Result<Actors, Failure> {
-    let clock: SharedClock = Arc::new(HolderClock);
-    let keeper = FenceKeeper::new();
-    let fence = keeper.fence();
-    let first = lease_key::fresh();
-    let life = CurrentLife::new(first.0);
-    let pulse = Arc::new(Pulse { store: which_store(&config.oplog.url), ..Pulse::default() });
-    let metrics = ExecutorMetrics::register(registry);
-    let name = identity.name.clone();
-    let context = Context::<AgentHost>::new();
-    let host = context.address();
-    let parts = HolderParts {
+) -> Result<Executor, Failure> {
+    let parts = ExecutorParts {
         settings: holder_settings(config),
         identity,
-        mint: Box::new(mint(first)),
+        mint: Box::new(lease_key::fresh_life),
+        wrap_host: Box::new(|host| host),
         seed: rand::random(),
-        keeper,
-        clock: Arc::clone(&clock),
-        current: life.clone(),
-        host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
-        metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
+        keeper: FenceKeeper::new(),
+        life: CurrentLife::default(),
+        clock: Arc::new(HolderClock),
+        types,
+        store: layers.store,
+        archiver: layers.archiver,
+        pulse: Arc::new(Pulse { store: which_store(&config.oplog.url), ..Pulse::default() }),
+        limits: host_limits(config),
+        queue: HostQueue::new(config.limits.calls as usize),
     };
     let managers = config.executor.managers.clone();
     // The lease holder bounds each attempt by the lease it has (R13); this only has to be longer.
     let dial = move || Managers::dial(Dialer::tcp(), &managers).deadline(ATTEMPT_MOST);
-    let (lease_holder, exit) = spawn_on_own_thread(parts, move || Arc::new(dial()))
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))?;
-    let limits = host_limits(config);
-    let around = Surroundings {
-        fence: fence.clone(),
-        clock: Arc::clone(&clock),
-        store: layers.store,
-        archiver: layers.archiver,
-        store_timeout: limits.store_timeout,
-        metrics: metrics.clone(),
-        pulse,
-    };
-    let fenced = lease_holder.clone().recipient();
-    context.run(AgentHost::new(HostParts {
-        name: name.clone(),
-        life: life.clone(),
-        around,
-        types: types.clone(),
-        fenced,
-        limits,
-    }));
-    let front = ExecutorFront {
-        name,
-        life,
-        fence,
-        clock,
-        types,
-        host: host.clone().recipient(),
-        delete: host.clone().recipient(),
-        queue: HostQueue::new(config.limits.calls as usize),
-        list: host.recipient(),
-        assign: lease_holder.clone().recipient(),
-        inspect: lease_holder.clone().recipient(),
-        draining: Draining::default(),
-        metrics,
-    };
-    Ok(Actors { lease_holder, exit, front: Arc::new(front) })
-}
-
-/// The first life is `first`, every later one fresh.
-fn mint(first: (ExecutorId, LeaseKey)) -> impl FnMut() -> Life {
-    let mut first = Some(first);
-    move || {
-        let (executor, lease_key) = first.take().unwrap_or_else(lease_key::fresh);
-        Life { executor, lease_key }
-    }
+    parts
+        .start(registry, move || Arc::new(dial()))
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))
 }
 
 fn holder_settings(config: &ExecutorConfig) -> holder::Settings {

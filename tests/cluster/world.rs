@@ -2,23 +2,19 @@
 
 use crate::checker::Checker;
 use crate::network::{CALLER, MANAGER, Network, Seat, Way};
-use actix::{Addr, AsyncContext, Context};
+use actix::Addr;
 use leasehold::agents::{AgentTypes, shipped};
 use leasehold::router::{Router, RouterSettings};
-use leasehold_actors::clock::{Clock, SharedClock, VirtualClock, WallClock};
-use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
-use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::clock::{Clock, VirtualClock, WallClock};
+use leasehold_actors::holder::lease_holder::{ExitWatch, LeaseHolder, Shutdown};
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
 use leasehold_actors::manager::{self, ManagerMetrics, Running};
-use leasehold_agents::agent::Surroundings;
-use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
-use leasehold_agents::front::{Draining, ExecutorFront};
-use leasehold_agents::link::HostLink;
-use leasehold_agents::message::Pulse;
-use leasehold_agents::metrics::ExecutorMetrics;
+use leasehold_agents::agent_host::{HostLimits, HostQueue};
+use leasehold_agents::assembly::{Executor, ExecutorParts};
+use leasehold_agents::front::Draining;
 use leasehold_model::fence::{Fence, FenceKeeper};
-use leasehold_model::holder::{self, Life};
+use leasehold_model::holder;
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::{Invocation, InvocationAnswer, Weight};
 use leasehold_model::state::{ClusterState, ShardState};
@@ -253,68 +249,28 @@ impl World {
     pub fn executor(self: &Rc<Self>, name: &str, port: u16, ppm: i64) -> Rc<Node> {
         let address = Address::new(format!("10.0.0.1:{port}")).unwrap();
         let clock = SkewedClock::new(ppm);
-        let shared: SharedClock = Arc::new(clock.clone());
-        let keeper = FenceKeeper::new();
-        let (fence, pulse) = (keeper.fence(), Arc::new(Pulse::default()));
-        let life = CurrentLife::new(ExecutorId::from_u128(1));
-        let mut registry = Registry::default();
-        let metrics = ExecutorMetrics::register(&mut registry);
-        let context = Context::<AgentHost>::new();
-        let host = context.address();
-        let parts = HolderParts {
+        let oplogs = Arc::new(self.oplogs.handle());
+        let parts = ExecutorParts {
             settings: self.holder_settings(),
             identity: identity(name, &address),
-            mint: Box::new(|| {
-                let (executor, lease_key) = lease_key::fresh();
-                Life { executor, lease_key }
-            }),
+            mint: Box::new(lease_key::fresh_life),
+            wrap_host: Box::new(|host| host),
             seed: u64::from(port),
-            keeper,
-            clock: Arc::clone(&shared),
-            current: life.clone(),
-            host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
-            metrics: LeaseMetrics::register(&mut registry, fence.clone(), Arc::clone(&shared)),
-        };
-        let (holder, exit) = LeaseHolder::new(parts, Arc::new(self.network.managers(name, self.terms.seats)));
-        let lease_holder = holder.launch();
-        let oplogs = Arc::new(self.oplogs.handle());
-        let limits = HostLimits::default();
-        let around = Surroundings {
-            fence: fence.clone(),
-            clock: Arc::clone(&shared),
+            keeper: FenceKeeper::new(),
+            life: CurrentLife::default(),
+            clock: Arc::new(clock.clone()),
+            types: AgentTypes::new(shipped()),
             store: Arc::clone(&oplogs) as _,
             archiver: None,
-            store_timeout: limits.store_timeout,
-            metrics: metrics.clone(),
-            pulse,
-        };
-        let types = AgentTypes::new(shipped());
-        let executor_name = ExecutorName::new(name).unwrap();
-        context.run(AgentHost::new(HostParts {
-            name: executor_name.clone(),
-            life: life.clone(),
-            around,
-            types: types.clone(),
-            fenced: lease_holder.clone().recipient(),
-            limits,
-        }));
-        let draining = Draining::default();
-        let front = ExecutorFront {
-            name: executor_name,
-            life: life.clone(),
-            fence: fence.clone(),
-            clock: shared,
-            types,
-            host: host.clone().recipient(),
-            delete: host.clone().recipient(),
+            pulse: Arc::default(),
+            limits: HostLimits::default(),
             queue: HostQueue::default(),
-            list: host.recipient(),
-            assign: lease_holder.clone().recipient(),
-            inspect: lease_holder.clone().recipient(),
-            draining: draining.clone(),
-            metrics,
         };
-        self.network.place(&address, name, Arc::new(front));
+        let managers = Arc::new(self.network.managers(name, self.terms.seats));
+        let Executor { holder: lease_holder, exit, front } =
+            parts.start_on_this_thread(&mut Registry::default(), managers);
+        let (fence, life, draining) = (front.fence.clone(), front.life.clone(), front.draining.clone());
+        self.network.place(&address, name, front);
         let name = name.to_owned();
         let node = Rc::new(Node { name, address, clock, fence, life, exit, oplogs, lease_holder, draining });
         self.checker.add(&node);

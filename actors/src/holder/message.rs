@@ -68,6 +68,13 @@ pub struct Inspect;
 #[derive(Debug, Clone)]
 pub struct CurrentLife(Arc<RwLock<ExecutorId>>);
 
+impl Default for CurrentLife {
+    /// The nil id, which the `LeaseHolder` replaces when it is made.
+    fn default() -> Self {
+        Self::new(ExecutorId(uuid::Uuid::nil()))
+    }
+}
+
 impl CurrentLife {
     /// Begins with `life`.
     #[must_use]

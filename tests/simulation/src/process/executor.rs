@@ -7,22 +7,15 @@ use crate::bugs::{self, Around};
 use crate::net::{self, address, dialer};
 use crate::storage::{Connection, SimOplogs};
 use crate::world::{ALLOWANCE_PPM, Process, SHARDS};
-use actix::{Addr, AsyncContext, Context};
 use leasehold::agents::{AgentType, AgentTypes};
-use leasehold_actors::clock::SharedClock;
-use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown};
-use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::lease_key;
-use leasehold_agents::agent::Surroundings;
 use leasehold_agents::agent_core::AgentLimits;
-use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue};
-use leasehold_agents::front::{Draining, ExecutorFront};
-use leasehold_agents::link::HostLink;
-use leasehold_agents::message::Pulse;
-use leasehold_agents::metrics::ExecutorMetrics;
+use leasehold_agents::agent_host::{HostLimits, HostQueue};
+use leasehold_agents::assembly::{Executor, ExecutorParts};
+use leasehold_agents::front::ExecutorFront;
 use leasehold_model::fence::FenceKeeper;
-use leasehold_model::holder::{self, Life};
+use leasehold_model::holder;
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::Weight;
 use leasehold_model::{ExecutorName, ShardCount};
@@ -36,13 +29,6 @@ use std::time::Duration;
 /// How long running invocations may take when a shard is given up: shorter than callers wait, who then hear how it ended.
 const GRACE: Duration = Duration::from_millis(150);
 
-/// The actors of one process.
-struct Actors {
-    holder: Addr<LeaseHolder>,
-    exit: ExitWatch,
-    front: Arc<ExecutorFront>,
-}
-
 /// Lives until it ends by itself or is told to stop; then it waits for its machine to take it away.
 pub async fn run(site: Site, machine: Arc<Machine>) {
     let mut actors = start(&site, &machine);
@@ -51,11 +37,7 @@ pub async fn run(site: Site, machine: Arc<Machine>) {
     let end = tokio::select! {
         biased;
         end = actors.exit.ended() => end,
-        () = told(orders, |orders| orders.stop) => {
-            actors.front.draining.begin();
-            actors.holder.do_send(Shutdown);
-            actors.exit.ended().await
-        }
+        () = told(orders, |orders| orders.stop) => actors.shut_down().await,
     };
     serving.abort();
     site.world.says_ended(&machine.host, format!("code {}: {}", end.code, end.why));
@@ -97,74 +79,37 @@ fn host_limits() -> HostLimits {
     }
 }
 
-fn start(site: &Site, machine: &Machine) -> Actors {
+fn start(site: &Site, machine: &Machine) -> Executor {
     let forgets = bugs::is(Around::ExecutorForgetsSleep);
     let clock = if forgets { machine.clock.sleepless() } else { machine.clock.clone() };
-    let keeper = FenceKeeper::new();
-    let (fence, pulse) = (keeper.fence(), Arc::new(Pulse::default()));
-    let life = CurrentLife::new(lease_key::fresh().0);
-    let process = site.world.begin(machine, clock.clone(), fence.clone(), life.clone());
-    let clock: SharedClock = Arc::new(clock);
-    let mut registry = Registry::default();
-    let metrics = ExecutorMetrics::register(&mut registry);
+    let (keeper, life) = (FenceKeeper::new(), CurrentLife::default());
+    let process = site.world.begin(machine, clock.clone(), keeper.fence(), life.clone());
     let name = ExecutorName::new(crate::world::lock(&machine.name).as_str()).expect("a plain name");
-    let context = Context::<AgentHost>::new();
-    let host = context.address();
-    let parts = HolderParts {
+    let parts = ExecutorParts {
         settings: holder_settings(),
         identity: holder::Identity {
             cluster: cluster(),
-            name: name.clone(),
+            name,
             address: address(&machine.host),
             zone: None,
             weight: Weight::default(),
             shard_count: None,
             oplog_store: None,
         },
-        mint: Box::new(|| {
-            let (executor, lease_key) = lease_key::fresh();
-            Life { executor, lease_key }
-        }),
+        mint: Box::new(lease_key::fresh_life),
+        wrap_host: Box::new(|host| host),
         seed: rand::random(),
         keeper,
-        clock: Arc::clone(&clock),
-        current: life.clone(),
-        host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
-        metrics: LeaseMetrics::register(&mut registry, fence.clone(), Arc::clone(&clock)),
-    };
-    let (holder, exit) = LeaseHolder::new(parts, managers(site, machine));
-    let holder = holder.launch();
-    let limits = host_limits();
-    let store = Arc::new(SimOplogs::new(Connection::new(&site.storage, &machine.host), Arc::clone(&process)));
-    let (store_timeout, shared) = (limits.store_timeout, metrics.clone());
-    let around =
-        Surroundings { fence: fence.clone(), clock, store, archiver: None, store_timeout, metrics: shared, pulse };
-    let types = types(site, process);
-    let (clock, fenced) = (Arc::clone(&around.clock), holder.clone().recipient());
-    context.run(AgentHost::new(HostParts {
-        name: name.clone(),
-        life: life.clone(),
-        around,
-        types: types.clone(),
-        fenced,
-        limits,
-    }));
-    let front = ExecutorFront {
-        name,
         life,
-        fence,
-        clock,
-        types,
-        host: host.clone().recipient(),
-        delete: host.clone().recipient(),
+        clock: Arc::new(clock),
+        types: types(site, Arc::clone(&process)),
+        store: Arc::new(SimOplogs::new(Connection::new(&site.storage, &machine.host), process)),
+        archiver: None,
+        pulse: Arc::default(),
+        limits: host_limits(),
         queue: HostQueue::default(),
-        list: host.recipient(),
-        assign: holder.clone().recipient(),
-        inspect: holder.clone().recipient(),
-        draining: Draining::default(),
-        metrics,
     };
-    Actors { holder, exit, front: Arc::new(front) }
+    parts.start_on_this_thread(&mut Registry::default(), managers(site, machine))
 }
 
 fn types(site: &Site, process: Arc<Process>) -> AgentTypes {
