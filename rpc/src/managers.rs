@@ -140,6 +140,12 @@ impl Managers {
         self
     }
 
+    /// The same for a caller that times each call itself, as the `LeaseHolder` does. A dropped call counts as not answered.
+    #[must_use]
+    pub const fn without_deadline(self) -> Self {
+        self.deadline(Duration::MAX)
+    }
+
     /// How many are configured.
     #[must_use]
     pub const fn count(&self) -> usize {
@@ -239,15 +245,16 @@ impl Managers {
         &self,
         mut manager: Asked,
         trail: &mut Trail,
-        until: Instant,
+        share: Duration,
         call: &(impl Fn(Manager) -> F + Sync),
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
+        let began = Instant::now();
         loop {
             trail.asked.push(manager.address.clone());
-            let within = until.saturating_duration_since(Instant::now());
+            let within = share.saturating_sub(began.elapsed());
             let waiting = Waiting { managers: self, asked: Some(&manager) };
             let answer = manager.link.ask(within, call).await;
             waiting.over();
@@ -280,15 +287,14 @@ impl Managers {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let until = Instant::now() + self.deadline;
+        let began = Instant::now();
         let mut trail = Trail::default();
         let mut manager = self.next(&trail).expect("nobody was asked yet");
         loop {
-            let now = Instant::now();
-            let share = until.saturating_duration_since(now) / u32::try_from(shares).unwrap_or(u32::MAX);
-            let answer = self.follow(manager, &mut trail, now + share, &call).await;
+            let share = self.deadline.saturating_sub(began.elapsed()) / u32::try_from(shares).unwrap_or(u32::MAX);
+            let answer = self.follow(manager, &mut trail, share, &call).await;
             shares = shares.saturating_sub(1).max(1);
-            if !answer.as_ref().is_err_and(&goes_on) || Instant::now() >= until {
+            if !answer.as_ref().is_err_and(&goes_on) || began.elapsed() >= self.deadline {
                 return answer;
             }
             let Some(next) = self.next(&trail) else { return answer };

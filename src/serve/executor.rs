@@ -31,13 +31,9 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use xxhash_rust::xxh3::xxh3_64;
-
-/// Longer than an attempt to renew the longest lease of all, 24 h, may take: a sixth of it.
-const ATTEMPT_MOST: Duration = Duration::from_secs(5 * 60 * 60);
 
 /// An executor that serves, or tries to register.
 pub struct ExecutorProcess {
@@ -282,8 +278,7 @@ fn start_actors(
         queue: HostQueue::new(config.limits.calls as usize),
     };
     let managers = config.executor.managers.clone();
-    // The lease holder bounds each attempt by the lease it has (R13); this only has to be longer.
-    let dial = move || Managers::dial(Dialer::tcp(), &managers).deadline(ATTEMPT_MOST);
+    let dial = move || Managers::dial(Dialer::tcp(), &managers).without_deadline();
     parts
         .start(registry, move || Arc::new(dial()))
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))

@@ -120,8 +120,7 @@ fn types(site: &Site, process: Arc<Process>) -> AgentTypes {
 
 fn managers(site: &Site, machine: &Machine) -> Arc<HeardManager<Managers>> {
     let addresses: Vec<_> = site.managers.iter().map(|host| address(host)).collect();
-    // The lease holder bounds each attempt by the lease it has; this only has to be longer.
-    let inner = Managers::dial(dialer(), &addresses).deadline(Duration::from_secs(60));
+    let inner = Managers::dial(dialer(), &addresses).without_deadline();
     let (host, clock, world) = (machine.host.clone(), machine.clock.clone(), Arc::clone(&site.world));
     let orders = machine.orders.subscribe();
     Arc::new(HeardManager { inner, ear: Ear::Executor, host, clock, orders, world })
