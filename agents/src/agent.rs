@@ -3,14 +3,15 @@
 //! It decides nothing: [`AgentCore`] does. It calls the store, each call under a deadline, one at a time, and brings the
 //! outcome back as an event.
 //!
-//! *Limits*: the queue of [`super::agent_core::AgentLimits`]; the host hands it no more than that.
+//! *Limits*: the queue of [`super::agent_core::AgentLimits`]. A call in its mailbox still has its place in the `HostQueue`.
 //! *Stop*: only when told, so that nothing sent to it is lost unseen. *Panic* (in an agent type's code): in the binaries
 //! the process aborts. In a library the actor is dropped: callers are answered `Unknown` because their replies are
 //! dropped, the `AgentHost` hears [`AgentStopped`] from the drop, and a fresh `Agent` starts from the oplog: no half state is left.
 
-use super::agent_core::{AgentCore, Effect, Event, Identity, Job, JobId, Moment, Reply, Work};
+use super::agent_core::{AgentCore, Effect, Event, Identity, JobId, Moment, Reply};
 use super::agent_type::{Admission, Durability, Question, Undecided};
 use super::archiver::Archiver;
+use super::ask::Ask;
 use super::message::{AgentFenced, AgentStopped, Pulse};
 use super::metrics::ExecutorMetrics;
 use super::oplog_health::{Line, StoreCall};
@@ -20,7 +21,7 @@ use actix::{
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::planted::{self, Bug};
 use leasehold_model::fence::{Admitted, Closed, Fence};
-use leasehold_model::{AgentId, CallError, ShardEpoch, ShardId, Tick};
+use leasehold_model::{AgentId, CallError, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::layers::Upto;
 use leasehold_persistence::oplog::{Append, EntryIndex, Error};
@@ -32,18 +33,6 @@ use tokio::sync::oneshot;
 
 /// Where an answer goes. Dropped unanswered it means that nobody knows.
 pub type ReplyTo = oneshot::Sender<Result<Reply, CallError>>;
-
-/// `AgentHost` to `Agent`: do this after what was asked before.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Run {
-    /// What.
-    pub work: Work,
-    /// Not begun later than this.
-    pub until: Tick,
-    /// Where the answer goes.
-    pub reply: ReplyTo,
-}
 
 /// `AgentHost` to `Agent`: end. Answered by [`AgentStopped`].
 #[derive(Debug, Clone, Copy, Message)]
@@ -138,7 +127,6 @@ pub struct Agent {
     around: Surroundings,
     fenced: Recipient<AgentFenced>,
     replies: HashMap<JobId, ReplyTo>,
-    last_job: JobId,
     /// What is being asked outside.
     consultation: Option<SpawnHandle>,
     obituary: Obituary,
@@ -155,9 +143,9 @@ impl Agent {
         obituary: Obituary,
     ) -> Self {
         let admitted = Admitted { shard: identity.shard, epoch: identity.writer.epoch };
-        let (replies, last_job, consultation) = (HashMap::new(), 0, None);
+        let (replies, consultation) = (HashMap::new(), None);
         let durability = Durability::Durable;
-        Self { core, identity, durability, admitted, around, fenced, replies, last_job, consultation, obituary }
+        Self { core, identity, durability, admitted, around, fenced, replies, consultation, obituary }
     }
 
     /// Says into which layer its entries go, if not into the primary one.
@@ -365,13 +353,13 @@ impl Actor for Agent {
     type Context = Context<Self>;
 }
 
-impl Handler<Run> for Agent {
+impl Handler<Ask> for Agent {
     type Result = ();
 
-    fn handle(&mut self, run: Run, ctx: &mut Self::Context) {
-        self.last_job += 1;
-        self.replies.insert(self.last_job, run.reply);
-        self.happen(Event::Asked(Job { id: self.last_job, work: run.work, until: run.until }), ctx);
+    fn handle(&mut self, Ask { job, reply, place, .. }: Ask, ctx: &mut Self::Context) {
+        drop(place);
+        self.replies.insert(job.id, reply);
+        self.happen(Event::Asked(job), ctx);
     }
 }
 

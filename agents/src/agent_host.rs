@@ -1,6 +1,6 @@
 //! `AgentHost`: owns which agents run on this executor; one [`Agent`] each. Spawned by the executor process, one per process.
 //!
-//! It sends `Run`, [`Stop`] and `Leave` to agents, [`Fenced`] and `Cleared` to the `LeaseHolder`. It never decides ownership: the fence
+//! It sends `Ask`, [`Stop`] and `Leave` to agents, [`Fenced`] and `Cleared` to the `LeaseHolder`. It never decides ownership: the fence
 //! and the `LeaseHolder`'s `Sweep` and `Recover` do.
 //!
 //! *Limits*: [`HostLimits`]. When all places are taken the agent that was idle longest is suspended; when none is idle the
@@ -11,7 +11,7 @@
 //! process part. It is never restarted.
 
 use super::agent::{Agent, Obituary, Stop, Surroundings};
-use super::agent_core::{AgentCore, Identity, Reply, Work};
+use super::agent_core::{AgentCore, Identity, Job, JobId, Reply, Work};
 use super::agent_type::{AgentType, AgentTypes, Durability};
 use super::ask::{Answered, Ask};
 use super::message::{AgentFenced, AgentStopped};
@@ -66,9 +66,6 @@ pub struct Open {
     /// Its shard and the epoch that the `Recover` named.
     pub held: Admitted,
 }
-
-/// Whether something was handed on; if not, it comes back with the reason.
-type Handed = Result<(), Box<(Ask, Refusal)>>;
 
 /// What a host is made of.
 pub struct HostParts {
@@ -139,6 +136,7 @@ pub struct AgentHost {
     leaving: usize,
     last_instance: u64,
     last_idle: u64,
+    last_job: JobId,
 }
 
 impl AgentHost {
@@ -163,6 +161,7 @@ impl AgentHost {
             leaving: 0,
             last_instance: 0,
             last_idle: 0,
+            last_job: 0,
         }
     }
 
@@ -189,27 +188,24 @@ impl AgentHost {
 
     // --- Asking ---
 
-    /// Hands `ask` to the agent, starting it if need be, or answers it with a refusal.
-    fn ask(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) {
-        if let Err(turned_away) = self.try_ask(agent, ask, ctx) {
-            let (ask, refusal) = *turned_away;
-            ask.refuse(refusal);
-        }
+    fn job(&mut self, work: Work, until: Tick) -> Job {
+        self.last_job += 1;
+        Job { id: self.last_job, work, until }
     }
 
-    fn try_ask(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) -> Handed {
+    /// Hands `ask` to the agent, starting it if need be, or answers it with a refusal.
+    fn ask(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) {
         if let Some((admitted, recorded)) = self.latched.get(agent) {
             if *admitted == ask.admitted {
                 let refusal = Refusal::EpochFenced { held: admitted.epoch, recorded: *recorded };
-                return Err(Box::new((ask, refusal)));
+                return ask.refuse(refusal);
             }
             self.latched.remove(agent);
         }
         if self.deleted.get(agent) == Some(&ask.admitted) {
-            match ask.run.work {
+            match ask.job.work {
                 Work::Open => {
-                    ask.done();
-                    return Ok(());
+                    return ask.done();
                 }
                 Work::Invoke { .. } => drop(self.deleted.remove(agent)),
                 Work::Delete => {}
@@ -227,7 +223,7 @@ impl AgentHost {
     }
 
     /// Keeps `ask` for the incarnation after the present one.
-    fn park(&mut self, agent: &AgentId, ask: Ask) -> Handed {
+    fn park(&mut self, agent: &AgentId, ask: Ask) {
         let limit = self.parts.limits.agent.queue;
         let slot = self.slots.get_mut(agent).expect("the caller has just seen the slot");
         // The shard came back under another epoch before this incarnation was told to go.
@@ -236,23 +232,22 @@ impl AgentHost {
             slot.standing = Standing::Stopping;
         }
         if slot.parked.len() >= limit {
-            return Err(Box::new((ask, overloaded(format!("agent {agent}, which is ending"), limit, limit))));
+            return ask.refuse(overloaded(format!("agent {agent}, which is ending"), limit, limit));
         }
-        slot.parked.push(ask);
+        slot.parked.push(Ask { place: None, ..ask });
         self.settle(agent);
-        Ok(())
     }
 
-    fn start(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) -> Handed {
+    fn start(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) {
         let Some(kind) = self.parts.types.find(agent.kind()).cloned() else {
-            return Err(Box::new((ask, Refusal::UnknownMethod { what: format!("agent type {}", agent.kind()) })));
+            return ask.refuse(Refusal::UnknownMethod { what: format!("agent type {}", agent.kind()) });
         };
-        if let Err(full) = self.make_room(ask.run.work == Work::Open) {
-            return Err(Box::new((ask, full)));
+        if let Err(full) = self.make_room(ask.job.work == Work::Open) {
+            return ask.refuse(full);
         }
         let slot = self.spawn(agent, kind, ask.admitted, ctx);
         self.slots.insert(agent.clone(), slot);
-        self.give(agent, ask)
+        self.give(agent, ask);
     }
 
     fn spawn(
@@ -296,22 +291,14 @@ impl AgentHost {
         }
     }
 
-    /// Hands `ask` to the live agent.
-    fn give(&mut self, agent: &AgentId, ask: Ask) -> Handed {
+    /// Hands `ask` to the live agent, which refuses it if its queue is full.
+    fn give(&mut self, agent: &AgentId, ask: Ask) {
         let slot = self.slots.get_mut(agent).expect("the caller has just seen or made the slot");
-        let limit = self.parts.limits.agent.queue;
-        // One runs, `limit` wait. As many may ask again under their keys: the agent knows whom it has an answer or a place for.
-        let most = if ask.run.work.key().is_some() { 2 * limit } else { limit };
-        if slot.outstanding > most {
-            let used = slot.outstanding;
-            return Err(Box::new((ask, overloaded(format!("queue of agent {agent}"), used, limit))));
-        }
-        ask.given.set(Some((slot.instance, self.parts.around.clock.now())));
-        // Bounded by the lines above: `do_send` asks no mailbox for its capacity.
-        slot.addr.do_send(ask.run);
+        ask.given.get_or_init(|| (slot.instance, self.parts.around.clock.now()));
+        // `do_send` ignores the mailbox's capacity. The call's place in the `HostQueue` bounds it.
+        slot.addr.do_send(ask);
         slot.outstanding += 1;
         self.settle(agent);
-        Ok(())
     }
 
     /// One thing asked of `instance` was answered.
@@ -387,7 +374,7 @@ impl AgentHost {
 
     /// Whether what was parked may still be handed on.
     fn still(&self, ask: &Ask) -> Result<(), Refusal> {
-        match ask.run.work {
+        match ask.job.work {
             Work::Open => self.holds(ask.admitted),
             Work::Invoke { .. } | Work::Delete => self.admits(ask.admitted),
         }
@@ -420,9 +407,8 @@ impl Handler<Invoke> for AgentHost {
 
     fn handle(&mut self, invoke: Invoke, ctx: &mut Self::Context) -> Self::Result {
         let Invoke { invocation, admitted, until, place } = invoke;
-        drop(place);
         let Invocation { agent, method, payload, idempotency_key: key } = invocation;
-        let (ask, pending) = Ask::new(admitted, Work::Invoke { method, payload, key }, until);
+        let (ask, pending) = Ask::new(admitted, self.job(Work::Invoke { method, payload, key }, until), Some(place));
         match self.admits(admitted) {
             Ok(()) => self.ask(&agent, ask, ctx),
             Err(refusal) => ask.refuse(refusal),
@@ -449,7 +435,7 @@ impl Handler<Open> for AgentHost {
     type Result = ResponseFuture<Result<(), CallError>>;
 
     fn handle(&mut self, Open { agent, held }: Open, ctx: &mut Self::Context) -> Self::Result {
-        let (ask, pending) = Ask::new(held, Work::Open, Tick::NEVER);
+        let (ask, pending) = Ask::new(held, self.job(Work::Open, Tick::NEVER), None);
         match self.holds(held) {
             Ok(()) => self.ask(&agent, ask, ctx),
             Err(refusal) => ask.refuse(refusal),

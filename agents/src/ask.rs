@@ -1,14 +1,13 @@
 //! What is asked of an agent, on its way there and back.
 
-use super::agent::Run;
-use super::agent_core::{Reply, Work};
+use super::agent::ReplyTo;
+use super::agent_core::{Job, Reply, Work};
 use super::agent_host::AgentHost;
 use actix::{Addr, Message};
 use leasehold_model::fence::Admitted;
 use leasehold_model::{AgentId, CallError, Refusal, Tick};
-use std::cell::Cell;
-use std::rc::Rc;
-use tokio::sync::oneshot;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// `AgentHost` to itself: something asked of an agent was answered.
 #[derive(Debug, Clone, Message)]
@@ -22,39 +21,43 @@ pub(super) struct Answered {
     pub(super) deleted: bool,
 }
 
-/// Something asked of an agent, on its way to it.
+/// `AgentHost` to `Agent`: do this after what was asked before.
+#[derive(Message)]
+#[rtype(result = "()")]
 pub(super) struct Ask {
     pub(super) admitted: Admitted,
-    pub(super) run: Run,
+    pub(super) job: Job,
+    pub(super) reply: ReplyTo,
+    /// A caller's place in the `HostQueue`, kept until the call reaches another bounded queue.
+    pub(super) place: Option<OwnedSemaphorePermit>,
     /// The incarnation that it was given to in the end, if any, and when.
-    pub(super) given: Rc<Cell<Option<(u64, Tick)>>>,
+    pub(super) given: Arc<OnceLock<(u64, Tick)>>,
 }
 
 impl Ask {
-    pub(super) fn new(admitted: Admitted, work: Work, until: Tick) -> (Self, Pending) {
+    pub(super) fn new(admitted: Admitted, job: Job, place: Option<OwnedSemaphorePermit>) -> (Self, Pending) {
         let (reply, answer) = oneshot::channel();
-        let given = Rc::new(Cell::new(None));
-        let deletion = work == Work::Delete;
-        let run = Run { work, until, reply };
-        (Self { admitted, run, given: given.clone() }, Pending { answer, given, deletion })
+        let given = Arc::new(OnceLock::new());
+        let deletion = job.work == Work::Delete;
+        (Self { admitted, job, reply, place, given: given.clone() }, Pending { answer, given, deletion })
     }
 
     /// Answers it as done, without an agent.
     pub(super) fn done(self) {
         // A caller that went away is answered in vain.
-        let _ = self.run.reply.send(Ok(Reply::default()));
+        let _ = self.reply.send(Ok(Reply::default()));
     }
 
     pub(super) fn refuse(self, refusal: Refusal) {
         // A caller that went away is refused in vain.
-        let _ = self.run.reply.send(Err(refusal.into()));
+        let _ = self.reply.send(Err(refusal.into()));
     }
 }
 
 /// The other end of an [`Ask`].
 pub(super) struct Pending {
     answer: oneshot::Receiver<Result<Reply, CallError>>,
-    given: Rc<Cell<Option<(u64, Tick)>>>,
+    given: Arc<OnceLock<(u64, Tick)>>,
     deletion: bool,
 }
 
@@ -63,7 +66,7 @@ impl Pending {
     pub(super) async fn answer(self, agent: &AgentId, host: &Addr<AgentHost>) -> Result<Reply, CallError> {
         let lost = |_| Err(CallError::Unknown(format!("agent {agent} ended while it worked on this")));
         let answer = self.answer.await.unwrap_or_else(lost);
-        if let Some((instance, given)) = self.given.get() {
+        if let Some(&(instance, given)) = self.given.get() {
             // Ignores the mailbox's capacity on purpose: a lost note would count the agent as busy for ever.
             let deleted = self.deletion && answer.is_ok();
             host.do_send(Answered { agent: agent.clone(), instance, given, deleted });

@@ -155,8 +155,7 @@ impl Handler<Delete> for AgentHost {
     type Result = ResponseFuture<Result<DeletionAnswer, CallError>>;
 
     fn handle(&mut self, Delete { agent, admitted, until, place }: Delete, ctx: &mut Self::Context) -> Self::Result {
-        drop(place);
-        let (ask, pending) = Ask::new(admitted, Work::Delete, until);
+        let (ask, pending) = Ask::new(admitted, self.job(Work::Delete, until), Some(place));
         match self.admits(admitted) {
             Ok(()) => self.ask(&agent, ask, ctx),
             Err(refusal) => ask.refuse(refusal),

@@ -25,7 +25,7 @@ impl HostQueue {
         Self { places: Arc::new(Semaphore::new(limit)), limit }
     }
 
-    /// A place, free again once the host takes the call up.
+    /// A place, free again once the call is taken up or has reached its agent's queue.
     ///
     /// # Errors
     /// `Overloaded` if there is none.
