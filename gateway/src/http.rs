@@ -37,19 +37,22 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
         .route("/v1/agents/{type}/{id}/{method}", post(invoke))
         .route("/v1/agents/{type}/{id}", delete(remove))
         .layer(DefaultBodyLimit::max(BODY_MOST))
-        .with_state(Gateway { router, call_deadline })
+        .with_state(Gateway { router: router.clone(), call_deadline })
+        .merge(crate::lookup::at_gateway(router))
         .merge(operations)
         .fallback(|uri: Uri| async move {
             let detail = format!(
                 "{} is not served here; invoke with POST /v1/agents/{{type}}/{{id}}/{{method}}, delete with DELETE \
-                     /v1/agents/{{type}}/{{id}}",
+                     /v1/agents/{{type}}/{{id}}, find an owner with GET /v1/where/{{key}}",
                 uri.path()
             );
             Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail)
         })
         .method_not_allowed_fallback(|uri: Uri| async move {
-            let detail =
-                format!("{} does not take this HTTP method; invocations are POST, deletions DELETE", uri.path());
+            let detail = format!(
+                "{} does not take this HTTP method; invocations are POST, deletions DELETE, the rest GET",
+                uri.path()
+            );
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", detail)
         })
 }
@@ -91,7 +94,7 @@ fn failed(gateway: &Gateway, agent: &AgentId, error: &RouterError) -> Problem {
     Problem::routed(error, located.map(|located| Whereabouts { shard: located.shard, owner: located.owner }))
 }
 
-fn unreadable(uri: &Uri, rejection: &PathRejection) -> Problem {
+pub(crate) fn unreadable(uri: &Uri, rejection: &PathRejection) -> Problem {
     let accepted = format!("percent-encoded UTF-8 ({})", rejection.body_text());
     Problem::invalid(InvalidValue::new("path", uri.path(), accepted))
 }

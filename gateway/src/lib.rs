@@ -1,6 +1,7 @@
 //! How callers reach the owner of a shard: the [`router`], and the gateway's [`http`] routes in front of it.
 
 pub mod http;
+pub mod lookup;
 mod problem;
 pub mod router;
 #[cfg(test)]

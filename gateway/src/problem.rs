@@ -4,8 +4,8 @@ use crate::router::{Attempts, RouterError};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leasehold_model::message::Owner;
-use leasehold_model::{InvalidValue, Refusal, ShardEpoch, ShardId};
-use leasehold_rpc::status::{details, http_status};
+use leasehold_model::{CallError, InvalidValue, Refusal, ShardEpoch, ShardId};
+use leasehold_rpc::status::{details, http_status, http_status_of, retry_after_secs};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -61,6 +61,19 @@ impl Problem {
         if let Refusal::WrongOwner { shard, owner, .. } = refusal {
             problem.locate(*shard, owner.as_ref(), None);
         }
+        problem
+    }
+
+    /// A call that failed without being routed.
+    pub(super) fn failed(error: &CallError) -> Self {
+        let why = match error {
+            CallError::Refused(refusal) => return Self::refused(refusal),
+            CallError::Unreachable(why) | CallError::Unknown(why) => why,
+        };
+        let status = StatusCode::from_u16(http_status_of(error)).expect("the contract names HTTP statuses");
+        let mut problem = Self::new(status, error.reason(), error.to_string());
+        problem.details.insert("why".into(), why.as_str().into());
+        problem.retry_after = retry_after_secs(error).map(Duration::from_secs);
         problem
     }
 

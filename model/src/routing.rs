@@ -65,3 +65,23 @@ const fn epoch(route: &Route) -> Option<ShardEpoch> {
         Route::Unassigned | Route::Releasing(_) => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_map_to_the_shards_in_the_file_of_test_vectors() {
+        let file: serde_json::Value = serde_json::from_str(include_str!("../../docs/hash-vectors.json")).unwrap();
+        let vectors = file["vectors"].as_array().unwrap();
+        assert!(file["scheme"] == HASH_SCHEME && !vectors.is_empty());
+        for vector in vectors {
+            let key = vector["key"].as_str().unwrap();
+            assert_eq!(vector["hash"], format!("{:016x}", xxhash_rust::xxh3::xxh3_64(key.as_bytes())));
+            for count in [16, 1000, 1024, 65_536] {
+                let shard = shard_of_key(key, ShardCount::new(count).unwrap());
+                assert_eq!(vector["shards"][count.to_string()], shard.0, "{key:?} of {count}");
+            }
+        }
+    }
+}

@@ -9,6 +9,7 @@ use leasehold_actors::manager::{
     self, ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Surroundings,
 };
 use leasehold_config::{ManagerConfig, StorageUrl};
+use leasehold_gateway::lookup;
 use leasehold_model::{Address, leader};
 use leasehold_persistence::cluster::{self, ClusterStore, Error as StoreError};
 use leasehold_rpc::api::ExecutorApi;
@@ -134,7 +135,8 @@ impl ManagerProcess {
         let (stop, stopping) = watch::channel(false);
         let not_ready = not_ready(ended.clone());
         let routes = http::operations(Operations { not_ready, registry });
-        let routes = http::only(routes, "/livez, /readyz and /metrics");
+        let routes =
+            http::only(routes.merge(lookup::at_manager(handle.clone())), "/v1/where/KEY, /livez, /readyz and /metrics");
         let calls =
             serve_manager(grpc_listener, Arc::new(handle.clone()), limits(&config.limits), told(stopping.clone()));
         let unreachable = watch::Sender::new(None);

@@ -16,6 +16,7 @@ use leasehold_actors::manager::{
     Surroundings, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
+use leasehold_gateway::lookup;
 use leasehold_model::{Ttl, election};
 use leasehold_persistence::Elections;
 use leasehold_persistence::cluster::Error as StoreError;
@@ -155,8 +156,9 @@ impl ReplicaProcess {
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs));
         let operations = Operations { not_ready, registry };
         let routes = http::operations(operations).merge(http::leaderz(standing.clone()));
-        let routes = http::only(routes, "/livez, /readyz, /leaderz and /metrics");
         let front = ManagerFront::new(standing.clone());
+        let routes = routes.merge(lookup::at_manager(front.clone()));
+        let routes = http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics");
         let grpc_served = match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
                 let limits = limits(&config.limits);

@@ -141,6 +141,9 @@ fn callers_and_executors_at_a_standby_are_sent_to_the_leader() {
     });
     assert_eq!(cluster.place.invoke(standby, "counter/a", "increment")["payload"]["value"], 1);
     assert_eq!((managers[0].get("/readyz").0, managers[1].get("/readyz").0), (200, 200));
+    assert_eq!(managers[0].get("/v1/where/a").0, 200);
+    let (status, body) = managers[1].get("/v1/where/a");
+    assert!(status == 503 && body.contains("NOT_LEADER") && body.contains(&managers[0].grpc), "{status} {body}");
     assert_eq!(managers[1].get("/leaderz"), (503, format!("{} leads\n", managers[0].grpc)));
     assert_eq!(managers[1].leaderships(), Vec::<String>::new());
 }

@@ -10,6 +10,7 @@ mod distributed_refusals;
 mod first_steps;
 mod full_disk;
 mod lifecycle;
+mod lookup;
 mod oplog_cases;
 mod oplog_kit;
 mod oplogs;
