@@ -10,6 +10,7 @@ mod connections;
 mod executor;
 mod health;
 mod manager;
+mod reflection;
 mod run;
 mod undecodable;
 

@@ -3,6 +3,7 @@
 mod golden;
 mod hostile;
 mod make;
+mod other_clients;
 mod properties;
 mod rogue;
 pub(crate) mod samples;

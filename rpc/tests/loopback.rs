@@ -392,7 +392,8 @@ async fn closing_lets_a_running_call_finish() {
 #[tokio::test]
 async fn closing_does_not_wait_for_a_connection_that_never_says_a_word() {
     let fake = Fake::open();
-    let mut served = manager(&fake, Limits { grace: Duration::from_millis(100), ..Limits::default() }).await;
+    let mut served =
+        manager(&fake, Limits { grace: 2 * PATIENCE, keepalive_timeout: 2 * PATIENCE, ..Limits::default() }).await;
     let _silent = tokio::net::TcpStream::connect(served.address.as_str()).await.unwrap();
     // A later connection is served, so the silent one has been accepted.
     assert!(ManagerClient::new(served.channel()).renew(renewal()).await.is_ok());
@@ -490,25 +491,6 @@ async fn health_says_serving_while_the_server_is_open_and_what_it_is_told_otherw
         assert_eq!(check(service).await.unwrap(), ServingStatus::NotServing);
     }
     assert_eq!(check("leasehold.v1.ExecutorService").await.unwrap_err().code(), tonic::Code::NotFound);
-}
-
-#[tokio::test]
-async fn reflection_lists_the_services() {
-    use tonic_reflection::pb::v1::ServerReflectionRequest;
-    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
-    use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-    use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-    let served = executor(&Fake::open(), Limits::default()).await;
-    let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", served.address)).unwrap().connect_lazy();
-    let message_request = Some(MessageRequest::ListServices(String::new()));
-    let request = ServerReflectionRequest { host: String::new(), message_request };
-    let answers = ServerReflectionClient::new(channel).server_reflection_info(futures::stream::iter([request])).await;
-    let answer = soon(answers.unwrap().into_inner().next()).await.unwrap().unwrap();
-    let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else { panic!() };
-    let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
-    for name in ["leasehold.v1.ExecutorService", "leasehold.v1.AgentService", "grpc.health.v1.Health"] {
-        assert!(names.iter().any(|listed| listed == name), "{names:?}");
-    }
 }
 
 /// A peer's stream of connections instead of a listener, and a dialer into it, as a simulated network has them.

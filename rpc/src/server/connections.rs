@@ -26,13 +26,21 @@ pub(super) struct Connections {
     /// How long a peer may take for its first words.
     patience: Duration,
     cut: AtomicBool,
+    silent_cut: AtomicBool,
     next: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<AtomicWaker>>>,
 }
 
 impl Connections {
     pub(super) fn new(limit: u32, patience: Duration) -> Arc<Self> {
-        Arc::new(Self { limit, patience, cut: AtomicBool::new(false), next: AtomicU64::new(0), open: Mutex::default() })
+        Arc::new(Self {
+            limit,
+            patience,
+            cut: AtomicBool::new(false),
+            silent_cut: AtomicBool::new(false),
+            next: AtomicU64::new(0),
+            open: Mutex::default(),
+        })
     }
 
     /// Wraps a connection; `None` (and the connection is closed) when there are as many as there may be.
@@ -52,6 +60,16 @@ impl Connections {
     /// Makes every connection fail, those still to come too.
     pub(super) fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
+        self.wake_all();
+    }
+
+    /// Makes the connections fail that have not begun to speak HTTP/2: they carry no call to wait for.
+    pub(super) fn cut_silent(&self) {
+        self.silent_cut.store(true, Ordering::SeqCst);
+        self.wake_all();
+    }
+
+    fn wake_all(&self) {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).values().for_each(|waker| waker.wake());
     }
 }
@@ -102,6 +120,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for Connection<T> {
         self.alive(cx)?;
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
+        if self.silent.is_some() && read.is_pending() && self.all.silent_cut.load(Ordering::SeqCst) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let Some((silent, missing)) = &mut self.silent else { return read };
         if read.is_pending() {
             return silent.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));

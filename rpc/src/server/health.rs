@@ -1,5 +1,6 @@
 //! `grpc.health.v1`.
 
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
@@ -8,7 +9,7 @@ use tonic_health::server::{HealthReporter, HealthService};
 #[derive(Debug, Clone)]
 pub struct Health {
     reporter: HealthReporter,
-    services: &'static [&'static str],
+    pub(super) services: &'static [&'static str],
 }
 
 impl Health {
@@ -25,6 +26,6 @@ impl Health {
     }
 
     pub(super) fn service(&self) -> HealthServer<HealthService> {
-        HealthServer::new(HealthService::from_health_reporter(self.reporter.clone()))
+        HealthServer::new(HealthService::from_health_reporter(self.reporter.clone())).accept_compressed(Gzip)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::connections::{Connections, CutOnDrop};
 use super::undecodable::Undecodable;
-use super::{Error, Health, Limits};
+use super::{Error, Health, Limits, reflection};
 use crate::bounds::MAX_MESSAGE;
 use crate::status;
 use futures::StreamExt;
@@ -57,11 +57,7 @@ impl Common {
     where
         T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(crate::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .build_v1()?;
-        let routes = routes.add_service(self.health.service()).add_service(reflection);
+        let routes = reflection::add(routes.add_service(self.health.service()), self.health.services)?;
         let limits = self.limits;
         let connections = Connections::new(limits.connections, limits.keepalive_interval + limits.keepalive_timeout);
         let _cut = CutOnDrop(std::sync::Arc::clone(&connections));
@@ -90,6 +86,7 @@ impl Common {
         }
         self.health.set_serving(false).await;
         self.closing.send_replace(true);
+        connections.cut_silent();
         let _ = stop.send(());
         if let Ok(ended) = tokio::time::timeout(limits.grace, &mut serving).await {
             return Ok(ended?);
@@ -137,10 +134,11 @@ pub(super) fn answered<M, A>(
     }
 }
 
-/// Sizes a generated server for our messages.
+/// Sizes a generated server for our messages, which may come compressed. The limit holds for the unpacked size too.
 macro_rules! sized {
     ($server:expr) => {
         $server
+            .accept_compressed(tonic::codec::CompressionEncoding::Gzip)
             .max_decoding_message_size($crate::server::run::LIMIT)
             .max_encoding_message_size($crate::server::run::LIMIT)
     };

@@ -1,7 +1,7 @@
 //! A message that could not be read was not acted upon: that is said with our details.
 //!
-//! The transport answers OUT_OF_RANGE for a message that is too large and INTERNAL for bytes that are no such message,
-//! before any handler runs. Our handlers answer neither, and never without details; so such an answer becomes
+//! Before any handler runs, the transport answers OUT_OF_RANGE for a message that is too large, RESOURCE_EXHAUSTED for one
+//! that unpacks to too much, and INTERNAL for bytes that are no such message. Our handlers always add details; so such an answer becomes
 //! `INVALID_FIELD`. (A failure while an *answer* is written comes in the trailers, where this does not look.)
 
 use crate::bounds::MAX_MESSAGE;
@@ -41,7 +41,10 @@ fn named(response: Response<Body>) -> Response<Body> {
         return response;
     }
     match Status::from_header_map(response.headers()) {
-        Some(found) if found.details().is_empty() && matches!(found.code(), Code::OutOfRange | Code::Internal) => {
+        Some(found)
+            if found.details().is_empty()
+                && matches!(found.code(), Code::OutOfRange | Code::ResourceExhausted | Code::Internal) =>
+        {
             let accepted = format!("a readable message of at most {MAX_MESSAGE} bytes");
             status::invalid(InvalidValue::new("message", found.message(), accepted)).into_http()
         }
