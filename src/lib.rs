@@ -19,6 +19,8 @@
 pub mod cli;
 pub mod dev;
 mod http;
+mod log_queue;
+mod open_files;
 pub mod runtime;
 pub mod serve;
 #[cfg(feature = "testkit")]

@@ -2,6 +2,7 @@
 
 use crate::cli::{Exit, Failure, finish};
 use crate::serve::GRACE;
+use crate::{log_queue, open_files};
 use std::future::Future;
 use std::io;
 use std::process::{self, ExitCode};
@@ -10,6 +11,7 @@ use tokio::runtime::{Builder, Handle};
 
 /// Runs `command` on the main thread as an actix system over a multi-thread tokio runtime, and says why it failed, if it did.
 pub fn run(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
+    open_files::raise_limit();
     let runtime = Builder::new_multi_thread().enable_all().thread_name("leasehold-worker").build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -25,6 +27,7 @@ pub fn run(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
         process::exit(exit.code().into());
     });
     drop((system, last));
+    log_queue::flush();
     exit.into()
 }
 

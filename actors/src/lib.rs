@@ -10,3 +10,4 @@ pub mod manager;
 #[doc(hidden)]
 pub mod planted;
 pub mod throttle;
+pub mod shard_log;

@@ -118,16 +118,15 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let _control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await?;
     say(&banner)?;
     let signal = signals.recv().await;
-    say(&format!("{signal}: stopping"))?;
+    // The terminal may be gone. The cluster still stops in order.
+    let said = say(&format!("{signal}: stopping"));
     let stopping = async {
         if let Some(cluster) = cluster.lock().await.take() {
             cluster.stop().await;
         }
     };
-    tokio::select! {
-        () = stopping => Ok(Exit::Fine),
-        signal = signals.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),
-    }
+    signals.unless_forced(stopping).await?;
+    said.map(|()| Exit::Fine)
 }
 
 fn banner(plan: &Plan, cluster: &Cluster, began: Instant) -> String {

@@ -144,7 +144,7 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     let gateway = GatewayProcess::start(&loaded.config).await?;
     tracing::info!(grpc = %gateway.grpc, http = %gateway.http, "routing");
     let signal = tokio::select! {
@@ -154,11 +154,9 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
             return Err(Failure::new(Exit::Failed, why));
         }
     };
-    tracing::info!(%signal, "stopping; a second signal stops at once");
-    tokio::select! {
-        () = gateway.stop() => Ok(Exit::Fine),
-        signal = signals.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),
-    }
+    tracing::info!(%signal, "stopping; a later Ctrl-C stops at once");
+    signals.unless_forced(gateway.stop()).await?;
+    Ok(Exit::Fine)
 }
 
 async fn invoke(args: InvokeArgs, options: &ConfigOptions) -> Result<Exit, Failure> {

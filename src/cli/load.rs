@@ -171,7 +171,7 @@ impl Load {
                         break;
                     }
                     interrupted = true;
-                    shown.note(&format!("{signal}: finishing {} calls; once more to stop at once", calls.len()));
+                    shown.note(&format!("{signal}: finishing {} calls; a later Ctrl-C stops at once", calls.len()));
                 }
             }
         }

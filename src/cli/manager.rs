@@ -164,7 +164,7 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     match &loaded.config.leadership {
         None => serve_alone(&loaded.config, &mut signals).await,
         Some(leadership) => {
@@ -211,13 +211,11 @@ async fn serve_alone(config: &ManagerConfig, signals: &mut Signals) -> Result<Ex
     stop_at(signal, manager.stop(), signals).await
 }
 
-/// R37: stops in order; a second signal ends that.
+/// R37: stops in order; a later Ctrl-C ends that.
 async fn stop_at(signal: Signal, stopped: impl Future<Output = ()>, signals: &mut Signals) -> Result<Exit, Failure> {
-    tracing::info!(%signal, "stopping; a second signal stops at once");
-    tokio::select! {
-        () = stopped => Ok(Exit::Fine),
-        signal = signals.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),
-    }
+    tracing::info!(%signal, "stopping; a later Ctrl-C stops at once");
+    signals.unless_forced(stopped).await?;
+    Ok(Exit::Fine)
 }
 
 async fn status(ask: &Asked) -> Result<Exit, Failure> {

@@ -15,6 +15,7 @@ mod oplog;
 mod output;
 mod process;
 mod serve;
+mod signals;
 pub mod summary;
 pub mod target;
 pub mod words;
@@ -22,12 +23,13 @@ mod wrong_port;
 
 use output::patiently;
 pub use output::{say, show, table};
-pub use process::{LogFormat, LogOptions, QUIET, Signal, Signals, abort_on_panic, init_logging, keep_private};
+pub use process::{LogFormat, LogOptions, QUIET, abort_on_panic, init_logging, keep_private};
+pub use signals::{Signal, Signals};
 
+use crate::log_queue;
 use leasehold_model::refusal::Class;
 use leasehold_model::{CallError, InvalidValue, Refusal};
 use std::fmt::Display;
-use std::io::{self, Write};
 use std::process::ExitCode;
 use std::str::FromStr;
 
@@ -164,11 +166,12 @@ pub fn parse<P: clap::Parser>() -> Result<P, ExitCode> {
 
 /// Says why a command failed, if it did, and gives what the process is to end with.
 pub fn finish(ended: Result<Exit, Failure>) -> Exit {
+    log_queue::flush();
     match ended {
         Ok(exit) => exit,
         Err(failure) => {
             if !failure.message.is_empty() {
-                drop(writeln!(io::stderr(), "error: {}", failure.message));
+                log_queue::write_last(&format!("error: {}", failure.message));
             }
             failure.exit
         }

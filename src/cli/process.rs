@@ -1,11 +1,11 @@
-//! What a process sets up once: logs, the panic hook, signals.
+//! What a process sets up once: logs, the panic hook, file modes.
 
 use super::{Exit, Failure};
+use crate::log_queue;
 use leasehold_config::{Log, LogLevel};
 use rustix::fs::Mode;
 use std::fmt;
-use std::io::{self, IsTerminal, Write};
-use tokio::signal::unix::{self, SignalKind};
+use std::io::{self, IsTerminal};
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -47,6 +47,7 @@ fn filter(text: &str) -> Result<Targets, Failure> {
 }
 
 /// Starts logging for the whole process: as `options` say, otherwise as `configured`. Call it once.
+/// A thread of its own writes the lines; [`super::finish`] waits for the last ones.
 ///
 /// # Errors
 /// Exit code 64 when the filter cannot be read, 1 when logging was started before.
@@ -57,7 +58,9 @@ pub fn init_logging(options: &LogOptions, configured: Log) -> Result<(), Failure
         (Some(format), _) => format == LogFormat::Json,
         (None, format) => format == leasehold_config::LogFormat::Json,
     };
-    let layer = logs::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
+    let queue = log_queue::start()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the log's thread: {error}")))?;
+    let layer = logs::layer().with_writer(queue).with_ansi(io::stderr().is_terminal());
     let layer = if json { layer.json().flatten_event(true).boxed() } else { layer.boxed() };
     tracing_subscriber::registry()
         .with(layer.with_filter(filter))
@@ -71,8 +74,8 @@ pub fn abort_on_panic(binary: &'static str) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("unnamed");
-        // Standard error first and by hand: the logger itself may be what panicked.
-        drop(writeln!(io::stderr(), "{binary}: a broken invariant on thread {name}: {panic}; stopping at once"));
+        // Not through `tracing`, which may be what panicked.
+        log_queue::write_last(&format!("{binary}: a broken invariant on thread {name}: {panic}; stopping at once"));
         std::process::abort();
     }));
 }
@@ -81,51 +84,4 @@ pub fn abort_on_panic(binary: &'static str) {
 /// and what agents were told. Call it before there is another thread. What exists keeps its mode.
 pub fn keep_private() {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-}
-
-/// A request from outside to stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Signal {
-    /// Ctrl-C.
-    Interrupt,
-    /// `kill`, systemd, Kubernetes.
-    Terminate,
-}
-
-impl fmt::Display for Signal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Interrupt => "SIGINT",
-            Self::Terminate => "SIGTERM",
-        })
-    }
-}
-
-/// Requests to stop, from the moment it is made: none is lost between two calls of [`Signals::recv`].
-#[derive(Debug)]
-pub struct Signals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-}
-
-impl Signals {
-    /// Starts to listen; from now on neither signal ends the process by itself.
-    ///
-    /// # Errors
-    /// Exit code 1 when the system refuses.
-    pub fn listen() -> Result<Self, Failure> {
-        let listen = |kind| {
-            unix::signal(kind)
-                .map_err(|error| Failure::new(Exit::Failed, format!("cannot listen for signals: {error}")))
-        };
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    /// The next request to stop. Safe to drop and call again.
-    pub async fn recv(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::Interrupt,
-            _ = self.terminate.recv() => Signal::Terminate,
-        }
-    }
 }

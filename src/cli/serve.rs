@@ -17,7 +17,7 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = Signals::for_server()?;
     // Its stores may not answer for a while.
     let executor = tokio::select! {
         executor = ExecutorProcess::start(&loaded.config, AgentTypes::new(shipped())) => executor?,
@@ -33,11 +33,8 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
             return how(&end);
         }
     };
-    tracing::info!(%signal, "draining; a second signal stops at once");
-    tokio::select! {
-        end = executor.shut_down() => how(&end),
-        signal = signals.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),
-    }
+    tracing::info!(%signal, "draining; a later Ctrl-C stops at once");
+    how(&signals.unless_forced(executor.shut_down()).await?)
 }
 
 /// Refuses what [`executor`] would refuse for its configuration alone.

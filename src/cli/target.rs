@@ -193,8 +193,8 @@ impl Target {
     }
 }
 
-/// Awaits `call` until a signal. Then an attempt under way may take [`LAST_WORD`] to end, so that what is said of it is known; a second
-/// signal ends that. `told`: what is said when the call may have run, and when it has not.
+/// Awaits `call` until a signal. Then an attempt under way may take [`LAST_WORD`] to end, so that what is said of it is known; a later
+/// Ctrl-C ends that. `told`: what is said when the call may have run, and when it has not.
 ///
 /// # Errors
 /// As the call ended; exit code 75 after a signal.

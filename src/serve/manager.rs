@@ -141,9 +141,10 @@ impl ManagerProcess {
             serve_manager(grpc_listener, Arc::new(handle.clone()), limits(&config.limits), told(stopping.clone()));
         let unreachable = watch::Sender::new(None);
         let tell = unreachable.clone();
+        let connections = config.limits.connections as usize;
         let servers = vec![
             serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve("HTTP", http::serve(http_listener, routes, config.limits.connections as usize, told(stopping))),
+            serve("HTTP", http::serve_with(http_listener, routes, connections, told(stopping), http::Closing::QUICK)),
         ];
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, handle, ended, unreachable, stop, servers })

@@ -1,12 +1,14 @@
 //! SIGTERM, a second signal, and what a panic does.
 
-use crate::processes::{Place, Process, free_address, text};
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use crate::processes::{Place, Process, executor_binary, free_address, text, wait_for};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use std::fs;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+
+const HANGUP_IGNORED: &str = "SIGHUP is ignored; a changed configuration needs a restart";
 
 /// R37, R26 (b): SIGTERM gives everything back at once and ends with 0.
 #[test]
@@ -49,9 +51,9 @@ fn an_executor_without_a_manager_ends_on_sigterm() {
     assert_eq!(executor.ended().code(), Some(0));
 }
 
-/// R37: a second signal ends it at once.
+/// R37
 #[test]
-fn a_second_signal_ends_an_executor_that_waits_for_its_manager() {
+fn a_repeated_sigterm_is_the_same_request_and_only_a_later_ctrl_c_forces_the_end() {
     let place = Place::new();
     // With it the answer to a deregistration is waited for longest: 5 s. Then it would end with 0.
     let wan = ["--set", "lease.profile=wan"];
@@ -59,15 +61,49 @@ fn a_second_signal_ends_an_executor_that_waits_for_its_manager() {
     let address = manager.address();
     let mut executor = place.executor(&address, "executor-1", &wan);
     place.served(&address, 1);
-    manager.signal(rustix::process::Signal::STOP);
+    manager.signal(Signal::STOP);
+    let began = Instant::now();
     executor.terminate();
     // Two signals that come before the first one is taken are one.
-    executor.logged("draining; a second signal stops at once", "signal");
-    assert!(executor.is_running(), "it waits for the answer to its deregistration");
+    wait_for("the first signal", || executor.log().contains("draining;").then_some(()));
     executor.terminate();
-    let began = Instant::now();
+    assert_eq!(executor.logged("already stopping", "signal"), "SIGTERM");
+    wait_for("a Ctrl-C that is late enough", || {
+        executor.signal(Signal::INT);
+        (!executor.is_running()).then_some(())
+    });
     assert_eq!(executor.ended().code(), Some(1));
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_secs(1), "an early Ctrl-C is the same request");
+}
+
+#[test]
+fn servers_go_on_after_sighup() {
+    let place = Place::new();
+    let mut manager = place.manager_with(&[]);
+    let address = manager.address();
+    let (mut executor, mut gateway) = (place.executor(&address, "executor-1", &[]), place.gateway(&address));
+    executor.address();
+    gateway.logged("routing", "http");
+    for process in [&mut manager, &mut executor, &mut gateway] {
+        process.signal(Signal::HUP);
+        process.logged(HANGUP_IGNORED, "level");
+    }
+    assert_eq!(place.invoke(&address, "counter/a", "increment")["payload"]["value"], 1);
+}
+
+#[test]
+fn a_command_stops_in_order_on_sighup_unless_it_runs_under_nohup() {
+    let place = Place::new();
+    let hung_up = |disposition: &str| {
+        let mut command = Command::new("env");
+        command.args([disposition, executor_binary()]);
+        let process = place.begin_as(command, &["invoke", "counter/a", "get", "--manager", &free_address()]);
+        wait_for("its signal handlers", || process.catches_sigterm().then_some(()));
+        process.signal(Signal::HUP);
+        process
+    };
+    assert_eq!(hung_up("--default-signal=HUP").ended().code(), Some(75));
+    hung_up("--ignore-signal=HUP").logged(HANGUP_IGNORED, "level");
 }
 
 /// A panic on any thread aborts the whole process: nothing may go on renewing or admitting with a dead part inside.

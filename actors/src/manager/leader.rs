@@ -14,7 +14,7 @@ use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
 use actix::prelude::*;
-use leasehold_model::command::{Changes, Move};
+use leasehold_model::command::Changes;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::{self, Effect, Event, Note, Published, RenewalFacts, Reply, RequestId};
 use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
@@ -305,25 +305,9 @@ impl Leader {
         }));
     }
 
-    /// One line per ownership change.
     fn publish(&self, state: Arc<ClusterState>, changes: &Changes) {
         self.metrics.published(&state, changes);
-        for Move { shard, from, to, cause } in &changes.moves {
-            let name = |end: &leasehold_model::state::Shard| {
-                let executor = end.state.executor()?;
-                let known = state.executor(executor).map(|row| row.name.to_string());
-                Some(known.unwrap_or_else(|| executor.to_string()))
-            };
-            tracing::info!(
-                shard = shard.0,
-                epoch = to.epoch.get(),
-                from = name(from),
-                to = name(to),
-                cause = cause.as_str(),
-                revision = state.revision.0,
-                "ownership changed"
-            );
-        }
+        super::move_log::log_moves(&state, &changes.moves);
         self.published.send_replace(Arc::new(Published::new(self.core.manager(), state)));
     }
 

@@ -13,6 +13,7 @@ mod gate;
 mod handle;
 mod leader;
 mod metrics;
+mod move_log;
 mod persistence;
 mod stage;
 

@@ -1,0 +1,200 @@
+//! Accepts HTTP connections, and ends them so that no request is lost.
+//!
+//! | after the stop | what happens |
+//! | --- | --- |
+//! | at once | `/readyz` is 503; every answer says `connection: close` |
+//! | no connection is open, or [`Closing::linger`] has passed | the port closes, and so do connections without a request |
+//! | [`Closing::grace`] has passed | the remaining requests are cut off |
+
+use super::exchange;
+use super::socket::Socket;
+use crate::open_files;
+use axum::Router;
+use axum::body::Body;
+use axum::http::Request;
+use axum::serve::Listener;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long a client may be silent before or within a request. Proxies keep idle connections for less: usually 60 s.
+pub(super) const SILENCE: Duration = Duration::from_secs(75);
+
+/// How long a stopping server waits for its clients.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Closing {
+    /// For a late request on an idle connection, and for the next part of an incomplete request.
+    pub(super) linger: Duration,
+    /// For requests under way.
+    pub(super) grace: Duration,
+}
+
+impl Closing {
+    /// Gives a proxy the time to use up its idle connections.
+    pub(super) const PATIENT: Self = Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10) };
+    /// For the only manager of a cluster: no lease is renewed until it has ended and started again.
+    pub(crate) const QUICK: Self = Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300) };
+}
+
+/// Tells a connection that its server is stopping.
+#[derive(Debug, Clone)]
+pub(super) struct Stop {
+    pub(super) begun: watch::Receiver<bool>,
+    pub(super) linger: Duration,
+}
+
+impl Stop {
+    /// Resolves one linger after the stop, or after this call if that is later.
+    pub(super) async fn lingered(&mut self) {
+        // An error means that the server is gone.
+        drop(self.begun.wait_for(|begun| *begun).await);
+        sleep(self.linger).await;
+    }
+}
+
+/// Binds `address` with the longest backlog that the kernel allows.
+///
+/// # Errors
+/// Names the address, and says so when it is in use.
+pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListener> {
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        // The kernel lowers it to net.core.somaxconn.
+        socket.listen(i32::MAX.unsigned_abs())
+    };
+    listen().map_err(|error| {
+        let hint = if error.kind() == io::ErrorKind::AddrInUse { "; another process listens there" } else { "" };
+        io::Error::new(error.kind(), format!("cannot listen on {address} ({what}): {error}{hint}"))
+    })
+}
+
+/// Serves `routes` until `shutdown`. At most `connections` are open at once; further ones wait to be accepted.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    routes: Router,
+    connections: usize,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), Infallible> {
+    serve_with(listener, routes, connections, shutdown, Closing::PATIENT).await
+}
+
+/// As [`serve`], with other times for the end.
+pub(crate) async fn serve_with(
+    mut listener: TcpListener,
+    routes: Router,
+    connections: usize,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+    closing: Closing,
+) -> Result<(), Infallible> {
+    open_files::warn_if_too_few(connections);
+    let (begin_stop, begun) = watch::channel(false);
+    let stop = Stop { begun, linger: closing.linger };
+    // `with_state` builds the handlers once, instead of for each request.
+    let mut open =
+        Connections { routes: routes.with_state(()), stop, limit: connections.max(1), tasks: JoinSet::new() };
+    tokio::select! {
+        () = async { loop { open.accept_or_reap(&mut listener).await } } => {}
+        () = shutdown => {}
+    }
+    begin_stop.send_replace(true);
+    let stopped = Instant::now();
+    let lingering = async {
+        while !open.tasks.is_empty() {
+            open.accept_or_reap(&mut listener).await;
+        }
+    };
+    // Either way it is time to close the port.
+    drop(timeout_at(stopped + closing.linger, lingering).await);
+    if let Err(error) = open.close(listener) {
+        tracing::warn!(%error, "HTTP connections that waited to be accepted are reset");
+    }
+    let ended = async { while open.tasks.join_next().await.is_some() {} };
+    if timeout_at(stopped + closing.grace, ended).await.is_err() {
+        tracing::warn!(grace = ?closing.grace, "HTTP requests outlasted the grace; their connections are cut");
+    }
+    Ok(())
+}
+
+/// The open connections of one listener. Dropping it cuts them.
+struct Connections {
+    routes: Router,
+    stop: Stop,
+    limit: usize,
+    tasks: JoinSet<()>,
+}
+
+impl Connections {
+    /// Waits until one connection has begun or ended.
+    async fn accept_or_reap(&mut self, listener: &mut TcpListener) {
+        tokio::select! {
+            // It pauses and tries again when accepting fails.
+            (stream, _) = Listener::accept(listener), if self.tasks.len() < self.limit => self.start(stream),
+            Some(_) = self.tasks.join_next() => {}
+        }
+    }
+
+    /// Closes the port, and serves those in its backlog: they may have sent a request already.
+    fn close(&mut self, listener: TcpListener) -> io::Result<()> {
+        let listener = listener.into_std()?;
+        // The listener does not block: an empty backlog is an error.
+        let waiting: Vec<_> = listener.incoming().map_while(Result::ok).take(self.limit - self.tasks.len()).collect();
+        drop(listener);
+        for stream in waiting {
+            stream.set_nonblocking(true)?;
+            self.start(TcpStream::from_std(stream)?);
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, stream: TcpStream) {
+        // Without it a lone client waits for its delayed acknowledgement (44 ms). A socket that refuses still works.
+        drop(stream.set_nodelay(true));
+        self.tasks.spawn(serve_connection(stream, self.routes.clone(), self.stop.clone()));
+    }
+}
+
+/// Serves one connection to its end. Its errors are the client's to report.
+pub(super) async fn serve_connection<T>(stream: T, routes: Router, mut stop: Stop)
+where
+    T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
+    server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
+    let (had_request, close_at_once) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+    let service = service_fn({
+        let (had_request, stop) = (Arc::clone(&had_request), stop.clone());
+        move |request: Request<Incoming>| {
+            had_request.store(true, Ordering::Relaxed);
+            exchange::answer(routes.clone(), request.map(Body::new), stop.clone())
+        }
+    });
+    let socket = Socket::new(stream, Arc::clone(&close_at_once));
+    let mut connection = pin!(server.serve_connection(TokioIo::new(socket), service));
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        () = stop.lingered() => {}
+    }
+    // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
+    if had_request.load(Ordering::Relaxed) {
+        close_at_once.store(true, Ordering::Relaxed);
+        connection.as_mut().graceful_shutdown();
+        drop(connection.await);
+    }
+}

@@ -1,0 +1,94 @@
+//! The first and the last bytes of an HTTP connection, which hyper does not look after.
+
+use super::server::SILENCE;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+/// What an HTTP/2 client sends first. hyper has no timeout while what it has read could be the start of this.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// How long a closing connection is read from.
+pub(super) const DRAIN_MOST: Duration = Duration::from_secs(30);
+/// How long its client may be silent meanwhile.
+const DRAIN_SILENCE: Duration = Duration::from_secs(2);
+
+/// An accepted connection.
+pub(super) struct Socket<T> {
+    stream: T,
+    /// Until the version of HTTP is known: the timeout, and what is missing of [`PREFACE`].
+    silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
+    /// Once our side has ended: the timeout, and how far it may be put off.
+    draining: Option<(Pin<Box<Sleep>>, Instant)>,
+    close_at_once: Arc<AtomicBool>,
+}
+
+impl<T> Socket<T> {
+    /// Once `close_at_once` is set, closing does not wait for the client.
+    pub(super) fn new(stream: T, close_at_once: Arc<AtomicBool>) -> Self {
+        Self { stream, silent: Some((Box::pin(sleep(SILENCE)), PREFACE)), draining: None, close_at_once }
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let Some((silent, missing)) = &mut self.silent else { return read };
+        if read.is_pending() {
+            return silent.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
+        }
+        match missing.strip_prefix(&buf.filled()[before..]) {
+            Some(rest) if !rest.is_empty() && rest.len() < missing.len() => *missing = rest,
+            Some(_) | None => self.silent = None,
+        }
+        read
+    }
+}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Ends our side, then discards what the client still sends. Closing with unread bytes would reset the connection,
+    /// and the client would lose an answer that came before the end of its request (RFC 9112, 9.6).
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, draining, close_at_once, .. } = &mut *self;
+        if draining.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+        }
+        let (timer, latest) =
+            draining.get_or_insert_with(|| (Box::pin(sleep(DRAIN_SILENCE)), Instant::now() + DRAIN_MOST));
+        let mut scratch = [0; 16 * 1024];
+        while !close_at_once.load(Ordering::Relaxed) && timer.as_mut().poll(cx).is_pending() {
+            let mut discarded = ReadBuf::new(&mut scratch);
+            ready!(Pin::new(&mut *stream).poll_read(cx, &mut discarded))?;
+            if discarded.filled().is_empty() {
+                break;
+            }
+            timer.as_mut().reset((Instant::now() + DRAIN_SILENCE).min(*latest));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}

@@ -1,0 +1,204 @@
+//! The HTTP server. Tests of times use connections in memory, where paused time is exact.
+
+use super::server::{SILENCE, Stop, serve_connection};
+use super::socket::DRAIN_MOST;
+use super::*;
+use axum::body::{Body, Bytes};
+use axum::routing::post;
+use std::time::{Duration, SystemTime};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use tower::ServiceExt;
+
+const LINGER: Duration = Closing::PATIENT.linger;
+const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: a\r\n\r\n";
+
+fn ready() -> Router {
+    operations(Operations { not_ready: Box::new(|| None), registry: Registry::default() })
+}
+
+#[tokio::test]
+async fn an_unknown_path_names_those_that_are_served() {
+    let request = Request::get("/").body(Body::empty()).unwrap();
+    let answer = only(ready(), "/livez, /readyz and /metrics").oneshot(request).await.unwrap();
+    assert_eq!(answer.status(), StatusCode::NOT_FOUND);
+    let body = axum::body::to_bytes(answer.into_body(), 1024).await.unwrap();
+    assert_eq!(body, "/ is not served here; there are /livez, /readyz and /metrics\n");
+}
+
+/// What it is worth to be silent: a place, for a while.
+#[tokio::test(start_paused = true)]
+async fn silent_clients_give_their_places_to_others_in_the_end() {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let read = Router::new().route("/read", axum::routing::post(|body: axum::body::Bytes| async move { body }));
+    let serving = tokio::spawn(serve(listener, ready().merge(read), 3, std::future::pending()));
+    let mut silent = Vec::new();
+    for said in ["", "GET /livez HTTP/1.1\r\nhost", "POST /read HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf"] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(said.as_bytes()).await.unwrap();
+        silent.push(client);
+    }
+    for _ in 0..3 {
+        let mut probe = TcpStream::connect(address).await.unwrap();
+        probe.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+        let mut answer = [0; 15];
+        timeout(3 * SILENCE, probe.read_exact(&mut answer)).await.unwrap().unwrap();
+        assert_eq!(&answer, b"HTTP/1.1 200 OK");
+        silent.push(probe);
+    }
+    serving.abort();
+}
+
+/// The first letter of POST is also that of HTTP/2.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_fell_silent_before_its_version_of_http_was_told_gives_its_place_up_too() {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let serving = tokio::spawn(serve(listener, ready(), 2, std::future::pending()));
+    let mut silent = Vec::new();
+    for said in ["P", "PRI * HTTP/2.0\r\n\r\n"] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(said.as_bytes()).await.unwrap();
+        silent.push(client);
+    }
+    let mut probe = TcpStream::connect(address).await.unwrap();
+    probe.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let mut answer = [0; 15];
+    timeout(3 * SILENCE, probe.read_exact(&mut answer)).await.unwrap().unwrap();
+    assert_eq!(&answer, b"HTTP/1.1 200 OK");
+    serving.abort();
+}
+
+#[tokio::test]
+async fn a_port_in_use_is_named_with_what_it_is_for() {
+    let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = taken.local_addr().unwrap();
+    let error = bind("listen.http", address).await.unwrap_err().to_string();
+    assert!(error.contains(&address.to_string()) && error.contains("listen.http"), "{error}");
+    assert!(error.contains("another process listens there"), "{error}");
+}
+
+struct Client {
+    stream: DuplexStream,
+    stop: watch::Sender<bool>,
+    server: JoinHandle<()>,
+}
+
+impl Client {
+    /// Connects, sends `text`, and lets the server read it.
+    async fn sending(text: &str) -> Self {
+        let (mut stream, theirs) = tokio::io::duplex(64 * 1024);
+        let (stop, begun) = watch::channel(false);
+        let routes =
+            ready().route("/echo", post(|body: Bytes| async { body })).route("/slow", get(|| sleep(3 * LINGER)));
+        let server = tokio::spawn(serve_connection(theirs, routes, Stop { begun, linger: LINGER }));
+        stream.write_all(text.as_bytes()).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        Self { stream, stop, server }
+    }
+
+    async fn answer(&mut self) -> String {
+        let mut answer = Vec::with_capacity(4096);
+        self.stream.read_buf(&mut answer).await.unwrap();
+        String::from_utf8(answer).unwrap()
+    }
+}
+
+fn post_head(path: &str, length: usize) -> String {
+    format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_early_answer_reaches_a_client_that_is_still_sending() {
+    let body = vec![b' '; 8 << 20];
+    for (path, status) in [("/echo", "413"), ("/nowhere", "404"), ("/livez", "405")] {
+        let mut client = Client::sending(&post_head(path, body.len())).await;
+        client.stream.write_all(&body).await.unwrap();
+        let answer = client.answer().await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains("connection: close"), "{answer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_body_is_read_for_a_bounded_time() {
+    let mut client = Client::sending(&post_head("/nowhere", 1000)).await;
+    let began = Instant::now();
+    while client.stream.write_all(b" ").await.is_ok() && began.elapsed() < 2 * DRAIN_MOST {
+        sleep(Duration::from_secs(1)).await;
+    }
+    assert_eq!(began.elapsed().as_secs(), DRAIN_MOST.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_request_on_an_idle_connection_is_served_with_connection_close_and_readyz_is_503() {
+    for (path, status) in [("/livez", "200"), ("/readyz", "503"), ("/slow", "200")] {
+        let mut client = Client::sending(&(post_head("/echo", 2) + "hi")).await;
+        assert!(!client.answer().await.contains("connection: close"));
+        client.stop.send_replace(true);
+        sleep(Duration::from_secs(1)).await;
+        client.stream.write_all(LIVEZ.replace("/livez", path).as_bytes()).await.unwrap();
+        let answer = client.answer().await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains("connection: close"), "{answer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_a_request_delays_the_end_no_longer_than_an_idle_connection() {
+    let (half_body, second_head) = (post_head("/echo", 9) + "half", format!("{LIVEZ}GET /li"));
+    for sent in
+        [LIVEZ, "", "P", "GET /livez HTTP/1.1\r\nhost", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &half_body, &second_head]
+    {
+        let client = Client::sending(sent).await;
+        let began = Instant::now();
+        client.stop.send_replace(true);
+        client.server.await.unwrap();
+        assert_eq!(began.elapsed(), LINGER, "{sent:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_without_connections_ends_at_once() {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let began = Instant::now();
+    serve(listener, ready(), 8, async {}).await.unwrap();
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test]
+async fn the_backlog_is_as_long_as_the_kernel_allows() {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let listed = std::process::Command::new("ss").args(["-Hltn", "src", &address]).output().unwrap();
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    // The columns are: state, waiting connections, backlog.
+    assert_eq!(String::from_utf8(listed.stdout).unwrap().split_whitespace().nth(2), Some(allowed.trim()));
+}
+
+#[tokio::test]
+async fn the_date_is_read_from_the_clock_and_not_left_to_hypers_cache() {
+    let stop = Stop { begun: watch::channel(false).1, linger: LINGER };
+    let before = SystemTime::now() - Duration::from_secs(1);
+    let answer = exchange::answer(ready(), Request::new(Body::empty()), stop).await.unwrap();
+    let date = httpdate::parse_http_date(answer.headers()[header::DATE].to_str().unwrap()).unwrap();
+    assert!((before..=SystemTime::now()).contains(&date), "{date:?}");
+}
+
+#[tokio::test]
+async fn metrics_are_in_the_text_format_unless_openmetrics_is_asked_for() {
+    let text = ("text/plain; version=0.0.4", "leasehold_log_lines_dropped_total counter", " 0\n");
+    let open = ("application/openmetrics-text", "leasehold_log_lines_dropped counter", "# EOF\n");
+    for (accept, (kind, declared, end)) in [
+        ("*/*", text),
+        ("application/openmetrics-text; q=0", text),
+        ("text/plain, application/openmetrics-text;q=0.5", text),
+        ("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1", open),
+    ] {
+        let answer =
+            Client::sending(&format!("GET /metrics HTTP/1.1\r\naccept: {accept}\r\n\r\n")).await.answer().await;
+        assert!(answer.contains(kind) && answer.contains(declared) && answer.ends_with(end), "{accept}: {answer}");
+    }
+}

@@ -1,0 +1,29 @@
+//! The process's limit of open files. Each connection takes one.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::sync::Once;
+
+/// Kept for stores, outgoing connections and the runtime.
+const RESERVE: u64 = 256;
+
+/// Raises the soft limit, often 1,024, to the hard one.
+pub(crate) fn raise_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // If this fails and it matters, `warn_if_too_few` says so once there is a log.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+/// Warns, once for the process, if the gRPC and the HTTP listener cannot each have `connections` open.
+pub(crate) fn warn_if_too_few(connections: usize) {
+    static WARNED: Once = Once::new();
+    let needed = 2 * connections as u64 + RESERVE;
+    if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < needed) {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                limit,
+                needed,
+                "limits.connections does not fit the limit of open files; lower it, or raise `ulimit -n` (systemd: LimitNOFILE)"
+            );
+        });
+    }
+}
