@@ -153,6 +153,7 @@ impl AgentCore {
             ) => self.phase = phase,
         }
         self.advance(out);
+        self.refuse_who_cannot_wait(out);
         self.look_at_layers(out);
     }
 
@@ -270,7 +271,7 @@ impl AgentCore {
         match self.state.decide(method, &payload) {
             Decision::Outside(state) => {
                 let question = self.question(&job, payload, state);
-                self.consult(Box::new(Consulting { job, question, attempts: 0, asked: false }), out);
+                self.consult(Box::new(Consulting { job, question, attempts: 0, asked: false, unavailable: None }), out);
             }
             decision @ (Decision::Reject(_)
             | Decision::UnknownMethod

@@ -289,6 +289,17 @@ fn an_application_that_is_away_is_asked_again_within_its_callers_patience_and_no
 }
 
 #[test]
+fn callers_hear_that_an_application_is_away_before_their_time_is_up_also_in_the_queue() {
+    let mut bench = Bench::open();
+    ask(&mut bench, Some("k"));
+    bench.step_at(later(100), away());
+    let hasty = Job { id: 99, work: call("outside", "[1]", Some("other")), until: later(160).now };
+    assert_eq!(reason(&bench.step_at(later(110), Event::Asked(hasty))), "APP_UNAVAILABLE");
+    bench.step_at(later(150), Event::Woke);
+    assert_eq!(reason(&bench.step_at(later(9_890), away())), "APP_UNAVAILABLE", "10 ms would be left after the pause");
+}
+
+#[test]
 fn an_answer_that_cannot_be_used_is_refused_at_once() {
     let mut bench = Bench::open();
     ask(&mut bench, None);

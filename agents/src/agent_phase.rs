@@ -43,6 +43,8 @@ pub(super) struct Consulting {
     pub(super) attempts: u32,
     /// Whether one is under way; between two it waits.
     pub(super) asked: bool,
+    /// After an attempt that came to nothing: the refusal for callers who leave by this instant.
+    pub(super) unavailable: Option<(leasehold_model::Tick, leasehold_model::Refusal)>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

@@ -2,8 +2,8 @@
 //!
 //! | request | means |
 //! | --- | --- |
-//! | body | the argument as JSON, at most 1 MiB; empty is `null` |
-//! | `Idempotency-Key` | the call runs at most once under this key (1 to 128 bytes); one is made up if there is none |
+//! | body | the argument as JSON, not compressed, at most 1 MiB; empty is `null` |
+//! | `Idempotency-Key` | the call runs at most once under this key (1 to 128 bytes); one is made up if there is none, and given back with an error that is worth a retry |
 //! | `Leasehold-Timeout: 5s` | how long to try, `1ms` to `1h` |
 //!
 //! The answer's body is the agent's JSON and a newline; `Leasehold-Shard`, `-Epoch`, `-Executor` and `-Replayed` say where it came from. Path
@@ -21,6 +21,7 @@ use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, InvalidValue};
 use serde::de::IgnoredAny;
 use std::time::Duration;
+use uuid::Uuid;
 
 /// The largest body that is read: 1 MiB.
 pub(super) const BODY_MOST: usize = 1024 * 1024;
@@ -65,11 +66,12 @@ async fn invoke(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
     let path = path.map_err(|rejection| unreadable(&uri, &rejection))?;
-    let invocation = invocation(path, &headers, body)?;
+    let mut invocation = invocation(path, &headers, body)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
     let agent = invocation.agent.clone();
+    let key = invocation.idempotency_key.get_or_insert_with(|| Uuid::new_v4().to_string()).clone();
     let answer = gateway.router.call(invocation, within).await;
-    Ok(answered(answer.map_err(|error| failed(&gateway, &agent, &error))?))
+    Ok(answered(answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?))
 }
 
 async fn remove(
@@ -82,7 +84,7 @@ async fn remove(
     let agent = agent(kind, &id)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
     let answer = gateway.router.delete(agent.clone(), within).await;
-    let answer = answer.map_err(|error| failed(&gateway, &agent, &error))?;
+    let answer = answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, None))?;
     let headers =
         [(SHARD, answer.shard.to_string()), (EPOCH, answer.epoch.to_string()), (EXECUTOR, answer.executor.to_string())];
     Ok((StatusCode::NO_CONTENT, headers).into_response())
@@ -126,6 +128,10 @@ fn invocation(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Invocation, Problem> {
     let agent = agent(kind, &id)?;
+    let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
+    if encodings.any(|encoding| !encoding.is_empty() && !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
+        return Err(Problem::compressed());
+    }
     let body = body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", format!("the body is over {BODY_MOST} bytes"))
@@ -154,7 +160,7 @@ fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     })
 }
 
-/// The header `name`, if it is there, as `parse` reads it.
+/// The header `name`, if it is there, as `parse` reads it. Two of them are refused.
 fn text<T>(
     headers: &HeaderMap,
     name: &str,
@@ -162,6 +168,10 @@ fn text<T>(
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, Problem> {
     let Some(value) = headers.get(name) else { return Ok(None) };
+    let count = headers.get_all(name).iter().count();
+    if count > 1 {
+        return Err(Problem::invalid(InvalidValue::new(name, format!("{count} headers"), "one header of this name")));
+    }
     match value.to_str().ok().and_then(parse) {
         Some(parsed) => Ok(Some(parsed)),
         None => {

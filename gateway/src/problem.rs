@@ -53,6 +53,14 @@ impl Problem {
         Self::refused(&Refusal::InvalidField(error))
     }
 
+    /// The body has a `Content-Encoding`.
+    pub(super) fn compressed() -> Self {
+        let detail = "bodies are taken uncompressed; send plain JSON without Content-Encoding";
+        let mut problem = Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_ENCODING", detail);
+        problem.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        problem
+    }
+
     pub(super) fn refused(refusal: &Refusal) -> Self {
         let status = StatusCode::from_u16(http_status(refusal)).expect("the contract names HTTP statuses");
         let mut problem = Self::new(status, refusal.reason(), refusal.to_string());
@@ -93,14 +101,33 @@ impl Problem {
         problem
     }
 
-    /// 504, unless overload alone was in the way: 429. What is said of it is [`Problem::routed`]'s.
+    /// Says how to repeat a call that ran out of time or may have run. `key` is the invocation's; a deletion has none.
+    pub(super) fn with_next_step(mut self, error: &RouterError, key: Option<&str>) -> Self {
+        let next = match (error, error.attempts().may_have_run, key) {
+            (RouterError::Refused { .. }, false, _) => return self,
+            (RouterError::DeadlineExceeded { .. }, false, _) => "Nothing was done: try again".to_owned(),
+            (_, true, Some(key)) => format!("Repeat it with `Idempotency-Key: {key}`: then it runs at most once"),
+            (_, true, None) => "Repeat the deletion: it also succeeds if the agent is gone".to_owned(),
+        };
+        self.detail = format!("{}. {next}", self.detail);
+        if let Some(key) = key {
+            self.details.insert("idempotency_key".into(), key.into());
+            self.headers
+                .insert("idempotency-key", HeaderValue::from_str(key).expect("a key is a header's value or a UUID"));
+        }
+        self
+    }
+
+    /// 504, unless the call has surely not run and the cause is overload (429) or the agent's application (503).
     fn late(error: &RouterError, attempts: &Attempts) -> Self {
-        let overloaded = match &attempts.last_refusal {
-            Some(refusal @ Refusal::Overloaded { .. }) if !attempts.may_have_run => Some(refusal),
+        let cause = match &attempts.last_refusal {
+            Some(refusal @ (Refusal::Overloaded { .. } | Refusal::AppUnavailable { .. })) if !attempts.may_have_run => {
+                Some(refusal)
+            }
             Some(_) | None => None,
         };
         let mut problem = Self::new(StatusCode::GATEWAY_TIMEOUT, error.reason(), String::new());
-        if let Some(refusal) = overloaded {
+        if let Some(refusal) = cause {
             problem = Self::refused(refusal);
         }
         problem.retry_after = Some(Duration::from_secs(1));

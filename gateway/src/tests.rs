@@ -82,6 +82,7 @@ impl ManagerApi for Manager {
 #[derive(Default)]
 struct Executor {
     fails: Mutex<Option<CallError>>,
+    takes: Mutex<Duration>,
     last: Mutex<Option<Invocation>>,
     deleted: Mutex<Vec<String>>,
 }
@@ -90,6 +91,10 @@ struct Executor {
 impl InvokeApi for Executor {
     async fn invoke(&self, invocation: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
         *self.last.lock().unwrap() = Some(invocation.clone());
+        let takes = *self.takes.lock().unwrap();
+        if !takes.is_zero() {
+            tokio::time::sleep(takes).await;
+        }
         if let Some(error) = self.fails.lock().unwrap().clone() {
             return Err(error);
         }
@@ -332,6 +337,42 @@ async fn a_deadline_is_504_and_says_what_was_tried_and_whether_it_may_have_run()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_504_says_what_to_do_next_and_gives_back_the_key_that_was_made_up() {
+    let scene = Scene::new().await;
+    scene.fail(CallError::Unknown("reset".into()));
+    let answer = scene.post(ADD, &[], "1").await;
+    let (problem, key) = (answer.problem(), scene.last().idempotency_key.unwrap());
+    assert_eq!((answer.status.as_u16(), answer.header("idempotency-key")), (504, Some(key.as_str())));
+    assert_eq!(problem["idempotency_key"], key);
+    assert!(problem["detail"].as_str().unwrap().contains(&format!("Repeat it with `Idempotency-Key: {key}`")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_application_that_is_down_until_the_deadline_is_503_app_unavailable() {
+    let scene = Scene::new().await;
+    scene.fail(Refusal::AppUnavailable { kind: "cart".into(), why: "connection refused".into() });
+    *scene.executor.takes.lock().unwrap() = Duration::from_millis(50);
+    let answer = scene.post(ADD, &[], "1").await;
+    let problem = answer.problem();
+    assert_eq!((answer.status.as_u16(), problem["reason"].as_str()), (503, Some("APP_UNAVAILABLE")), "{problem}");
+    assert_eq!((&problem["may_have_run"], answer.header("retry-after")), (&json!(false), Some("1")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_idempotency_keys_are_refused() {
+    let answer = Scene::new().await.post(ADD, &[("Idempotency-Key", "a"), ("Idempotency-Key", "b")], "1").await;
+    assert_eq!((answer.status.as_u16(), &answer.problem()["field"]), (400, &json!("idempotency-key")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compressed_body_is_415() {
+    let scene = Scene::new().await;
+    let answer = scene.post(ADD, &[("Content-Encoding", "gzip")], &b"\x1f\x8b\x08"[..]).await;
+    assert_eq!((answer.status.as_u16(), answer.header("accept-encoding")), (415, Some("identity")));
+    assert_eq!(scene.post(ADD, &[("Content-Encoding", "identity")], "1").await.status, StatusCode::OK);
+}
+
+#[tokio::test(start_paused = true)]
 async fn overload_until_the_deadline_is_429_with_retry_after() {
     let scene = Scene::new().await;
     scene.fail(Refusal::Overloaded { resource: "agents".into(), used: 9, limit: 9 });
@@ -386,6 +427,7 @@ async fn every_reason_that_only_http_knows_has_a_section_in_docs_errors() {
     let answers = [
         scene.post(ADD, &[("Leasehold-Timeout", "1s")], "1").await,
         scene.post(ADD, &[], vec![b'1'; BODY_MOST + 1]).await,
+        scene.post(ADD, &[("Content-Encoding", "gzip")], "").await,
         scene.post("/v1/agents/counter", &[], "").await,
         scene.send(Request::get(ADD).body(Body::empty()).unwrap()).await,
     ];

@@ -8,6 +8,10 @@ use super::{AgentCore, Effect, Job, Reply, Work};
 use leasehold_model::fence::Closed;
 use leasehold_model::{CallError, Refusal};
 use serde_json::Value;
+use std::time::Duration;
+
+/// The time that a caller must have left after a pause: to ask the application, and for the answer's way back.
+const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 
 impl AgentCore {
     /// What is to be asked for `job`; `state` is what the type wants said of the agent's state.
@@ -65,17 +69,36 @@ impl AgentCore {
                 consulting.attempts += 1;
                 consulting.asked = false;
                 let pause = backoff(consulting.attempts);
+                let (answer_by, unavailable) =
+                    (self.moment.now.plus(pause + TIME_TO_ANSWER), Refusal::AppUnavailable { kind, why });
                 if self.closing == Some(Closing::Swept) {
                     let refusal = self.identity.handoff();
                     self.refuse(&consulting.job, refusal, out);
-                } else if self.moment.now.plus(pause) >= consulting.job.until {
-                    self.refuse(&consulting.job, Refusal::AppUnavailable { kind, why }, out);
+                } else if answer_by >= consulting.job.until {
+                    self.refuse(&consulting.job, unavailable, out);
                 } else {
+                    consulting.unavailable = Some((answer_by, unavailable));
                     out.push(Effect::Wait(pause));
                     self.phase = Phase::Consulting(consulting);
                 }
             }
         }
+    }
+
+    /// While the application is unavailable, refuses the queued invocations whose callers leave before it can answer.
+    /// They would time out, and not know that nothing was done.
+    pub(super) fn refuse_who_cannot_wait(&mut self, out: &mut Vec<Effect>) {
+        let Phase::Consulting(consulting) = &self.phase else { return };
+        let Some((answer_by, refusal)) = &consulting.unavailable else { return };
+        self.queue.retain(|job| {
+            // Another attempt at the present call may still succeed with it.
+            let is_repeat = job.work.key().is_some() && job.work.key() == consulting.job.work.key();
+            let waits = job.until > *answer_by || is_repeat || !matches!(job.work, Work::Invoke { .. });
+            if !waits {
+                out.push(Effect::Answer(job.id, Err(refusal.clone().into())));
+            }
+            waits
+        });
     }
 
     /// Answers `job`, which has written nothing, and whoever waits with the same call under the same key: a caller

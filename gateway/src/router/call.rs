@@ -94,6 +94,7 @@ impl<'r> Call<'r> {
             match step.next {
                 Next::GiveUp => return Err(self.given_up(outcome)),
                 Next::FollowHint => self.follow(&outcome),
+                Next::Wait(_) if policy::is_too_late(&outcome, self.remaining()) => return Err(self.out_of_time()),
                 Next::Wait(_) if self.is_crowded_out(asked.as_ref()) => return Err(self.crowded_out()),
                 Next::Wait(least) => self.pause(least, by_table).await?,
             }

@@ -8,6 +8,9 @@ use std::time::Duration;
 /// to be the owner must not keep a call spinning.
 pub const MAX_HINTS: u32 = 3;
 
+/// The least remaining time in which an unavailable application is asked again. The attempt gets a sixth of it or more.
+const APP_RETRY_LEAST: Duration = Duration::from_millis(600);
+
 /// How an attempt ended without an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -128,6 +131,12 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
         ) => Step { refresh: false, next: wait },
         (_, Class::Retry) => Step { refresh: true, next: wait },
     }
+}
+
+/// Whether `outcome` is the last word although `remaining` is left. An attempt too short to ask an application would time out,
+/// and turn a sure refusal into an unknown outcome.
+pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration) -> bool {
+    matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. })) && remaining < APP_RETRY_LEAST
 }
 
 /// The back-off before try number `tries` (from 0): doubles from `first` up to `most`, and of that a share between a half and
