@@ -9,5 +9,5 @@ pub mod lease_key;
 pub mod manager;
 #[doc(hidden)]
 pub mod planted;
-pub mod throttle;
 pub mod shard_log;
+pub mod throttle;

@@ -89,7 +89,7 @@ impl Surroundings {
         if let Some(Line::Fails { suppressed }) = oplogs.failed(now, call) {
             let (call, agent) = (call.name(), agent.map(tracing::field::display));
             tracing::warn!(
-                call, %shard, agent, %error, suppressed,
+                call, shard = shard.0, agent, %error, suppressed,
                 "the oplog store fails: calls are refused or end unknown until it works; look at the store (full, read-only, away?)"
             );
         }
@@ -267,7 +267,7 @@ impl Agent {
     fn tell_lost(&self, EntryIndex(known): EntryIndex, EntryIndex(found): EntryIndex) {
         let Identity { agent, shard, .. } = &self.identity;
         tracing::warn!(
-            %agent, %shard, known, found,
+            %agent, shard = shard.0, known, found,
             "the oplog store lost acknowledged entries, from index `found` to before `known` (a failover to a replica that \
              lagged, a restore?): the agent goes on from what is left"
         );

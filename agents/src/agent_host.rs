@@ -506,7 +506,7 @@ impl Handler<AgentFenced> for AgentHost {
             self.latched.insert(agent.clone(), (admitted, recorded));
         }
         let Admitted { shard, epoch: held } = admitted;
-        tracing::warn!(%agent, %shard, %held, ?recorded, "storage fenced the agent");
+        tracing::warn!(%agent, shard = shard.0, held = held.get(), recorded = recorded.map(|epoch| epoch.get()), "storage fenced the agent");
         // Lost only if the LeaseHolder is gone, and then the fence is closed.
         self.parts.fenced.do_send(Fenced { shard, held, recorded });
         self.settle(&agent);

@@ -94,7 +94,7 @@ impl Surroundings {
                 self.metrics.archived_bytes.inc_by(moved.stored);
                 if moved.entries > 0 {
                     let Moved { entries, raw, stored, .. } = *moved;
-                    tracing::debug!(%agent, %shard, entries, raw, stored, "entries are archived");
+                    tracing::debug!(%agent, shard = shard.0, entries, raw, stored, "entries are archived");
                 }
             }
             // Another owner, or another caller of this one, was first.
@@ -102,7 +102,7 @@ impl Surroundings {
             Err(error @ (Error::Unavailable(_) | Error::Unknown(_) | Error::Corrupt { .. } | Error::Invalid(_))) => {
                 self.metrics.count_archive_failure("move");
                 if self.archiver.as_ref().is_some_and(|archiver| archiver.warns(self.clock.now())) {
-                    tracing::warn!(%agent, %shard, %error, "entries cannot be archived: they stay where they are, and it is tried again");
+                    tracing::warn!(%agent, shard = shard.0, %error, "entries cannot be archived: they stay where they are, and it is tried again");
                 }
             }
         }
@@ -170,13 +170,18 @@ impl Surroundings {
                     self.metrics.swept_objects.inc_by(swept.deleted);
                     if swept.deleted > 0 {
                         let Swept { seen, deleted } = swept;
-                        tracing::info!(%shard, seen, deleted, "objects that nobody needs are removed from the archive");
+                        tracing::info!(
+                            shard = shard.0,
+                            seen,
+                            deleted,
+                            "objects that nobody needs are removed from the archive"
+                        );
                     }
                 }
                 Err(error) => {
                     self.metrics.count_archive_failure("sweep");
                     if archiver.warns(self.clock.now()) {
-                        tracing::warn!(%shard, %error, "the archive cannot be swept: what nobody needs stays for now");
+                        tracing::warn!(shard = shard.0, %error, "the archive cannot be swept: what nobody needs stays for now");
                     }
                 }
             }

@@ -95,7 +95,7 @@ impl Progress {
                 self.failed.set(self.failed.get() + 1);
                 if self.failed.get() <= SHOWN_FAILURES {
                     let Admitted { shard, epoch } = held;
-                    tracing::warn!(%agent, %shard, %epoch, %error, "not recovered now; its next invocation tries again");
+                    tracing::warn!(%agent, shard = shard.0, epoch = epoch.get(), %error, "not recovered now; its next invocation tries again");
                 }
             }
         }
@@ -133,7 +133,7 @@ async fn next_page(held: Admitted, after: Option<&AgentId>, around: &Surrounding
             Err(error) => error.to_string(),
         };
         let Admitted { shard, epoch } = held;
-        tracing::warn!(%shard, %epoch, attempt, why, "cannot list the shard's running agents");
+        tracing::warn!(shard = shard.0, epoch = epoch.get(), attempt, why, "cannot list the shard's running agents");
         tokio::time::sleep(PAGE_PAUSE * attempt).await;
     }
     VecDeque::new()

@@ -72,8 +72,8 @@ impl GatewayProcess {
 
 /// Health and metrics. A gateway is ready once it has a routing table.
 fn operations(router: &Router) -> axum::Router {
-    let mut registry = Registry::with_prefix("leasehold");
-    router.metrics().register(&mut registry);
+    let mut registry = Registry::default();
+    router.metrics().register(registry.sub_registry_with_prefix("leasehold"));
     let asked = router.clone();
     let not_ready = move || asked.not_ready().map(str::to_owned);
     crate::http::operations(Operations { not_ready: Box::new(not_ready), registry })

@@ -289,7 +289,9 @@ fn a_shard_that_only_reads_is_let_go_of_though_no_push_arrives(server: &dyn Serv
     let log = first.log();
     assert!(!log.contains("lease lapsed"), "it let go at a renewal, and not because its lease ended:\n{log}");
     assert!(!manager.log().contains("a lease has ended"), "{}", manager.log());
-    let (lost, told) = (first.every("shard not admitted any more", "shard").len(), log.lines().count());
+    let closed = log.lines().filter(|line| line.contains("shards not admitted any more"));
+    let counts = closed.filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok()?["shards"].as_u64());
+    let (lost, told) = (counts.sum::<u64>(), log.lines().count());
     assert!(lost >= 16 && told < 200, "{lost} shards let go of, and no loop: {told} lines\n{log}");
     pushes.set(Relay::Pass);
     let output = place.manager(&["undrain", "first", "--manager", &address]);

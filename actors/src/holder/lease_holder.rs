@@ -11,6 +11,7 @@
 //! restarted. When the host is gone (checked before every call and at every nap) the fence closes, what was
 //! held is given back, and the process part ends.
 
+use super::change_log::{Change, ChangeLog};
 use super::host::{HostWork, ShardHost};
 use super::lease_metrics::LeaseMetrics;
 use super::message::{Assign, Cleared, CurrentLife, Fenced, Inspect, Recover, Sweep};
@@ -110,6 +111,7 @@ pub struct LeaseHolder {
     tokens: u64,
     /// The answer to the push being handled.
     answer: Option<Result<PushAnswer, Refusal>>,
+    changes: ChangeLog,
 }
 
 impl LeaseHolder {
@@ -139,6 +141,7 @@ impl LeaseHolder {
             call,
             tokens,
             answer,
+            changes: ChangeLog::default(),
         };
         (holder, ExitWatch(watch))
     }
@@ -224,6 +227,8 @@ impl LeaseHolder {
 
     /// Takes one step, and those that its effects bring about at once.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
+        // A sweep may clear its shards one by one. They are logged together with the next other step.
+        let within_sweep = matches!(event, Event::Cleared { .. });
         let mut events = VecDeque::from([event]);
         let mut effects = Vec::new();
         while let Some(event) = events.pop_front() {
@@ -233,6 +238,9 @@ impl LeaseHolder {
             for effect in effects.drain(..) {
                 events.extend(self.perform(effect, ctx));
             }
+        }
+        if !within_sweep {
+            self.changes.flush();
         }
     }
 
@@ -351,6 +359,7 @@ impl LeaseHolder {
     }
 
     fn end(&mut self, exit: Exit, ctx: &mut Context<Self>) {
+        self.changes.flush();
         if exit.code == 0 {
             tracing::info!(why = exit.why, "the executor leaves");
         } else {
@@ -362,19 +371,19 @@ impl LeaseHolder {
 
     // --- Logs and counters ---
 
-    fn note(&self, note: &Note) {
+    fn note(&mut self, note: &Note) {
         let executor = self.core.life().executor;
         match note {
             Note::ShardGained { shard, epoch, revision } => {
                 self.metrics.shards_gained.inc();
-                tracing::info!(%shard, %epoch, %executor, %revision, "shard gained");
+                self.changes.add(executor, Change::Gained(*revision), *shard, *epoch);
             }
             Note::ShardClosed { shard, epoch, revision, cause } => {
                 let cause = cause.as_str();
                 self.metrics.shards_closed.get_or_create(&Reason { reason: cause }).inc();
-                tracing::info!(%shard, %epoch, %executor, %revision, cause, "shard not admitted any more");
+                self.changes.add(executor, Change::Closed(*revision, cause), *shard, *epoch);
             }
-            Note::ShardSwept { shard, epoch } => tracing::info!(%shard, %epoch, %executor, "shard let go of"),
+            Note::ShardSwept { shard, epoch } => self.changes.add(executor, Change::LetGo, *shard, *epoch),
             Note::RecoveryDone { shards } => tracing::debug!(shards, %executor, "recovery done"),
             Note::LeaseLive { deadline } => {
                 let left_ms = self.left_ms(*deadline);
@@ -390,16 +399,16 @@ impl LeaseHolder {
                 tracing::info!(%executor, %manager, before, "a manager is followed");
             }
             Note::SetStale { revision, applied } => {
-                tracing::debug!(%executor, %revision, %applied, "a granted set was overtaken by a newer one");
+                tracing::debug!(%executor, revision = revision.0, applied = applied.0, "a granted set was overtaken by a newer one");
             }
             Note::PushApplied { revision } => {
                 self.metrics.pushes.get_or_create(&Outcome { outcome: "applied" }).inc();
-                tracing::debug!(%executor, %revision, "push applied");
+                tracing::debug!(%executor, revision = revision.0, "push applied");
             }
             Note::PushIgnored { manager, revision, why } => {
                 let why = why.as_str();
                 self.metrics.pushes.get_or_create(&Outcome { outcome: why }).inc();
-                tracing::info!(%executor, %manager, %revision, why, "push not applied");
+                tracing::info!(%executor, %manager, revision = revision.0, why, "push not applied");
             }
             Note::AttemptFailed { failures, next, error } => {
                 let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
@@ -411,7 +420,7 @@ impl LeaseHolder {
             Note::WriteFenced { shard, held, recorded } => {
                 self.metrics.fenced_writes.inc();
                 let recorded = recorded.map(|epoch| epoch.get());
-                tracing::warn!(%shard, %held, recorded, %executor, "storage fenced a write");
+                tracing::warn!(shard = shard.0, held = held.get(), recorded, %executor, "storage fenced a write");
             }
         }
     }

@@ -166,7 +166,7 @@ impl Handler<Delete> for AgentHost {
             metrics.count_deletion(answer.as_ref().map_or_else(CallError::reason, |_| "deleted"));
             let Admitted { shard, epoch } = admitted;
             answer.map(|_| {
-                tracing::info!(%agent, %shard, %epoch, "agent deleted");
+                tracing::info!(%agent, shard = shard.0, epoch = epoch.get(), "agent deleted");
                 DeletionAnswer { shard, epoch, executor }
             })
         })

@@ -280,7 +280,7 @@ impl Carrier {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(failed) => {
-                        tracing::warn!(oplog, %failed, "entries of a deleted oplog stay for now");
+                        tracing::warn!(oplog, error = %failed, "entries of a deleted oplog stay for now");
                         break;
                     }
                 }
