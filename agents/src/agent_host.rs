@@ -414,8 +414,11 @@ impl Handler<Invoke> for AgentHost {
             Err(refusal) => ask.refuse(refusal),
         }
         let (host, executor, metrics) = (ctx.address(), self.parts.name.clone(), self.parts.around.metrics.clone());
+        metrics.busiest.count(admitted.shard, &agent);
+        metrics.running.inc();
         Box::pin(async move {
             let answer = pending.answer(&agent, &host).await;
+            metrics.running.dec();
             metrics.count_invocation(outcome(&answer));
             let Admitted { shard, epoch } = admitted;
             answer.map(|Reply { payload, replayed }| InvocationAnswer { payload, shard, epoch, executor, replayed })

@@ -163,3 +163,18 @@ impl Handler<Invoke> for AgentHostEcho {
         Ok(InvocationAnswer { payload: vec![], shard, epoch, executor, replayed: false })
     }
 }
+
+#[test]
+fn an_invocation_counts_as_running_until_it_is_answered_and_towards_the_busiest() {
+    paused(async {
+        let (rig, gate) = (Rig::limited(patient()), Gate::default());
+        rig.store.script(Call::Append, Fault::HoldBefore(gate.clone()));
+        let running = rig.invoke("a", "add", json!(1));
+        gate.reached().await;
+        assert_eq!(rig.metrics.running.get(), 1);
+        gate.release();
+        running.await.unwrap().unwrap();
+        assert_eq!(rig.metrics.running.get(), 0);
+        assert!(format!("{:?}", rig.metrics.busiest).contains("sum/a"));
+    });
+}

@@ -13,6 +13,7 @@ pub mod archiver;
 mod ask;
 pub mod assembly;
 pub mod bridge;
+pub mod busiest;
 pub mod front;
 pub mod link;
 pub mod message;

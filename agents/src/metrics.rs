@@ -1,12 +1,14 @@
 //! What an executor counts. Every name here is in docs/metrics.md; success and failure are told apart (case 47).
 
 use super::agent_type::{Decision, Undecided};
+use crate::busiest::Busiest;
 pub use leasehold_actors::labels::{Outcome, Reason};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use std::sync::Arc;
 
 /// A call of the oplog store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -20,6 +22,10 @@ pub struct Call {
 pub struct ExecutorMetrics {
     /// Invocations that reached the `AgentHost`, by outcome.
     pub invocations: Family<Outcome, Counter>,
+    /// Invocations that run or wait at an agent.
+    pub running: Gauge,
+    /// The shards and agents with the most invocations.
+    pub busiest: Arc<Busiest>,
     /// Invocations that were refused before they reached it, by reason.
     pub admission_refusals: Family<Reason, Counter>,
     /// Agents that storage fenced.
@@ -97,6 +103,8 @@ impl ExecutorMetrics {
             all.suspensions.clone(),
         );
         executor.register("agent_panics", "Agents that ended by a panic", all.agent_panics.clone());
+        executor.register("running_invocations", "Invocations that run or wait at an agent", all.running.clone());
+        executor.register_collector(Box::new(Arc::clone(&all.busiest)));
         all.register_archive(executor);
         all
     }
