@@ -55,6 +55,10 @@ enum Command {
     Drain {
         /// Its name
         executor: ExecutorName,
+        /// Wait until others own its shards, for at most this long [default: 5m]; exit code 75 after that
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
+        wait: Option<Duration>,
         #[command(flatten)]
         ask: Ask,
     },
@@ -138,8 +142,8 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Shards(ask) => shards(&ask.find(&cli.config)?).await,
         Command::Executors(ask) => executors(&ask.find(&cli.config)?).await,
         Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config)?).await,
-        Command::Drain { executor, ask } => drain(executor, true, &ask.find(&cli.config)?).await,
-        Command::Undrain { executor, ask } => drain(executor, false, &ask.find(&cli.config)?).await,
+        Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
+        Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
         Command::Config(command) => {
             if let ConfigCommand::Check = command {
                 check(&cli.config)?;
@@ -384,7 +388,7 @@ fn unknown(name: &ExecutorName, registered: &[ExecutorStatus]) -> Failure {
     Failure::new(Exit::Usage, format!("no executor {name}; {there}"))
 }
 
-async fn drain(executor: ExecutorName, draining: bool, ask: &Asked) -> Result<Exit, Failure> {
+async fn drain(executor: ExecutorName, draining: bool, wait: Option<Duration>, ask: &Asked) -> Result<Exit, Failure> {
     let manager = ask.manager();
     let asked = manager.set_draining(executor.clone(), draining).await;
     if let Err(CallError::Refused(Refusal::UnknownExecutor)) = asked {
@@ -392,7 +396,14 @@ async fn drain(executor: ExecutorName, draining: bool, ask: &Asked) -> Result<Ex
         return Err(unknown(&executor, &known));
     }
     ask.answer(std::future::ready(asked)).await?;
-    let what = if draining { "is asked to leave" } else { "stays" };
+    let what = match wait {
+        Some(within) => {
+            super::drain_wait::until_drained(&manager, &executor, within).await?;
+            "is drained: it holds no shards"
+        }
+        None if draining => "is asked to leave",
+        None => "stays",
+    };
     // It is done, whether or not the manager says now how the others are.
     let left_alone = draining && manager.status().await.is_ok_and(|status| status.nobody_takes());
     let warning = left_alone.then_some(NOBODY_TAKES);

@@ -8,6 +8,7 @@ mod agents;
 pub mod checkpoint;
 pub mod config;
 mod dev;
+mod drain_wait;
 pub mod executor;
 pub mod load;
 pub mod manager;

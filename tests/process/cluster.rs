@@ -1,6 +1,6 @@
 //! A manager, executors, and what happens to them.
 
-use crate::processes::{Place, Process, free_address, text, wait_for};
+use crate::processes::{Place, Process, free_address, refused, text, wait_for};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
@@ -179,6 +179,18 @@ fn a_drained_executor_hands_off_and_returns_on_undrain() {
         assert_eq!(unknown.status.code(), Some(64), "{}", text(&unknown.stderr));
         assert_eq!(text(&unknown.stderr), "error: no executor executor-9; there are executor-1, executor-2\n");
     }
+}
+
+#[test]
+fn drain_wait_ends_when_others_own_the_shards_or_says_why_they_do_not() {
+    let (place, _manager, address, executors) = cluster_with(2, &["--set", "lease.profile=wan"]);
+    let drain = |name, wait| place.manager(&["drain", wait, name, "--manager", &address]);
+    executors[0].signal(Signal::STOP);
+    refused(&drain("executor-1", "--wait=500ms"), 75, &["executor-1 is not drained after 500ms"]);
+    executors[0].signal(Signal::CONT);
+    assert_eq!(text(&drain("executor-1", "--wait").stdout), "executor-1 is drained: it holds no shards\n");
+    assert!(place.owners(&address).as_array().unwrap().iter().all(|row| row["owner"] == "executor-2"));
+    refused(&drain("executor-2", "--wait"), 1, &["no executor takes shards"]);
 }
 
 /// Status is for scripts too: 1 while something is wrong, 0 when it is not; never "unassigned" without a reason.
