@@ -54,6 +54,7 @@ enum Command {
     /// Ask an executor to leave: its shards are handed off, it is given no more
     Drain {
         /// Its name
+        #[arg(env = "LEASEHOLD__EXECUTOR__NAME")]
         executor: ExecutorName,
         /// Wait until others own its shards, for at most this long [default: 5m]; exit code 75 after that
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
