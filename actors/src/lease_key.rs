@@ -20,6 +20,13 @@ pub fn fresh_life() -> Life {
     Life { executor, lease_key }
 }
 
+/// A new life of a follower: managers never dial it, and its `LeaseHolder` opens `FollowShards`.
+#[must_use]
+pub fn fresh_follower() -> Life {
+    let (executor, lease_key) = fresh();
+    Life { executor: executor.into_follower(), lease_key }
+}
+
 /// SHA-256 of `key`.
 #[must_use]
 pub fn key_hash(key: &LeaseKey) -> LeaseKeyHash {

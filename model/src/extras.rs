@@ -1,5 +1,6 @@
 //! Optional parts of a registration. They travel beside [`Registration`](crate::message::Registration), whose fields are fixed.
 
+use crate::host_report::HostReport;
 use crate::ids::ExecutorId;
 use crate::oplog_store::OplogStoreRef;
 
@@ -11,4 +12,6 @@ pub struct RegistrationExtras {
     pub oplog_store: Option<OplogStoreRef>,
     /// The id that this process had before it lost its registration. Such a process takes the name from no other process.
     pub previous_life: Option<ExecutorId>,
+    /// What its host cannot serve.
+    pub report: HostReport,
 }

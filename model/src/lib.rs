@@ -15,6 +15,8 @@
 //! | [`rows`] | what a write changes, row by row, for stores that cannot take it whole |
 //! | [`commits`] | which commands a write carries, and what its outcome means |
 //! | [`plan`] | who should own what (least movement) |
+//! | [`host_report`] | what a host cannot serve |
+//! | [`follow`] | executors that managers never dial |
 //! | [`lease`] | lease arithmetic of both sides |
 //! | [`leader`] | the manager's decisions |
 //! | [`holder`] | the executor's decisions |
@@ -34,7 +36,9 @@ pub mod commits;
 pub mod election;
 pub mod extras;
 pub mod fence;
+pub mod follow;
 pub mod holder;
+pub mod host_report;
 pub mod ids;
 pub mod leader;
 pub mod lease;

@@ -14,6 +14,8 @@
 //! divided, as `Place::Settled` does for shards that cannot move; zones (R43) come between the weights and the
 //! rounding, dividing the quota first among zones, then within each.
 
+pub(crate) mod refusals;
+
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
 use crate::planted;
 use crate::state::{ClusterState, ShardState};

@@ -20,6 +20,10 @@ pub enum Bug {
     RoundsUpAnybody,
     /// A write that is stored in parts begins with its removals.
     RemovesFirst,
+    /// A host that is unfit is still given shards (E4).
+    GivesToUnfit,
+    /// A shard is released for the sake of an executor that has refused it (E4).
+    BalanceIgnoresRefusals,
 }
 
 #[cfg(feature = "planted")]

@@ -5,6 +5,8 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -13,6 +15,9 @@ use leasehold_model::report::ClusterReport;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The sets that `FollowShards` brings.
+pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The manager, as executors, routers and operators see it.
 #[async_trait]
@@ -36,6 +41,23 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError>;
+
+    /// `RenewShardLease` with the host's report. The default drops the report, so a wrapper must forward this method too.
+    ///
+    /// # Errors
+    /// A refusal with its reason, or an unknown outcome.
+    async fn renew_with(&self, renewal: Renewal, _: RenewalExtras) -> Result<Grant, CallError> {
+        self.renew(renewal).await
+    }
+
+    /// `FollowShards`: a follower's set now, then again after each change (newest wins). Ends with the leadership, with the
+    /// registration, or when the follower opens another stream.
+    ///
+    /// # Errors
+    /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn follow_shards(&self, _: Subscription) -> Result<Pushes, CallError> {
+        Err(Refusal::UnknownMethod { what: "following shards".to_owned() }.into())
+    }
 
     /// `Deregister`.
     ///

@@ -92,6 +92,7 @@ fn absent<T>() -> Result<T, Status> {
 
 #[tonic::async_trait]
 impl ManagerService for BareServer {
+    type FollowShardsStream = Empty<Result<wire::FollowShardsResponse, Status>>;
     type WatchRoutingTableStream = Empty<Result<wire::WatchRoutingTableResponse, Status>>;
 
     async fn register(&self, _: Request<wire::RegisterRequest>) -> Result<Response<wire::RegisterResponse>, Status> {
@@ -103,6 +104,13 @@ impl ManagerService for BareServer {
         _: Request<wire::RenewShardLeaseRequest>,
     ) -> Result<Response<wire::RenewShardLeaseResponse>, Status> {
         Ok(Response::new(wire::RenewShardLeaseResponse { grant: self.grant.clone() }))
+    }
+
+    async fn follow_shards(
+        &self,
+        _: Request<wire::FollowShardsRequest>,
+    ) -> Result<Response<Self::FollowShardsStream>, Status> {
+        absent()
     }
 
     async fn deregister(

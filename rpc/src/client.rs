@@ -1,7 +1,7 @@
 //! Clients: the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
 //! unreachable (nothing left this process) or unknown.
 
-use crate::api::{ExecutorApi, InvokeApi, ManagerApi};
+use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes};
 use crate::bounds::{MAX_MESSAGE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::wire::agent_service_client::AgentServiceClient;
@@ -13,6 +13,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -90,11 +92,28 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
+        self.renew_with(renewal, RenewalExtras::default()).await
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
         let mut client = self.client.clone();
-        let message = encode::renewal(&renewal);
+        let message =
+            wire::RenewShardLeaseRequest { report: encode::host_report(extras.report), ..encode::renewal(&renewal) };
         let answer =
             send(message, self.deadline, move |request| async move { client.renew_shard_lease(request).await }).await?;
         decode::grant(answer.grant).map_err(unusable)
+    }
+
+    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
+        let mut client = self.client.clone();
+        let message = encode::subscription(&subscription);
+        let sets =
+            send(message, self.deadline, move |request| async move { client.follow_shards(request).await }).await?;
+        let decoded = sets.map(|item| match item {
+            Ok(answer) => decode::followed(answer).map_err(unusable),
+            Err(status) => Err(status::call_error(&status, true)),
+        });
+        Ok(decoded.boxed())
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {

@@ -44,6 +44,9 @@ pub fn all() -> Vec<(&'static str, Again)> {
         again!(DeleteResponse, w => decode::deletion_answer(w), v => encode::deletion_answer(v)),
         again!(InvokeRequest, w => decode::invocation(w), v => encode::invocation(v)),
         again!(InvokeResponse, w => decode::answer(w), v => encode::answer(v)),
+        again!(HostReport, w => decode::host_report(Some(w)), v => encode::host_report(v).unwrap_or_default()),
+        again!(FollowShardsRequest, w => decode::subscription(&w), v => encode::subscription(&v)),
+        again!(FollowShardsResponse, w => decode::followed(w), v => encode::followed(&v)),
     ]
 }
 

@@ -17,12 +17,14 @@
 //! Nothing is retried that may have been done (R13): another one is asked after a refusal or a connection that did not come about, which prove
 //! that nothing was, and nobody twice in one call. What only reads, or sets what can be set twice, is asked of everybody in turn within one deadline.
 
-use crate::api::ManagerApi;
+use crate::api::{ManagerApi, Pushes};
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
@@ -371,8 +373,20 @@ impl ManagerApi for Managers {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        let renewal = &renewal;
-        self.once(|manager| async move { manager.renew(renewal.clone()).await }).await
+        self.renew_with(renewal, RenewalExtras::default()).await
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+        let (renewal, extras) = (&renewal, &extras);
+        self.once(|manager| async move { manager.renew_with(renewal.clone(), extras.clone()).await }).await
+    }
+
+    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
+        // Only the manager that answered last is asked. A failure is not held against it: renewals decide whom to ask.
+        let preferred = self.next(&Trail::default()).expect("nobody was asked yet");
+        let subscription = &subscription;
+        let open = |manager: Manager| async move { manager.follow_shards(subscription.clone()).await };
+        preferred.link.ask(self.deadline, &open).await
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {

@@ -2,8 +2,9 @@
 
 use super::message::{Recover, Sweep};
 use futures::future::LocalBoxFuture;
-use leasehold_model::Tick;
+use leasehold_model::holder::Loss;
 use leasehold_model::message::Condition;
+use leasehold_model::{ShardEpoch, ShardId, Tick};
 
 /// The host has ended. The `LeaseHolder` closes the fence, gives its shards back and ends too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,9 +19,17 @@ pub type HostWork = LocalBoxFuture<'static, Result<(), HostGone>>;
 /// decisions. To keep that order, a host accepts the work in the call itself, not when the [`HostWork`] is first polled.
 ///
 /// A host reports a write that storage refused by sending [`Fenced`](super::message::Fenced) to the holder.
+/// It refuses shards and reports its fitness by [`FromHost`](super::message::FromHost). A host that does so must be a follower:
+/// a new leader waits only for the reports of followers before it plans with them.
 pub trait ShardHost: Send + 'static {
     /// Shards were assigned. The fence opens for them right after this call.
     fn recover(&self, gained: Recover) -> HostWork;
+
+    /// These shards are lost: their work must stop now, and nothing of them may be flushed (E2).
+    ///
+    /// Called before their sweep, or during it if they were being handed over. A shard may be named more than once. The sweep of
+    /// a shard that was not named here is an orderly hand-over under a live lease.
+    fn lost(&self, _shards: &[(ShardId, ShardEpoch)], _why: Loss) {}
 
     /// Shards were revoked or lost. The fence is already closed for them.
     fn sweep(&self, closed: Sweep) -> HostWork;

@@ -11,10 +11,12 @@
 //! restarted. When the host is gone (checked before every call and at every nap) the fence closes, what was
 //! held is given back, and the process part ends.
 
+mod following;
+
 use super::change_log::{Change, ChangeLog};
 use super::host::{HostWork, ShardHost};
 use super::lease_metrics::LeaseMetrics;
-use super::message::{Assign, Cleared, CurrentLife, Fenced, Inspect, Recover, Sweep};
+use super::message::{Assign, Cleared, CurrentLife, Fenced, FromHost, Inspect, Recover, Sweep};
 use crate::clock::SharedClock;
 use crate::labels::{Outcome, Reason};
 use crate::lease_key::{key_hash, same_hash};
@@ -25,7 +27,7 @@ use actix::{
 };
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
-    Attempt, Effect, Event, Exit, Holder, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
+    Attempt, Effect, Event, Exit, Holder, HostEvent, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::{CallError, Grant, LeaseKeyHash, Refusal, Tick, Ttl};
@@ -108,6 +110,7 @@ pub struct LeaseHolder {
     exit: watch::Sender<Option<Exit>>,
     timers: BTreeMap<Purpose, Timer>,
     call: Option<SpawnHandle>,
+    stream: Option<following::OpenStream>,
     tokens: u64,
     /// The answer to the push being handled.
     answer: Option<Result<PushAnswer, Refusal>>,
@@ -139,6 +142,7 @@ impl LeaseHolder {
             exit,
             timers,
             call,
+            stream: None,
             tokens,
             answer,
             changes: ChangeLog::default(),
@@ -167,11 +171,7 @@ impl Handler<Assign> for LeaseHolder {
     type Result = Result<PushAnswer, CallError>;
 
     fn handle(&mut self, Assign(push): Assign, ctx: &mut Context<Self>) -> Self::Result {
-        self.tokens += 1;
-        let proven = self.is_proven(&push);
-        self.step(Event::Pushed { token: Token(self.tokens), proven, push }, ctx);
-        let answer = self.answer.take().expect("a push is answered in the step that takes it");
-        answer.map_err(CallError::Refused)
+        self.receive(push, ctx)
     }
 }
 
@@ -190,6 +190,17 @@ impl Handler<Fenced> for LeaseHolder {
 
     fn handle(&mut self, Fenced { shard, held, recorded }: Fenced, ctx: &mut Context<Self>) {
         self.step(Event::Fenced { shard, held, recorded }, ctx);
+    }
+}
+
+impl Handler<FromHost> for LeaseHolder {
+    type Result = ();
+
+    fn handle(&mut self, FromHost(event): FromHost, ctx: &mut Context<Self>) {
+        // Every gained shard is accepted, and a step checks all shards: skip the steps that would change nothing.
+        if !matches!(event, HostEvent::Accepted { shard, .. } if self.core.report().refused_at(shard).is_none()) {
+            self.step(Event::Host(event), ctx);
+        }
     }
 }
 
@@ -220,6 +231,15 @@ impl Handler<Crash> for LeaseHolder {
 }
 
 impl LeaseHolder {
+    /// Takes a set that was pushed or streamed.
+    fn receive(&mut self, push: Push, ctx: &mut Context<Self>) -> Result<PushAnswer, CallError> {
+        self.tokens += 1;
+        let proven = self.is_proven(&push);
+        self.step(Event::Pushed { token: Token(self.tokens), proven, push }, ctx);
+        let answer = self.answer.take().expect("a push is answered in the step that takes it");
+        answer.map_err(CallError::Refused)
+    }
+
     /// R36, in a time that does not depend on where the hashes differ.
     fn is_proven(&self, push: &Push) -> bool {
         same_hash(&self.key_hash, &push.key_hash)
@@ -285,6 +305,7 @@ impl LeaseHolder {
             Effect::CloseShard(shard) => self.keeper.close(shard),
             Effect::ArmFence(deadline) => self.keeper.arm(deadline),
             Effect::CloseFence => self.keeper.close_all(),
+            Effect::Lost { shards, why } => self.host.lost(&shards, why),
             Effect::Sweep { id, shards, grace } => {
                 self.metrics.sweeps.inc();
                 let cleared = ctx.address().recipient();
@@ -321,18 +342,20 @@ impl LeaseHolder {
         let gone = !self.host.is_alive();
         let handle = match request {
             Request::Register(registration, extras) => {
-                let answer = timed(within, async move { manager.register_with(registration, extras).await });
+                let answer = timed(within, async move { manager.register_with(registration, *extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
+                    holder.follow(&result, within, ctx);
                     holder.step(Event::Answered { attempt, result }, ctx);
                 }))
             }
-            Request::Renew(mut renewal) => {
+            Request::Renew(mut renewal, extras) => {
                 renewal.condition = self.host.condition(attempt.noted);
-                let answer = timed(within, async move { manager.renew(renewal).await });
+                let answer = timed(within, async move { manager.renew_with(renewal, extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);
                     let result = result.map(|grant| anchored(grant, holder.clock.now().since(attempt.noted)));
+                    holder.follow(&result, within, ctx);
                     holder.step(Event::Answered { attempt, result }, ctx);
                 }))
             }

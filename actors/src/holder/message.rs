@@ -1,7 +1,7 @@
 //! What a `LeaseHolder` sends and receives.
 
 use actix::{Message, Recipient};
-use leasehold_model::holder::WorkId;
+use leasehold_model::holder::{HostEvent, WorkId};
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::{CallError, ExecutorId, ShardEpoch, ShardId};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -93,3 +93,8 @@ impl CurrentLife {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = life;
     }
 }
+
+/// Host to `LeaseHolder`: what the host can and cannot serve. Send it with `do_send`, which keeps the order and drops nothing.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub struct FromHost(pub HostEvent);

@@ -4,12 +4,15 @@
 use super::gate::Gate;
 use super::handle::ManagerHandle;
 use async_trait::async_trait;
+use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::api::{ManagerApi, Pushes};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -93,8 +96,19 @@ impl ManagerApi for ManagerFront {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
+        self.renew_with(renewal, RenewalExtras::default()).await
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.renew(renewal).await)
+        leadership.still(leadership.handle.renew_with(renewal, extras).await)
+    }
+
+    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
+        let leadership = self.leadership()?;
+        let gate = leadership.gate.clone();
+        let sets = leadership.handle.follow_shards(subscription).await?;
+        Ok(sets.take_while(move |_| std::future::ready(gate.is_open())).boxed())
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {

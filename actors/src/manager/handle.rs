@@ -1,7 +1,7 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
 use super::leader::{
-    Abandon, AreYouThere, AskReport, AskStatus, Deregister, Explain, Leader, Register, Renew, SetDraining,
+    Abandon, AreYouThere, AskReport, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Stop,
 };
 use actix::prelude::*;
@@ -9,11 +9,13 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::leader::Published;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
-use leasehold_rpc::api::{ExecutorApi, ManagerApi};
+use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio_stream::wrappers::WatchStream;
@@ -108,7 +110,16 @@ impl ManagerApi for ManagerHandle {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.ask(|reply| Renew(renewal, reply)).await
+        self.renew_with(renewal, RenewalExtras::default()).await
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+        self.ask(|reply| Renew(renewal, extras, reply)).await
+    }
+
+    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
+        let _room = self.room()?;
+        Ok(self.leader.send(Follow(subscription)).await.map_err(closed)??)
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {

@@ -6,6 +6,7 @@
 //! reason, `ended` says so and the process (local mode) exits. A panic here is fail-stop (docs/decisions/0002).
 
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
+use super::followers::Followers;
 use super::handle::ExecutorLinks;
 use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, Compact, ConfirmLeadership, Confirmed, Persistence, Quiesce};
@@ -16,6 +17,8 @@ use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::command::Changes;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::leader::{self, Effect, Event, Note, Published, RenewalFacts, Reply, RequestId};
 use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
 use leasehold_model::report::ClusterReport;
@@ -23,6 +26,7 @@ use leasehold_model::state::ClusterState;
 use leasehold_model::{
     Address, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
 };
+use leasehold_rpc::api::Pushes;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +56,12 @@ pub struct Register(pub Registration, pub RegistrationExtras, pub GrantReply);
 /// An executor renews.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Renew(pub Renewal, pub GrantReply);
+pub struct Renew(pub Renewal, pub RenewalExtras, pub GrantReply);
+
+/// A follower opens the stream of its sets.
+#[derive(Debug, Message)]
+#[rtype(result = "Result<Pushes, Refusal>")]
+pub struct Follow(pub Subscription);
 
 /// An executor leaves.
 #[derive(Debug, Message)]
@@ -132,6 +141,7 @@ pub struct Leader {
     sessions: BTreeMap<ExecutorId, Addr<ExecutorSession>>,
     /// One for all of them: each recipient of its own would be three allocations.
     for_sessions: Option<Arc<Recipient<PushAnswered>>>,
+    followers: Followers,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
     published: watch::Sender<Arc<Published>>,
@@ -168,6 +178,7 @@ impl Leader {
             push_deadline: settings.push_deadline,
             sessions: BTreeMap::new(),
             for_sessions: None,
+            followers: Followers::default(),
             replies: HashMap::new(),
             next_request: 0,
             published,
@@ -214,9 +225,13 @@ impl Leader {
                 }),
                 Effect::OpenSession(executor, address) => self.open_session(executor, &address, ctx),
                 Effect::CloseSession(executor) => {
+                    self.followers.close(executor);
                     if let Some(session) = self.sessions.remove(&executor) {
                         session.do_send(Close);
                     }
+                }
+                Effect::Push(push) if push.executor.is_follower() => {
+                    self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
                 Effect::Delivered(executor, revision) => {
@@ -367,6 +382,11 @@ impl Leader {
                 let executors = self.core.state().executors().len();
                 tracing::warn!(stood_still_ms, executors, in_full, "{STOOD_STILL}");
             }
+            Note::Reported { executor, unfit, refusals } => {
+                let (name, _) = self.whereabouts(*executor);
+                tracing::info!(%executor, name, unfit, refusals, "a host reports what it cannot serve");
+            }
+            Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),
             Note::Settling => tracing::info!("the first executor registered; waiting for others before assigning"),
         }
     }
@@ -428,12 +448,20 @@ impl Handler<Register> for Leader {
 
 impl Handler<Renew> for Leader {
     type Result = ();
-    fn handle(&mut self, Renew(renewal, reply): Renew, ctx: &mut Self::Context) {
+    fn handle(&mut self, Renew(renewal, extras, reply): Renew, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Renew(reply));
         let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
         let key_hash = key_hash(&lease_key);
-        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition };
+        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report: extras.report };
         self.step(Event::Renew { request, facts }, ctx);
+    }
+}
+
+impl Handler<Follow> for Leader {
+    type Result = Result<Pushes, Refusal>;
+    fn handle(&mut self, Follow(subscription): Follow, _: &mut Self::Context) -> Self::Result {
+        let first = self.core.first_push(subscription.executor, key_hash(&subscription.lease_key))?;
+        Ok(self.followers.open(first))
     }
 }
 

@@ -37,6 +37,8 @@ pub struct ManagerMetrics(Arc<Metrics>);
 struct Metrics {
     is_leader: Gauge,
     executors: Gauge,
+    unfit: Gauge,
+    refused: Gauge,
     shards: Family<State, Gauge>,
     renewals: Family<Outcome, Counter>,
     registrations: Family<Outcome, Counter>,
@@ -60,6 +62,8 @@ impl ManagerMetrics {
         let metrics = Metrics {
             is_leader: Gauge::default(),
             executors: Gauge::default(),
+            unfit: Gauge::default(),
+            refused: Gauge::default(),
             shards: Family::default(),
             renewals: Family::default(),
             registrations: Family::default(),
@@ -78,6 +82,8 @@ impl ManagerMetrics {
         let m = metrics.clone();
         registry.register("leasehold_is_leader", "1 while this process leads", m.is_leader);
         registry.register("leasehold_executors", "Registered executors", m.executors);
+        registry.register("leasehold_unfit_executors", "Executors that say they can serve nothing", m.unfit);
+        registry.register("leasehold_refused_shards", "Shards that all who could take them have refused", m.refused);
         registry.register("leasehold_shards", "Shards by state", m.shards);
         registry.register("leasehold_renewals", "Renewals by outcome", m.renewals);
         registry.register("leasehold_registrations", "Registrations by outcome", m.registrations);
@@ -98,6 +104,13 @@ impl ManagerMetrics {
 
     pub(super) fn leads(&self, leads: bool) {
         self.0.is_leader.set(i64::from(leads));
+        // Reports last as long as a leadership.
+        self.unable(0, 0);
+    }
+
+    pub(super) fn unable(&self, unfit: usize, refused: usize) {
+        self.0.unfit.set(i64::try_from(unfit).unwrap_or(i64::MAX));
+        self.0.refused.set(i64::try_from(refused).unwrap_or(i64::MAX));
     }
 
     pub(super) fn published(&self, state: &ClusterState, changes: &Changes) {

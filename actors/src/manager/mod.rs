@@ -8,6 +8,7 @@
 mod election;
 mod election_metrics;
 mod executor_session;
+mod followers;
 mod front;
 mod gate;
 mod handle;

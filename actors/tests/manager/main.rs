@@ -6,6 +6,7 @@ mod clock_bounds;
 mod delivery;
 mod election;
 mod election_faults;
+mod following;
 mod managers;
 mod own_thread;
 mod standing_still;

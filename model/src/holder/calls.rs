@@ -69,8 +69,8 @@ impl Holder {
         self.again = false;
         self.asked = true;
         let request = match self.following {
-            None => Request::Register(self.registration(), self.registration_extras()),
-            Some(following) => Request::Renew(self.renewal(following)),
+            None => Request::Register(self.registration(), Box::new(self.registration_extras())),
+            Some(following) => Request::Renew(self.renewal(following), self.report.clone().into()),
         };
         out.push(Effect::Call { attempt, request, within: self.within() });
     }
@@ -98,7 +98,11 @@ impl Holder {
     }
 
     fn registration_extras(&self) -> RegistrationExtras {
-        RegistrationExtras { oplog_store: self.identity.oplog_store.clone(), previous_life: self.previous_life }
+        RegistrationExtras {
+            oplog_store: self.identity.oplog_store.clone(),
+            previous_life: self.previous_life,
+            report: self.report.clone(),
+        }
     }
 
     fn renewal(&self, following: Following) -> Renewal {
@@ -210,6 +214,10 @@ impl Holder {
 
     fn failed(&mut self, now: Tick, error: CallError, out: &mut Vec<Effect>) {
         if let CallError::Refused(refusal) = &error {
+            // The leader cannot dial a follower to see that it is alive. A retry with a higher number shows that.
+            if self.life.executor.is_follower() && matches!(refusal, Refusal::NameTaken { .. }) {
+                self.report.number += 1;
+            }
             match verdict(refusal, self.following.is_none()) {
                 Verdict::Again => {}
                 Verdict::NewLife => return self.unregistered(now, refusal, out),
@@ -238,12 +246,16 @@ impl Holder {
         out.push(Effect::Note(Note::Unregistered { refusal: refusal.clone() }));
         self.failures = if self.following.is_none() { self.failures.saturating_add(1) } else { 0 };
         self.end_lease(out);
+        self.tell_lost(Loss::Unregistered, |_, _| true, out);
         self.lose(Duration::ZERO, |_, _| Some(Loss::Unregistered), out);
         self.following = None;
         self.again = false;
         self.next_call = None;
         self.fenced.clear();
         self.floors.clear();
+        self.abandoned.clear();
+        // The next life may join a restored store, where the epochs of these refusals mean nothing.
+        self.report.refusals.clear();
         self.shards.assign(&Holdings::default());
         if let Phase::Leaving(leaving) = &mut self.phase {
             leaving.deregister = false;

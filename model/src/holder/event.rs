@@ -1,6 +1,8 @@
 //! What happens to a holder, and what it wants done.
 
+use super::host::HostEvent;
 use crate::extras::RegistrationExtras;
+use crate::host_report::RenewalExtras;
 use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
 };
@@ -124,6 +126,10 @@ pub enum Event {
         /// The epoch that storage has recorded, if any.
         recorded: Option<ShardEpoch>,
     },
+    /// The host says what it can serve.
+    Host(HostEvent),
+    /// The stream that brought a follower its sets has ended: another manager may lead.
+    StreamEnded,
     /// The answer to [`Effect::AskIdentity`].
     NewIdentity(Life),
     /// The agents' host is gone: nothing can be swept or recovered any more.
@@ -136,9 +142,9 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
     /// Introduces this life.
-    Register(Registration, RegistrationExtras),
+    Register(Registration, Box<RegistrationExtras>),
     /// Claims and asks for more time. The shell fills in the condition.
-    Renew(Renewal),
+    Renew(Renewal, RenewalExtras),
     /// Gives everything back.
     Deregister(Deregistration),
 }
@@ -183,6 +189,14 @@ pub enum Effect {
     ArmFence(Tick),
     /// Admit nothing at all.
     CloseFence,
+    /// Tell the host that these shards are lost, not handed over. Comes before their sweep, unless that is running already.
+    /// A shard may be named again until its sweep ends.
+    Lost {
+        /// What is lost.
+        shards: Vec<(ShardId, ShardEpoch)>,
+        /// Never [`Loss::Narrowed`] or [`Loss::Refused`].
+        why: Loss,
+    },
     /// Stop the agents of these shards; running invocations may take `grace`.
     Sweep {
         /// To report by.
@@ -227,6 +241,8 @@ pub enum Loss {
     Unregistered,
     /// The executor leaves.
     Leaving,
+    /// The host refused it.
+    Refused,
 }
 
 impl Loss {
@@ -239,6 +255,7 @@ impl Loss {
             Self::Lapsed => "lapsed",
             Self::Unregistered => "unregistered",
             Self::Leaving => "leaving",
+            Self::Refused => "refused",
         }
     }
 }

@@ -62,6 +62,7 @@ impl Holder {
         }
         if !renewing {
             self.end_lease(out);
+            self.tell_lost(Loss::Leaving, |_, _| true, out);
         }
         self.lose(grace, |_, _| Some(Loss::Leaving), out);
         self.shards.assign(&Holdings::default());
@@ -162,6 +163,7 @@ impl Holder {
         }
         self.phase = Phase::Gone;
         self.end_lease(out);
+        self.tell_lost(Loss::Leaving, |_, _| true, out);
         if self.call.take().is_some() {
             out.push(Effect::CancelCall);
         }

@@ -12,14 +12,17 @@
 
 mod calls;
 mod event;
+mod host;
 mod leaving;
 mod receipt;
 mod shards;
 
 pub use event::{Attempt, Effect, Event, Exit, Identity, Ignored, Life, Loss, Note, Purpose, Request, Token, WorkId};
+pub use host::HostEvent;
 pub use leaving::{DEREGISTER_LIMIT, SWEEP_SLACK};
 
 use crate::fence::Fence;
+use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use crate::lease::{Allowance, HolderLease, Jitter};
 use crate::message::{Condition, Inspection};
@@ -96,6 +99,9 @@ pub struct Holder {
     floors: BTreeMap<ShardId, ShardEpoch>,
     /// Shards whose fencing made it renew at once already, with the epoch: once per epoch, so that it does not spin (case 8).
     fenced: BTreeMap<ShardId, ShardEpoch>,
+    /// Assignments under which the host has left work running: they are not opened again.
+    abandoned: BTreeMap<ShardId, ShardEpoch>,
+    report: HostReport,
     /// The call in flight: at most one.
     call: Option<Attempt>,
     attempts: u64,
@@ -137,6 +143,8 @@ impl Holder {
             shards: Shards::default(),
             floors: BTreeMap::new(),
             fenced: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+            report: HostReport::default(),
             call: None,
             attempts: 0,
             failures: 0,
@@ -175,6 +183,8 @@ impl Holder {
                 }
             }
             Event::Fenced { shard, held, recorded } => self.fenced(now, shard, (held, recorded), out),
+            Event::Host(event) => self.on_host_event(now, event, out),
+            Event::StreamEnded => self.look_for_leader(now, out),
             Event::NewIdentity(life) => self.reborn(now, life, out),
             Event::HostGone => self.host_gone(now, out),
             Event::Shutdown => self.shutdown(now, out),

@@ -41,13 +41,18 @@ impl Holder {
                 self.refuse_count(now, push.set.shard_count, out);
                 return Err(refusal);
             }
-            Err(Ignored::Foreign) => {
-                let thirtieth = self.ttl.map_or(FOREIGN_PUSH_SPREAD, |ttl| ttl.as_duration() / 30);
-                self.call_soon(now, thirtieth.min(FOREIGN_PUSH_SPREAD), out);
-            }
+            Err(Ignored::Foreign) => self.look_for_leader(now, out),
+            // A stream carries no answer, so a follower sends its claim with a renewal.
+            Ok(()) | Err(Ignored::Stale) if self.life.executor.is_follower() => self.call_at_once(now, out),
             Ok(()) | Err(Ignored::TooEarly | Ignored::Stale | Ignored::Leaving) => {}
         }
         Ok(PushAnswer { applied: verdict.is_ok(), claim: self.claim() })
+    }
+
+    /// Renews soon, to hear who leads.
+    pub(super) fn look_for_leader(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let thirtieth = self.ttl.map_or(FOREIGN_PUSH_SPREAD, |ttl| ttl.as_duration() / 30);
+        self.call_soon(now, thirtieth.min(FOREIGN_PUSH_SPREAD), out);
     }
 
     fn judge(&self, proven: bool, push: &Push) -> Result<(), Ignored> {
@@ -88,12 +93,14 @@ impl Holder {
             Some(_) => Some(Loss::EpochChanged),
             None => Some(Loss::Narrowed),
         };
+        self.tell_lost(Loss::EpochChanged, |shard, epoch| lost(shard, epoch) == Some(Loss::EpochChanged), out);
         self.lose(self.settings.handoff_grace, lost, out);
         if self.is_leaving() {
             return;
         }
         self.shards.assign(shards);
         self.floors.retain(|shard, floor| shards.epoch_of(*shard).is_some_and(|epoch| epoch <= *floor));
+        self.abandoned.retain(|shard, held| shards.epoch_of(*shard) == Some(*held));
         self.fenced.retain(|shard, held| shards.epoch_of(*shard) == Some(*held));
     }
 
@@ -125,7 +132,8 @@ impl Holder {
         if !self.live || self.phase != Phase::Active {
             return;
         }
-        let shards = self.shards.open_waiting();
+        let barred = |shard, epoch| self.report.rules_out(shard, epoch) || self.abandoned.get(&shard) == Some(&epoch);
+        let shards = self.shards.open_waiting(barred);
         if shards.is_empty() {
             return;
         }
@@ -211,6 +219,7 @@ impl Holder {
         self.live = false;
         out.push(Effect::CloseFence);
         out.push(Effect::Note(Note::LeaseLapsed { deadline }));
+        self.tell_lost(Loss::Lapsed, |_, _| true, out);
         self.lose(self.settings.handoff_grace, |_, _| Some(Loss::Lapsed), out);
         // After a sleep, the call in flight was asked so long ago that its grant is over: it is given up for a fresh one (case 16).
         let over = |noted| self.ttl.is_some_and(|ttl| holder_deadline(noted, ttl, self.settings.allowance) <= now);

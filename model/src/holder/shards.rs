@@ -40,6 +40,12 @@ impl Shards {
         holdings(self.draining.iter().map(|(shard, draining)| (*shard, draining.epoch)))
     }
 
+    /// What the host was given and has not let go of.
+    pub(super) fn at_host(&self) -> impl Iterator<Item = (ShardId, ShardEpoch)> {
+        let draining = self.draining.iter().map(|(shard, draining)| (*shard, draining.epoch));
+        self.open.iter().map(|(shard, epoch)| (*shard, *epoch)).chain(draining)
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         !self.draining.is_empty()
     }
@@ -96,10 +102,10 @@ impl Shards {
             .collect()
     }
 
-    /// Opens every assigned shard that is not open and not draining.
-    pub(super) fn open_waiting(&mut self) -> Vec<(ShardId, ShardEpoch)> {
-        let waiting = |(shard, _): &(&ShardId, &ShardEpoch)| {
-            !self.open.contains_key(*shard) && !self.draining.contains_key(*shard)
+    /// Opens every assigned shard that is not open, not draining and not `barred`.
+    pub(super) fn open_waiting(&mut self, barred: impl Fn(ShardId, ShardEpoch) -> bool) -> Vec<(ShardId, ShardEpoch)> {
+        let waiting = |(shard, epoch): &(&ShardId, &ShardEpoch)| {
+            !self.open.contains_key(*shard) && !self.draining.contains_key(*shard) && !barred(**shard, **epoch)
         };
         let opened: Vec<_> = self.assigned.iter().filter(waiting).map(|(shard, epoch)| (*shard, *epoch)).collect();
         self.open.extend(opened.iter().copied());
@@ -142,7 +148,7 @@ mod tests {
         let (older, epoch) = (ShardEpoch::new(6).unwrap(), ShardEpoch::new(7).unwrap());
         let mut sound = Shards::default();
         sound.assign(&Holdings::new(vec![(SHARD, epoch)]).unwrap());
-        sound.open_waiting();
+        sound.open_waiting(|_, _| false);
         sound.check();
         let mut unassigned = sound.clone();
         unassigned.assign(&Holdings::default());

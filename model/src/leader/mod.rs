@@ -3,6 +3,9 @@
 //! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The shell (the
 //! `Leader` actor) performs them and brings results back as events.
 
+mod followers;
+mod handovers;
+mod hosts;
 mod missing;
 mod pass;
 mod registration;
@@ -15,6 +18,7 @@ pub use view::{Published, routing_table};
 
 use crate::command::{Changes, Command, Outcome};
 use crate::extras::RegistrationExtras;
+use crate::host_report::HostReport;
 use crate::ids::{
     Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardEpoch, ShardId, StoreMark,
 };
@@ -83,6 +87,8 @@ pub struct RenewalFacts {
     pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
     /// How it is doing.
     pub condition: Condition,
+    /// What its host cannot serve.
+    pub report: HostReport,
 }
 
 /// What a commit came to.
@@ -232,6 +238,22 @@ pub enum Note {
     NotFound(ExecutorId),
     /// Grants to this executor have gone unheard for a whole lease (R46).
     Unheard(ExecutorId),
+    /// A host's fitness has changed, or the number of shards that it refuses.
+    Reported {
+        /// Whose host.
+        executor: ExecutorId,
+        /// Why it is unfit, if it is.
+        unfit: Option<String>,
+        /// How many shards it refuses.
+        refusals: usize,
+    },
+    /// One of these totals has changed.
+    Unable {
+        /// Executors that are unfit.
+        unfit: usize,
+        /// Shards that every executor that could take them has refused.
+        refused: usize,
+    },
     /// A cold cluster waits for more executors (R33).
     Settling,
     /// This leader took no step for so long that it cannot know who was silent meanwhile: no lease ended by that.
@@ -266,7 +288,7 @@ pub enum Effect {
     },
     /// See whether this executor answers at its address; answered by [`Event::Looked`] within a bounded time.
     Look(ExecutorId, Address),
-    /// An executor has entered: keep a session with it.
+    /// An executor has entered: keep a session with it. Never for a follower.
     OpenSession(ExecutorId, Address),
     /// An executor is gone: end its session.
     CloseSession(ExecutorId),
@@ -297,7 +319,7 @@ struct Waiting {
 /// Why a batch was committed: what to do when it ends.
 #[derive(Debug, Clone, Hash)]
 enum Purpose {
-    Register(RequestId, ExecutorId, ExecutorName),
+    Register(RequestId, ExecutorId, ExecutorName, HostReport),
     Answer(RequestId),
     Reap(Vec<ExecutorId>),
     Pass { released: usize, granted: usize },
@@ -326,6 +348,8 @@ pub struct Leader {
     batches: BTreeMap<BatchId, Purpose>,
     next_batch: u64,
     pass: pass::Pass,
+    refused: hosts::Refused,
+    handovers: handovers::Handovers,
     armed: Tick,
     /// Where looking for executors goes on, if there were too many to look for at once.
     sought_up_to: Option<ExecutorId>,
@@ -357,6 +381,8 @@ impl Leader {
             batches: BTreeMap::new(),
             next_batch: 0,
             pass: pass::Pass::default(),
+            refused: hosts::Refused::default(),
+            handovers: handovers::Handovers::default(),
             armed: Tick::NEVER,
             sought_up_to: None,
             over: false,
@@ -500,13 +526,14 @@ impl Leader {
             (Purpose::Register(request, ..) | Purpose::Answer(request), Some(refusal)) => {
                 Self::refuse(request, refusal, out);
             }
-            (Purpose::Register(request, id, _), None) => {
+            (Purpose::Register(request, id, _, report), None) => {
                 if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
                     out.push(Effect::Note(Note::StaysDrained(id)));
                 }
                 if let Some(standing) = self.standings.get_mut(&id) {
                     standing.heard_at = Some(now);
                 }
+                self.hear_report(id, report, out);
                 self.settle_if_cold(now, out);
                 self.await_confirmation(request, id, out);
                 self.want_pass(now, out);
@@ -541,6 +568,7 @@ impl Leader {
             return;
         }
         self.track_missing(now, &committed.state, &committed.changes);
+        self.handovers.record(now, &self.state, &committed.changes.moves);
         self.state = Arc::clone(&committed.state);
         let changes = &committed.changes;
         for id in &changes.removed {

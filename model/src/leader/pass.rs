@@ -3,7 +3,7 @@
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Command, Draft};
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
-use crate::plan::{self, Limits};
+use crate::plan::Limits;
 use crate::planted;
 use crate::state::ShardState;
 use crate::time::{Tick, Ttl};
@@ -105,7 +105,8 @@ impl Leader {
                 // A refused command is refused again, and reported, when the batch is applied for good.
                 let _ = draft.apply(command);
             }
-            let plan = plan::plan(draft.state(), &self.limits(now));
+            let limits = self.limits(now);
+            let plan = self.place(now, draft.state(), limits, out);
             (released, granted) = (plan.releases.len(), plan.grants.len());
             if released + granted > 0 {
                 commands.push(Command::Plan(plan));

@@ -68,6 +68,14 @@ impl Leader {
             return self.register_again(request, id, row.key_hash, out);
         }
         match self.predecessor(id, &row) {
+            Some(predecessor) if id.is_follower() => {
+                let returning = self.screen_returning((id, &row), &extras, None);
+                match returning.and_then(|()| self.challenge((id, &row), extras.report.number, predecessor)) {
+                    // Nothing proves that the predecessor is gone: it is superseded and keeps its lease.
+                    Ok(()) => self.admit(request, (id, row, extras), None, out),
+                    Err(refusal) => Self::refuse(request, refusal, out),
+                }
+            }
             Some(predecessor) => {
                 out.push(Effect::Probe { request, address: row.address.clone() });
                 self.knocking.insert(request, Knocking { id, row, extras, predecessor });
@@ -79,7 +87,7 @@ impl Leader {
     /// Who has the name of `row`, or is about to: a registration may be on its way into the store.
     fn predecessor(&self, id: ExecutorId, row: &Executor) -> Option<ExecutorId> {
         let entering = self.batches.values().rev().find_map(|purpose| match purpose {
-            Purpose::Register(_, entering, name) if *entering != id && *name == row.name => Some(*entering),
+            Purpose::Register(_, entering, name, _) if *entering != id && *name == row.name => Some(*entering),
             Purpose::Register(..) | Purpose::Answer(_) | Purpose::Reap(_) | Purpose::Pass { .. } => None,
         });
         entering.or_else(|| self.state.named(&row.name).map(|(id, _)| id))
@@ -105,7 +113,8 @@ impl Leader {
             return self.admit(request, (id, row, extras), None, out);
         }
         let same_address = self.state.executor(predecessor).is_some_and(|earlier| earlier.address == row.address);
-        let gone = (same_address && answered_by != Some(predecessor)).then_some(predecessor);
+        let gone =
+            (same_address && !predecessor.is_follower() && answered_by != Some(predecessor)).then_some(predecessor);
         if let Err(refusal) = self.screen_returning((id, &row), &extras, gone) {
             return Self::refuse(request, refusal, out);
         }
@@ -155,6 +164,6 @@ impl Leader {
         if let Some(store) = extras.oplog_store {
             command = Command::WithOplogStore(store, Box::new(command));
         }
-        self.commit(Purpose::Register(request, id, name), vec![command], out);
+        self.commit(Purpose::Register(request, id, name, extras.report), vec![command], out);
     }
 }

@@ -33,8 +33,9 @@ impl Leader {
             out.push(Effect::Note(Note::StoresDiffer(id, other)));
         }
         let floors = self.hear_floors(id, &facts.epoch_floors, out);
+        let reported = self.hear_report(id, facts.report, out);
         self.await_confirmation(request, id, out);
-        if released || woke || floors {
+        if released || woke || floors || reported {
             self.want_pass(now, out);
         }
     }
@@ -60,7 +61,7 @@ impl Leader {
                 .all(|(shard, epoch)| claim.shards.epoch_of(shard).is_some_and(|claimed| claimed <= epoch))
                 && claim.shards.iter().all(|(shard, _)| told(shard))
         } else {
-            let follows_soon = claim.manager != self.manager && standing.follows_soon;
+            let follows_soon = claim.manager != self.manager && (standing.follows_soon || id.is_follower());
             follows_soon || !standing.lags(now, self.settings.lag_after())
         };
         if !fits {

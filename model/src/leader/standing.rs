@@ -1,6 +1,7 @@
 //! What the leader remembers of one executor, and of those that left.
 
 use super::{Effect, Leader, Note, Waiting};
+use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, Revision, ShardId};
 use crate::message::{Condition, Push};
 use crate::set::{Claim, Holdings};
@@ -47,6 +48,10 @@ pub(super) struct Standing {
     pub parked: Vec<Waiting>,
     /// How it said it is doing.
     pub condition: Condition,
+    /// The newest report of its host. `None` until a follower has sent one to this leader.
+    pub report: Option<Box<HostReport>>,
+    /// The follower that last asked for its name, and the number of that registration's report.
+    pub challenger: Option<(ExecutorId, u64)>,
     /// Whether the last pass had reason to give it nothing.
     pub kept_only: bool,
 }
@@ -70,6 +75,8 @@ impl Standing {
             lapse_noted: None,
             parked: Vec::new(),
             condition: Condition::default(),
+            report: None,
+            challenger: None,
             kept_only: false,
         }
     }
@@ -135,7 +142,9 @@ impl Leader {
         for id in ids {
             let row = self.state.executor(*id).expect("an executor enters with its row");
             let deadline = now.plus(row.lease_length.as_duration());
-            out.push(Effect::OpenSession(*id, row.address.clone()));
+            if !id.is_follower() {
+                out.push(Effect::OpenSession(*id, row.address.clone()));
+            }
             self.standings.insert(*id, Box::new(Standing::new(deadline)));
             self.arm(deadline, out);
         }
@@ -203,7 +212,8 @@ impl Leader {
         let is_missing =
             |standing: &Standing| standing.reached.is_none_or(|(found, at)| !found || now.since(at) >= lease);
         let missing = self.standings.iter().filter(|(_, standing)| standing.sought.is_none() && is_missing(standing));
-        let mut missing: Vec<_> = missing.map(|(id, _)| *id).filter(|id| self.renews(now, *id)).collect();
+        let mut missing: Vec<_> =
+            missing.map(|(id, _)| *id).filter(|id| !id.is_follower() && self.renews(now, *id)).collect();
         let next = missing.partition_point(|id| Some(*id) <= self.sought_up_to);
         missing.rotate_left(next);
         let all = missing.len() <= room;

@@ -66,8 +66,11 @@ pub(super) fn millis(span: Duration) -> u64 {
 }
 
 /// What is not said here, how the store fails, is said by the executor's log and by its answers.
-fn oplogs_fail(name: impl fmt::Display, condition: Condition) -> String {
+fn oplogs_fail(id: ExecutorId, name: impl fmt::Display, condition: Condition) -> String {
     let ms = condition.oplog_failing_ms;
+    if id.is_follower() {
+        return format!("{name} cannot write: its storage has been failing for {ms} ms; see its log, or drain it");
+    }
     format!(
         "{name} cannot use its oplog store or its archive: it has been failing for {ms} ms, and calls fail with it; see {name}'s log"
     )
@@ -84,6 +87,7 @@ const REFUSED_SHOWN: Duration = Duration::from_secs(60);
 enum Severity {
     Store,
     NobodyTakes,
+    Reported,
     NotFound,
     Silent,
     Oplogs,
@@ -125,7 +129,8 @@ impl Leader {
             revision: self.state.revision,
             shard_count: self.state.shard_count,
             totals,
-            unassigned_because: (totals.unassigned > 0).then(|| self.why_unassigned(now)),
+            unassigned_because: (totals.unassigned > 0)
+                .then(|| format!("{} (shards {})", self.why_unassigned(now, None), self.unassigned_shards())),
             troubles,
             executors,
             leading_ms: millis(now.since(self.began)),
@@ -152,7 +157,7 @@ impl Leader {
         }
     }
 
-    fn troubles(&self, now: Tick, executors: &[ExecutorStatus]) -> Vec<String> {
+    fn store_troubles(&self, now: Tick) -> Vec<(Severity, String)> {
         let store =
             self.pass.trouble.iter().map(|why| (Severity::Store, format!("the store does not take writes: {why}")));
         let mut troubles: Vec<(Severity, String)> = store.collect();
@@ -165,6 +170,11 @@ impl Leader {
                 format!("the store did not take a write {ms} ms ago: {why}; whoever asked for it was told"),
             ));
         }
+        troubles
+    }
+
+    fn troubles(&self, now: Tick, executors: &[ExecutorStatus]) -> Vec<String> {
+        let mut troubles = self.store_troubles(now);
         if nobody_takes(executors) {
             troubles.push((Severity::NobodyTakes, NOBODY_TAKES.to_owned()));
         }
@@ -199,7 +209,7 @@ impl Leader {
                 troubles.push((Severity::Silent, told));
             }
             if executor.condition.oplog_failing_ms > 0 {
-                troubles.push((Severity::Oplogs, oplogs_fail(name, executor.condition)));
+                troubles.push((Severity::Oplogs, oplogs_fail(executor.id, name, executor.condition)));
             }
             if let Some(other) = self.with_another_store(executor.condition.oplog_store)
                 && let Some(row) = self.state.executor(other)
@@ -221,6 +231,7 @@ impl Leader {
                 troubles.push((Severity::Wedged, told));
             }
         }
+        troubles.extend(self.reported_troubles().into_iter().map(|told| (Severity::Reported, told)));
         troubles.sort_by_key(|(severity, _)| *severity);
         troubles.into_iter().map(|(_, told)| told).collect()
     }
@@ -241,8 +252,8 @@ impl Leader {
         }
     }
 
-    /// Never "unassigned" without a reason.
-    fn why_unassigned(&self, now: Tick) -> String {
+    /// Why `shard` has no owner; without one, why any has none.
+    fn why_unassigned(&self, now: Tick, shard: Option<ShardId>) -> String {
         if self.state.executors().len() == 0 {
             return "no executor is registered".to_owned();
         }
@@ -255,6 +266,13 @@ impl Leader {
         let mut takers = self.state.executors().filter(|(_, row)| row.takes_shards()).peekable();
         if takers.peek().is_none() {
             return "every registered executor is draining or superseded".to_owned();
+        }
+        let mut takers = takers.filter(|(id, _)| !self.is_unfit(*id)).peekable();
+        if takers.peek().is_none() {
+            return "every executor that could take it is unfit".to_owned();
+        }
+        if self.refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
+            return "every executor that could take it has refused it".to_owned();
         }
         if takers.all(|(id, _)| self.standings.get(&id).is_none_or(|standing| standing.kept_only)) {
             return "every executor that could take it is silent or lagging".to_owned();
@@ -277,10 +295,10 @@ impl Leader {
         let mut because = Vec::new();
         let state = match row.state {
             ShardState::Unassigned => {
-                because.push(self.why_unassigned(now));
+                because.push(self.why_unassigned(now, Some(shard)));
                 "unassigned"
             }
-            ShardState::Owned(_) => {
+            ShardState::Owned(id) => {
                 let lease = match left {
                     0 => format!("its lease has lapsed; {removal}"),
                     left => format!("its lease ends in {left} ms unless renewed"),
@@ -291,7 +309,7 @@ impl Leader {
                 }
                 if let Some(failing) = standing.map(|standing| standing.condition).filter(|it| it.oplog_failing_ms > 0)
                 {
-                    because.push(oplogs_fail(&name, failing));
+                    because.push(oplogs_fail(id, &name, failing));
                 }
                 "owned"
             }
@@ -306,6 +324,8 @@ impl Leader {
                 "releasing"
             }
         };
+        because.extend(self.explain_reports(now, shard));
+        because.extend(self.handovers.explain(shard));
         Some(ShardExplanation {
             shard,
             epoch: row.epoch,

@@ -1,7 +1,7 @@
 //! One holder with a clock that tests turn, and short ways to write sets, grants and pushes.
 
 use leasehold_model::holder::{
-    Attempt, Effect, Event, Exit, Holder, Identity, Life, Purpose, Request, Settings, Token, WorkId,
+    Attempt, Effect, Event, Exit, Holder, Identity, Life, Loss, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::{LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
@@ -82,6 +82,8 @@ pub struct Bench {
     pub call: Option<(Attempt, Request, Duration)>,
     /// Sweeps that were asked for, oldest first.
     pub sweeps: Vec<WorkId>,
+    /// What the host was told is lost, oldest first.
+    pub losses: Vec<(Vec<(ShardId, ShardEpoch)>, Loss)>,
     /// Instants armed last, by purpose.
     armed: Vec<(Purpose, Tick)>,
     token: u64,
@@ -97,7 +99,15 @@ impl Bench {
 
     pub fn new(identity: Identity) -> Self {
         let holder = Holder::new(settings(), identity, life(1));
-        Self { holder, now: Tick(1_000_000_000_000), call: None, sweeps: Vec::new(), armed: Vec::new(), token: 0 }
+        Self {
+            holder,
+            now: Tick(1_000_000_000_000),
+            call: None,
+            sweeps: Vec::new(),
+            losses: Vec::new(),
+            armed: Vec::new(),
+            token: 0,
+        }
     }
 
     /// A holder registered with `M1`, holding `pairs` since revision 10, ten milliseconds after it asked.
@@ -112,13 +122,14 @@ impl Bench {
         self.now = self.now.plus(span);
     }
 
-    /// Takes one step. Returns the effects without notes.
+    /// Takes one step. Returns the effects without notes and losses.
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut out = Vec::new();
         self.holder.step(self.now, event, &mut out);
         for effect in &out {
             match effect {
                 Effect::Call { attempt, request, within } => self.call = Some((*attempt, request.clone(), *within)),
+                Effect::Lost { shards, why } => self.losses.push((shards.clone(), *why)),
                 Effect::Sweep { id, .. } => self.sweeps.push(*id),
                 Effect::Arm { purpose, at } => {
                     self.armed.retain(|(armed, _)| armed != purpose);
@@ -137,7 +148,7 @@ impl Bench {
                 | Effect::Note(_) => {}
             }
         }
-        out.retain(|effect| !matches!(effect, Effect::Note(_)));
+        out.retain(|effect| !matches!(effect, Effect::Note(_) | Effect::Lost { .. }));
         out
     }
 
@@ -185,7 +196,7 @@ impl Bench {
 
     pub fn renewal(&self) -> &Renewal {
         match &self.call {
-            Some((_, Request::Renew(renewal), _)) => renewal,
+            Some((_, Request::Renew(renewal, _), _)) => renewal,
             other => panic!("not a renewal: {other:?}"),
         }
     }
@@ -241,7 +252,7 @@ impl Bench {
                 let attempt = *attempt;
                 self.step(Event::Deregistered { attempt, result: Err(CallError::Unreachable("gone".to_owned())) })
             }
-            Some((_, Request::Register(..) | Request::Renew(_), _)) | None => effects,
+            Some((_, Request::Register(..) | Request::Renew(..), _)) | None => effects,
         }
     }
 }

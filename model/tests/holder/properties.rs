@@ -167,6 +167,7 @@ impl World {
             Effect::Arm { .. }
             | Effect::SizeFence(_)
             | Effect::AnswerPush { .. }
+            | Effect::Lost { .. }
             | Effect::AskIdentity
             | Effect::Note(_) => {}
         }
@@ -212,7 +213,7 @@ impl World {
         let call = if late { self.given_up.pop() } else { self.call.take() };
         let Some((attempt, request)) = call else { return };
         match request {
-            Request::Register(..) | Request::Renew(_) => {
+            Request::Register(..) | Request::Renew(..) => {
                 // A late answer of a manager that is not followed is as good as lost.
                 let lost = late && self.holder.claim().is_some_and(|claim| claim.manager != grant.set.manager);
                 let counts = !lost && attempt.executor == self.holder.life().executor;
@@ -237,7 +238,7 @@ impl World {
             _ => CallError::Unknown("deadline".to_owned()),
         };
         match request {
-            Request::Register(..) | Request::Renew(_) => {
+            Request::Register(..) | Request::Renew(..) => {
                 if !matches!(error, CallError::Refused(_)) {
                     self.given_up.push((attempt, request));
                 }

@@ -191,7 +191,7 @@ fn steady_renewals_of_many_move_nothing() {
 fn an_unassigned_shard_always_has_a_reason() {
     let mut w = World::new(4);
     let why = |w: &World| w.core.status(w.now).unassigned_because;
-    assert_eq!(why(&w).as_deref(), Some("no executor is registered"));
+    assert_eq!(why(&w).as_deref(), Some("no executor is registered (shards 0-3)"));
     w.register(1);
     assert_eq!(why(&w), None);
     w.drain("e1", true);

@@ -18,7 +18,7 @@ fn trouble(w: &World, part: &str) -> bool {
 }
 
 fn why_unassigned(w: &World) -> String {
-    w.core.status(w.now).unassigned_because.unwrap()
+    w.core.status(w.now).unassigned_because.unwrap().split_once(" (shards ").unwrap().0.to_owned()
 }
 
 fn why(w: &World, shard: u32) -> Vec<String> {

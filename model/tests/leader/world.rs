@@ -177,7 +177,7 @@ impl World {
         panic!("the timer fires without end at {:?}", self.now);
     }
 
-    fn request(&mut self) -> RequestId {
+    pub fn request(&mut self) -> RequestId {
         self.next_request += 1;
         RequestId(self.next_request)
     }
@@ -237,6 +237,7 @@ impl World {
             heard: GrantSeq(heard),
             epoch_floors: Vec::new(),
             condition: Condition::default(),
+            report: Default::default(),
         }
     }
 

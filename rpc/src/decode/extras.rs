@@ -11,11 +11,12 @@ use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, StoreMark
 use std::mem::take;
 
 /// `Register` with its optional parts.
-pub(crate) fn registration_with(wire: wire::RegisterRequest) -> Decoded<(Registration, RegistrationExtras)> {
+pub(crate) fn registration_with(mut wire: wire::RegisterRequest) -> Decoded<(Registration, RegistrationExtras)> {
     let mut extras = RegistrationExtras::default();
     extras.oplog_store = wire.oplog_store.as_ref().map(oplog_store).transpose()?;
     let previous = wire.previous_executor_id.as_deref();
     extras.previous_life = previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?;
+    extras.report = super::host_report(wire.report.take())?;
     Ok((super::registration(wire)?, extras))
 }
 

@@ -4,11 +4,13 @@
 mod agent;
 mod cluster;
 mod extras;
+mod follow;
 mod lease;
 
 pub(crate) use agent::{agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation};
 pub(crate) use cluster::{draining, explanation, routing_table, shard, status};
 pub(crate) use extras::{registration_with, report};
+pub(crate) use follow::{followed, host_report, subscription};
 pub(crate) use lease::{deregistration, grant, push, push_answer, registration, renewal};
 
 use crate::bounds::MAX_LIST;

@@ -11,6 +11,7 @@ pub(crate) fn registration_with(registration: Registration, extras: &Registratio
     wire::RegisterRequest {
         oplog_store: extras.oplog_store.as_ref().map(oplog_store),
         previous_executor_id: extras.previous_life.map(|id| id.as_bytes().to_vec()),
+        report: super::host_report(extras.report.clone()),
         ..super::registration(registration)
     }
 }

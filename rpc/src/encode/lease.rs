@@ -54,6 +54,7 @@ pub(crate) fn renewal(renewal: &Renewal) -> wire::RenewShardLeaseRequest {
         condition: condition(renewal.condition),
         floor_shards,
         floor_epochs,
+        report: None,
     }
 }
 

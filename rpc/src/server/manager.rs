@@ -35,6 +35,8 @@ impl ManagerServer {
             renewals: Bound::new("renewals at once", limits.renewals),
             calls: Bound::new("calls at once", limits.calls),
             watches: Bound::new("watches at once", limits.watches),
+            // A follower has one connection and one stream.
+            followers: Bound::new("followers at once", limits.connections),
             common: self.common,
         };
         Routes::new(sized!(ManagerServiceServer::new(handlers)))
@@ -47,6 +49,7 @@ struct Handlers {
     renewals: Arc<Bound>,
     calls: Arc<Bound>,
     watches: Arc<Bound>,
+    followers: Arc<Bound>,
 }
 
 impl Handlers {
@@ -57,6 +60,7 @@ impl Handlers {
 
 #[tonic::async_trait]
 impl ManagerService for Handlers {
+    type FollowShardsStream = BoxStream<'static, Result<wire::FollowShardsResponse, Status>>;
     type WatchRoutingTableStream = BoxStream<'static, Result<wire::WatchRoutingTableResponse, Status>>;
 
     async fn register(
@@ -74,9 +78,25 @@ impl ManagerService for Handlers {
         request: Request<wire::RenewShardLeaseRequest>,
     ) -> Result<Response<wire::RenewShardLeaseResponse>, Status> {
         let _slot = self.renewals.take().map_err(|refusal| refused(&refusal))?;
-        let renewal = decode::renewal(request.into_inner()).map_err(invalid)?;
-        let outcome = self.api.renew(renewal).await;
+        let mut message = request.into_inner();
+        let report = decode::host_report(message.report.take()).map_err(invalid)?;
+        let renewal = decode::renewal(message).map_err(invalid)?;
+        let outcome = self.api.renew_with(renewal, report.into()).await;
         answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::grant(&grant) })
+    }
+
+    async fn follow_shards(
+        &self,
+        request: Request<wire::FollowShardsRequest>,
+    ) -> Result<Response<Self::FollowShardsStream>, Status> {
+        let slot = self.followers.take().map_err(|refusal| refused(&refusal))?;
+        let subscription = decode::subscription(request.get_ref()).map_err(invalid)?;
+        let sets = self.api.follow_shards(subscription).await.map_err(|error| status(&error))?;
+        let answers = sets.map(move |push| {
+            let _held = &slot;
+            push.map(|push| encode::followed(&push)).map_err(|error| status(&error))
+        });
+        Ok(Response::new(answers.take_until(self.common.closing()).boxed()))
     }
 
     async fn deregister(

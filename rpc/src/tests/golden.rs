@@ -47,6 +47,9 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("DeleteResponse", encode::deletion_answer(samples::deletion_answer()).encode_to_vec()),
         ("InvokeRequest", encode::invocation(samples::invocation()).encode_to_vec()),
         ("InvokeResponse", encode::answer(samples::answer()).encode_to_vec()),
+        ("HostReport", encode::host_report(samples::host_report()).unwrap().encode_to_vec()),
+        ("FollowShardsRequest", encode::subscription(&samples::subscription()).encode_to_vec()),
+        ("FollowShardsResponse", encode::followed(&samples::push()).encode_to_vec()),
     ]
 }
 
@@ -94,6 +97,9 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         DeleteResponse, w => decode::deletion_answer(w), samples::deletion_answer();
         InvokeRequest, w => decode::invocation(w), samples::invocation();
         InvokeResponse, w => decode::answer(w), samples::answer();
+        HostReport, w => decode::host_report(Some(w)), samples::host_report();
+        FollowShardsRequest, w => decode::subscription(&w), samples::subscription();
+        FollowShardsResponse, w => decode::followed(w), samples::push();
     }
 }
 

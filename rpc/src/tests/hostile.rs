@@ -280,3 +280,17 @@ fn a_wrong_key_is_refused_without_being_shown() {
     renewal.lease_key = b"hunter2".to_vec();
     assert!(!decode::renewal(renewal).unwrap_err().to_string().contains("hunter2"));
 }
+
+#[test]
+fn a_bad_host_report_is_refused_with_the_name_of_its_field() {
+    let with = |change: fn(&mut wire::HostReport)| {
+        let mut report = encode::host_report(samples::host_report()).unwrap();
+        change(&mut report);
+        field(decode::host_report(Some(report)))
+    };
+    assert_eq!(with(|report| report.unfit = Some("two\nlines".to_owned())), "report.unfit");
+    assert_eq!(with(|report| report.refusals[0].shard = 65_536), "report.refusals[0].shard");
+    assert_eq!(with(|report| report.refusals[0].epoch = 0), "report.refusals[0].epoch");
+    assert_eq!(with(|report| report.refusals[0].reason = "x".repeat(201)), "report.refusals[0].reason");
+    assert_eq!(with(|report| report.refusals.extend_from_within(..)), "report.refusals");
+}

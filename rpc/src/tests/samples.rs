@@ -2,6 +2,8 @@
 
 use leasehold_model::ClusterName;
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::{HostReport, ShardRefusal};
 use leasehold_model::message::*;
 use leasehold_model::set::Holdings;
 use leasehold_model::*;
@@ -184,4 +186,14 @@ pub(crate) fn agent_page() -> AgentPage {
         ListedAgent { agent, standing }
     };
     AgentPage { agents: standings.into_iter().map(listed).collect(), more: true }
+}
+
+pub(super) fn host_report() -> HostReport {
+    let refusal = ShardRefusal { epoch: ShardEpoch::new(7).unwrap(), reason: "no such tenant".to_owned() };
+    HostReport { number: 2, unfit: Some("disk gone".to_owned()), refusals: [(ShardId(3), refusal)].into() }
+}
+
+/// Its golden bytes fix the mark of a follower, which stored ids carry.
+pub(super) fn subscription() -> Subscription {
+    Subscription { executor: renewal().executor.into_follower(), lease_key: renewal().lease_key }
 }

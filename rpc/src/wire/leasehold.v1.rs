@@ -80,7 +80,7 @@ pub struct Grant {
     #[prost(uint64, tag = "3")]
     pub seq: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
     /// The cluster it means to join: 1 to 128 of letters, digits, '.', '\_', '-'.
     #[prost(string, tag = "1")]
@@ -115,6 +115,9 @@ pub struct RegisterRequest {
     /// The id that this process had before it lost its registration: 16 bytes. Absent in a process's first life.
     #[prost(bytes = "vec", optional, tag = "21")]
     pub previous_executor_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// What its host cannot serve; absent means that it is fit and refuses nothing.
+    #[prost(message, optional, tag = "30")]
+    pub report: ::core::option::Option<HostReport>,
 }
 /// Names an oplog store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -131,7 +134,7 @@ pub struct RegisterResponse {
     #[prost(message, optional, tag = "1")]
     pub grant: ::core::option::Option<Grant>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewShardLeaseRequest {
     /// Who: 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
@@ -154,11 +157,59 @@ pub struct RenewShardLeaseRequest {
     /// The recorded epoch of each, 1 to 2^63-1, in the order of `floor_shards` and as many.
     #[prost(uint64, repeated, tag = "7")]
     pub floor_epochs: ::prost::alloc::vec::Vec<u64>,
+    /// What its host cannot serve; absent means that it is fit and refuses nothing.
+    #[prost(message, optional, tag = "30")]
+    pub report: ::core::option::Option<HostReport>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewShardLeaseResponse {
     #[prost(message, optional, tag = "1")]
     pub grant: ::core::option::Option<Grant>,
+}
+/// Everything that a host cannot do, always in full. It steers placement; only a claim frees a shard.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HostReport {
+    /// Rises with each change, and after a follower was told NAME_TAKEN. A report counts only if its number is higher than the last.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Why it can serve nothing, 1 to 200 bytes without control characters; absent while it is fit.
+    #[prost(string, optional, tag = "2")]
+    pub unfit: ::core::option::Option<::prost::alloc::string::String>,
+    /// The shards that it has refused and not accepted since, each once.
+    #[prost(message, repeated, tag = "3")]
+    pub refusals: ::prost::alloc::vec::Vec<ShardRefusal>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardRefusal {
+    /// Which: below 65536.
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The epoch of the last offer that it refused: 1 to 2^63-1.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Why: 1 to 200 bytes without control characters.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// A follower is an executor whose id has 8f 01 a0 f0 as bytes 6 to 9, counted from 0. Managers never dial it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowShardsRequest {
+    /// A registered follower: 16 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    /// Its secret: 32 bytes.
+    #[prost(bytes = "vec", tag = "2")]
+    pub lease_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// The same fields as AssignShardsRequest. None can move a deadline.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FollowShardsResponse {
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub key_hash: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "3")]
+    pub set: ::core::option::Option<ShardSet>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeregisterRequest {
@@ -625,6 +676,32 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// A follower's set now, then again after each change; the newest wins, so that one may be skipped. The follower answers
+        /// each set with a renewal. Ends with the leadership, with the registration, or when the follower opens another stream.
+        pub async fn follow_shards(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FollowShardsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FollowShardsResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/FollowShards",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "FollowShards"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// An executor gives everything back.
         pub async fn deregister(
             &mut self,
@@ -836,6 +913,21 @@ pub mod manager_service_server {
             request: tonic::Request<super::RenewShardLeaseRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RenewShardLeaseResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the FollowShards method.
+        type FollowShardsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::FollowShardsResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// A follower's set now, then again after each change; the newest wins, so that one may be skipped. The follower answers
+        /// each set with a renewal. Ends with the leadership, with the registration, or when the follower opens another stream.
+        async fn follow_shards(
+            &self,
+            request: tonic::Request<super::FollowShardsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::FollowShardsStream>,
             tonic::Status,
         >;
         /// An executor gives everything back.
@@ -1067,6 +1159,52 @@ pub mod manager_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/FollowShards" => {
+                    #[allow(non_camel_case_types)]
+                    struct FollowShardsSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::ServerStreamingService<super::FollowShardsRequest>
+                    for FollowShardsSvc<T> {
+                        type Response = super::FollowShardsResponse;
+                        type ResponseStream = T::FollowShardsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FollowShardsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::follow_shards(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FollowShardsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

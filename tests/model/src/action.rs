@@ -1,5 +1,6 @@
 //! What can happen next.
 
+use crate::host::Change;
 use crate::scenario::Pace;
 use crate::state::{Confirming, Flight, Manager, Message, Process, State, instant};
 use leasehold_model::ShardId;
@@ -33,6 +34,8 @@ pub enum Action {
     Swept(usize, WorkId),
     /// An executor is asked to work, and writes if it admits that.
     Work(usize, ShardId),
+    /// Something happens to the host of a follower.
+    Host(usize, Change),
     /// An executor dies.
     CrashExecutor(usize),
     /// An executor is started, as a new life.
@@ -89,6 +92,7 @@ impl State {
             out.push(Action::Tick);
         }
         self.executor_actions(out);
+        self.host_actions(out);
         self.manager_actions(out);
         self.message_actions(out);
         if !self.store.floating.is_empty() {
@@ -235,6 +239,7 @@ impl State {
             Action::Cleared(at, id, shard) => format!("{}: sweep {} has cleared shard {shard}", name(at), id.0),
             Action::Swept(at, id) => format!("{}: sweep {} is over", name(at), id.0),
             Action::Work(at, shard) => format!("{}: asked to work on shard {shard}", name(at)),
+            Action::Host(at, change) => format!("{}: its host changes: {change:?}", name(at)),
             Action::CrashExecutor(at) => format!("{} dies", name(at)),
             Action::StartExecutor(at) => format!("{} is started as a new life", name(at)),
             Action::Shutdown(at) => format!("{} is asked to stop", name(at)),
@@ -270,7 +275,7 @@ impl fmt::Display for Message {
             Self::Call(from, attempt, request) => {
                 let what = match request {
                     Request::Register(..) => "registers".to_owned(),
-                    Request::Renew(renewal) => {
+                    Request::Renew(renewal, _) => {
                         let claim = &renewal.claim;
                         format!("renews, claiming {} at revision {}", shards(&claim.shards), claim.applied)
                     }

@@ -91,12 +91,18 @@ bugs! {
     EqualEpochClaims, "wipe", S6 => "an oplog's record is given to another writer at an equal epoch (F1)",
     IgnoresUnknown, "lone healing", L1 => "an executor that hears that it is unknown keeps asking as the same life (R16)",
     ForgetsLateReleases, "move", L1 => "a claim that proves a release is heard and not acted on (R26)",
+    RefusalLetsGo, "refusal", HandOff => "a refused shard leaves the claim before its host has let go (E1)",
+    BalanceIgnoresRefusals, "refusal and failover", L1 => "a shard is released for the sake of a host that has refused it (E4)",
+    GivesToUnfit, "unfit", L1 => "a host that is unfit is still given shards (E4)",
+    OverrunUnreported, "overrun", E8 => "a host ends a sweep while its work goes on, and does not say so (E8)",
     KeepaliveAnchoredAtReceipt, "late leader", OneLeader => "the leader's own lease is counted from when its keepalive was answered",
     GateStaysOpen, "late leader", OneLeader => "a leader's gate stays open until somebody notices that its lease is over",
 }
 
 /// The bugs that sit in the shipped functions.
-const IN_THE_MODEL: [(Bug, planted::Bug); 5] = [
+const IN_THE_MODEL: [(Bug, planted::Bug); 7] = [
+    (Bug::BalanceIgnoresRefusals, planted::Bug::BalanceIgnoresRefusals),
+    (Bug::GivesToUnfit, planted::Bug::GivesToUnfit),
     (Bug::NoMaxOnRenewal, planted::Bug::NoMaxOnRenewal),
     (Bug::GrantsWhileReaping, planted::Bug::GrantsWhileReaping),
     (Bug::ReapsWhoAsks, planted::Bug::ReapsWhoAsks),

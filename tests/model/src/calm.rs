@@ -93,7 +93,7 @@ impl State {
         }
     }
 
-    /// Shards whose stored owner does not admit work at the stored epoch.
+    /// Shards whose stored owner does not admit work at the stored epoch, or should not. A shard that no host can serve must have no owner.
     fn unserved(&self) -> Vec<u32> {
         let now = instant(self.now);
         let served = |shard| {
@@ -102,8 +102,13 @@ impl State {
                 row.is_some_and(|row| {
                     row.state.owner() == Some(process.holder.life().executor)
                         && process.fence.admits(now, shard) == Some(row.epoch)
+                        && process.host.can_serve(shard)
                 })
             };
+            let mut hosts = self.running_executors().peekable();
+            if hosts.peek().is_some() && hosts.all(|(_, process)| !process.host.can_serve(shard)) {
+                return row.is_some_and(|row| row.state.executor().is_none());
+            }
             self.running_executors().any(|(_, process)| serves(process))
         };
         self.store.state.shard_count.shards().filter(|shard| !served(*shard)).map(|shard| shard.0).collect()

@@ -7,7 +7,7 @@ use crate::state::{FenceImage, Message, Part, Process, State, UNIT, instant, key
 use crate::truth::{Breach, Rule};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
-    Attempt, Effect, Event, Exit, Holder, Identity, Ignored, Life, Note, Request, Settings, Token, WorkId,
+    Attempt, Effect, Event, Exit, Holder, Identity, Ignored, Life, Loss, Note, Request, Settings, Token, WorkId,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::{LeaseKey, Push, Weight};
@@ -48,9 +48,10 @@ impl State {
             allowance: Allowance::default(),
             managers: "managers".to_owned(),
         };
-        let id = self.next_life(at);
+        let id = self.next_life(protocol, at);
         self.executors[at] = Some(Part::new(Process {
             holder: Holder::new(settings, identity, life(id)),
+            host: Default::default(),
             fence: FenceImage::default(),
             timers: BTreeMap::new(),
             call: None,
@@ -80,8 +81,15 @@ impl State {
             process.holder.step(now, event, &mut effects);
             for effect in effects {
                 match effect {
-                    Effect::AskIdentity => events.push(Event::NewIdentity(life(self.next_life(at)))),
-                    Effect::Recover { id, .. } => events.push(Event::Recovered(id)),
+                    Effect::AskIdentity => events.push(Event::NewIdentity(life(self.next_life(protocol, at)))),
+                    Effect::Recover { id, shards } => {
+                        events.push(Event::Recovered(id));
+                        if protocol.scenario.followers {
+                            events.extend(shards.into_iter().map(|(shard, epoch)| process.host.answer(shard, epoch)));
+                        }
+                    }
+                    // A follower answers by renewing.
+                    Effect::AnswerPush { .. } if protocol.scenario.followers => {}
                     Effect::Exit(exit) => {
                         ended = true;
                         self.ends(protocol, at, &exit);
@@ -107,6 +115,7 @@ impl State {
                     | Effect::CloseShard(_)
                     | Effect::ArmFence(_)
                     | Effect::CloseFence
+                    | Effect::Lost { .. }
                     | Effect::Sweep { .. } => process.perform(protocol.bug, effect, around.late),
                 }
             }
@@ -257,6 +266,7 @@ impl State {
             Note::PushIgnored { why: Ignored::Foreign, .. } => Mark::ForeignPush,
             Note::PushIgnored { why: Ignored::Stale, .. } => Mark::StalePush,
             Note::Unregistered { .. } => Mark::Unregistered,
+            Note::ShardClosed { cause: Loss::Refused, .. } => Mark::Refused,
             Note::ShardGained { .. }
             | Note::ShardClosed { .. }
             | Note::ShardSwept { .. }
@@ -290,13 +300,16 @@ impl Process {
             | Event::Fenced { .. }
             | Event::NewIdentity(_)
             | Event::HostGone
+            | Event::Host(_)
+            | Event::StreamEnded
             | Event::Shutdown => true,
         }
     }
 
     fn claim(&self, bug: Option<Bug>, mut claim: leasehold_model::Claim) -> leasehold_model::Claim {
         let sweeps = |shard| self.sweeps.values().flatten().any(|(swept, _)| *swept == shard);
-        if bug == Some(Bug::AcknowledgesDrainEarly) {
+        let reports = bug == Some(Bug::RefusalLetsGo) && !self.holder.report().is_clear();
+        if reports || bug == Some(Bug::AcknowledgesDrainEarly) {
             let kept = claim.shards.iter().filter(|(shard, _)| !sweeps(*shard)).collect();
             claim.shards = leasehold_model::set::Holdings::new(kept).unwrap_or_default();
         }
@@ -305,9 +318,9 @@ impl Process {
 
     fn ask(&self, bug: Option<Bug>, request: Request) -> Request {
         match request {
-            Request::Renew(mut renewal) => {
+            Request::Renew(mut renewal, extras) => {
                 renewal.claim = self.claim(bug, renewal.claim);
-                Request::Renew(renewal)
+                Request::Renew(renewal, extras)
             }
             Request::Register(..) | Request::Deregister(_) => request,
         }
@@ -353,6 +366,7 @@ impl Process {
             }
             Effect::Call { .. }
             | Effect::Recover { .. }
+            | Effect::Lost { .. }
             | Effect::AnswerPush { .. }
             | Effect::AskIdentity
             | Effect::Exit(_)

@@ -6,6 +6,7 @@ pub mod bug;
 mod calm;
 pub mod election;
 mod executor;
+pub mod host;
 mod manager;
 pub mod mark;
 mod opening;

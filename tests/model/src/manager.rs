@@ -153,6 +153,7 @@ impl State {
             | Action::CallFails(_)
             | Action::Cleared(..)
             | Action::Swept(..)
+            | Action::Host(..)
             | Action::Work(..)
             | Action::CrashExecutor(_)
             | Action::StartExecutor(_)
@@ -401,9 +402,9 @@ impl State {
                 }
                 let request = self.wait(to, Waits::Registration(from, attempt));
                 let key_hash = key_hash(registration.executor);
-                Event::Register { request, registration, extras: extras.clone(), key_hash, at_ms: 0 }
+                Event::Register { request, registration, extras: (**extras).clone(), key_hash, at_ms: 0 }
             }
-            Request::Renew(renewal) => {
+            Request::Renew(renewal, extras) => {
                 let follows = renewal.claim.manager == manager.leader.manager();
                 let heard = if follows { renewal.heard } else { GrantSeq(0) };
                 let facts = RenewalFacts {
@@ -413,6 +414,7 @@ impl State {
                     heard: renewal.heard,
                     epoch_floors: renewal.epoch_floors.clone(),
                     condition: renewal.condition,
+                    report: extras.report.clone(),
                 };
                 Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), facts }
             }
@@ -503,6 +505,8 @@ impl State {
                 self.edit_manager(at, |manager| manager.armed = Some(tick));
             }
             Effect::Note(Note::StoodStill { .. }) => self.marks.add(Mark::StoodStill),
+            Effect::Note(Note::Unable { refused: 1.., .. }) => self.marks.add(Mark::RefusedByAll),
+            Effect::Note(Note::Unable { unfit: 1.., .. }) => self.marks.add(Mark::Unfit),
             Effect::EndLeadership(_) => self.end_manager(at),
             Effect::OpenSession(..)
             | Effect::CloseSession(_)

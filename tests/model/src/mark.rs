@@ -60,6 +60,10 @@ marks! {
     LedNext => "a second process led after the first",
     Unled => "a leadership ended for want of keepalives",
     KeptAlive => "a leadership was kept alive",
+    Refused => "a host refused a shard",
+    RefusedByAll => "the leader heard that every host refuses a shard",
+    Unfit => "the leader heard that a host is unfit",
+    Overrun => "a host left work running past the grace",
     Healed => "faults stopped and every shard was served again",
 }
 

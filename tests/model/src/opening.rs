@@ -24,6 +24,7 @@ impl State {
                 late.push(self.net.remove(registration));
                 self.start_executor(protocol, at);
             }
+            Opening::Host(at, change) => self.change_host(protocol, at, change),
             Opening::Work(at) => self.begin_work(protocol, at),
             Opening::LateAppend(at) => {
                 self.begin_work(protocol, at);

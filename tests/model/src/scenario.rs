@@ -1,5 +1,8 @@
 //! The small worlds that are explored: who is there, and how much may go wrong.
 
+mod hosts;
+
+use crate::host::Change;
 use crate::mark::Mark;
 
 /// How often each thing may still happen.
@@ -19,6 +22,9 @@ pub struct Budget {
     pub refusals: u8,
     pub doubts: u8,
     pub wipes: u8,
+    pub fitness_changes: u8,
+    pub ability_changes: u8,
+    pub overruns: u8,
     pub heals: u8,
 }
 
@@ -36,6 +42,9 @@ const NONE: Budget = Budget {
     refusals: 0,
     doubts: 0,
     wipes: 0,
+    fitness_changes: 0,
+    ability_changes: 0,
+    overruns: 0,
     heals: 1,
 };
 
@@ -72,6 +81,8 @@ pub enum Opening {
     Work(usize),
     /// An executor works on shard 0, and its append stays on its way.
     LateAppend(usize),
+    /// Something happens to a host.
+    Host(usize, Change),
 }
 
 /// One world.
@@ -85,6 +96,8 @@ pub struct Scenario {
     pub executors: (usize, usize),
     /// Whether all executors have one name.
     pub same_name: bool,
+    /// Whether the executors are followers.
+    pub followers: bool,
     /// How many shards.
     pub shards: u32,
     /// Slots for managers; one runs at the beginning.
@@ -110,6 +123,7 @@ const WORLD: Scenario = Scenario {
     text: "",
     executors: (2, 2),
     same_name: false,
+    followers: false,
     shards: 1,
     managers: 1,
     leases: (3, 3),
@@ -457,8 +471,13 @@ pub const NARROW: &[Scenario] = &[
     },
 ];
 
+/// All worlds of the lease protocol.
+pub fn every() -> impl Iterator<Item = &'static Scenario> {
+    ALL.iter().chain(NARROW).chain(hosts::ALL)
+}
+
 /// The world with this name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Scenario> {
-    ALL.iter().chain(NARROW).find(|scenario| scenario.name == name)
+    every().find(|scenario| scenario.name == name)
 }

@@ -1,5 +1,6 @@
 //! One state of everything: processes, messages, stores, and what an observer of all of it remembers.
 
+use crate::host::Host;
 use crate::mark::Marks;
 use crate::scenario::Budget;
 use crate::truth::{Breach, Truth};
@@ -102,6 +103,7 @@ impl FenceImage {
 #[derive(Debug, Clone, Hash)]
 pub struct Process {
     pub(crate) holder: Holder,
+    pub(crate) host: Host,
     pub(crate) fence: FenceImage,
     pub(crate) timers: BTreeMap<Purpose, Tick>,
     pub(crate) call: Option<Attempt>,

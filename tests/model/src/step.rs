@@ -114,6 +114,7 @@ impl State {
                 self.edit(at, |process| (process.sweeps.remove(&id), process.void.remove(&id)));
                 self.tell(protocol, at, HolderEvent::Swept(id));
             }
+            Action::Host(at, change) => self.change_host(protocol, at, change),
             Action::Work(at, shard) => self.work(protocol, at, shard),
             Action::CrashExecutor(at) => {
                 self.budget.executor_crashes -= 1;
@@ -283,6 +284,9 @@ impl State {
                 {
                     return fail(Rule::S5, format!("{life} admits shard {shard} at epoch {epoch}, stored is {row:?}"));
                 }
+                if process.host.abandoned.contains(&(shard, epoch)) {
+                    return fail(Rule::E8, format!("executor {at} admits shard {shard} at epoch {epoch} again"));
+                }
                 if let Some(other) = self.sweeps_elsewhere(at, shard) {
                     let evidence = format!("executor {at} admits shard {shard}, {other} still stops its agents");
                     return fail(Rule::HandOff, evidence);
@@ -310,9 +314,10 @@ impl State {
         self.running_executors().find(|(_, process)| process.holder.life().executor == id).map(|(at, _)| at)
     }
 
-    pub(crate) fn next_life(&mut self, at: usize) -> leasehold_model::ExecutorId {
+    pub(crate) fn next_life(&mut self, protocol: &Protocol, at: usize) -> leasehold_model::ExecutorId {
         self.lives[at] += 1;
-        executor_id(at, self.lives[at])
+        let id = executor_id(at, self.lives[at]);
+        if protocol.scenario.followers { id.into_follower() } else { id }
     }
 }
 

@@ -32,6 +32,8 @@ pub enum Rule {
     OneLeader,
     /// A shard is admitted while its last owner, whose lease runs, is still stopping its agents (R20, R26).
     HandOff,
+    /// A shard is admitted again at an epoch under which earlier work still runs.
+    E8,
     /// The shipped code found an invariant of its own broken and stopped.
     Panic,
     /// Faults stopped, and a shard was not served again in time.
@@ -64,6 +66,7 @@ impl Rule {
             Self::Outcome => "no leader misjudges how a write of its own ended",
             Self::OneLeader => "R7: one process at most leads, by the clocks of all",
             Self::HandOff => "R20, R26: the last owner's agents have stopped before the next one admits",
+            Self::E8 => "E8: work that outlasts the grace never shares an epoch with the next assignment",
             Self::Panic => "the shipped code finds its own invariants whole",
             Self::L1 => "L1: once faults stop, every shard is served",
             Self::Ends => "R35: who was always alone with its name does not end by itself",

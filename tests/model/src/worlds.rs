@@ -8,11 +8,7 @@ use crate::scenario;
 
 /// The names of all.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    scenario::ALL
-        .iter()
-        .chain(scenario::NARROW)
-        .map(|scenario| scenario.name)
-        .chain(election::ALL.iter().map(|scenario| scenario.name))
+    scenario::every().map(|scenario| scenario.name).chain(election::ALL.iter().map(|scenario| scenario.name))
 }
 
 /// Explores the world called `name`, if there is one.

@@ -5,14 +5,17 @@ use crate::process::Orders;
 use crate::world::{Event, LEASE, World};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use leasehold_actors::manager::ExecutorLinks;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::Subscription;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
 use std::sync::Arc;
@@ -83,12 +86,26 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
+        self.renew_with(renewal, RenewalExtras::default()).await
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
         let id = renewal.executor;
-        let answer = self.granted(id, self.inner.renew(renewal).await);
+        let answer = self.granted(id, self.inner.renew_with(renewal, extras).await);
         if self.orders.borrow().unheard {
             tokio::time::sleep(LEASE / 5).await;
         }
         answer
+    }
+
+    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
+        let sets = self.inner.follow_shards(subscription).await?;
+        let (ear, host, world) = (self.ear, self.host.clone(), Arc::clone(&self.world));
+        let heard = sets.inspect_ok(move |push| match ear {
+            Ear::Manager => world.happen(Event::Told { host: host.clone(), to: push.executor, set: push.set.clone() }),
+            Ear::Executor => world.reach("follower hears a set"),
+        });
+        Ok(heard.boxed())
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {

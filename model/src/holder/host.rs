@@ -1,0 +1,101 @@
+//! What a holder hears from its host about single shards and about its fitness, and how it tells the host of a loss.
+
+use super::Holder;
+use super::event::{Effect, Loss};
+use crate::host_report::{HostReport, ShardRefusal, valid_reason};
+use crate::ids::{ShardEpoch, ShardId};
+use crate::time::Tick;
+
+/// Beyond this many refusals the reasons are left out, so that a renewal fits one message even if all shards are refused.
+const MAX_REASONS: usize = 1024;
+
+/// What a host tells its holder. An event about an epoch that is not assigned any more is ignored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HostEvent {
+    /// The host serves the shard. This withdraws its refusal of an earlier offer.
+    Accepted {
+        /// Which shard.
+        shard: ShardId,
+        /// The epoch of the assignment.
+        epoch: ShardEpoch,
+    },
+    /// The host cannot serve the shard. The holder closes it and asks for its sweep.
+    Refused {
+        /// Which shard.
+        shard: ShardId,
+        /// The epoch of the assignment.
+        epoch: ShardEpoch,
+        /// Why, for people.
+        reason: String,
+    },
+    /// Work under this epoch outlasted its sweep and may still write. The shard is opened again only at a higher epoch (E8).
+    /// The host tells this before it ends the sweep.
+    Abandoned {
+        /// Which shard.
+        shard: ShardId,
+        /// The epoch that the work has.
+        epoch: ShardEpoch,
+    },
+    /// The host can serve nothing, for this reason. The manager takes its shards back in order.
+    Unfit(String),
+    /// The host can serve again.
+    Fit,
+}
+
+impl Holder {
+    /// What the host cannot do. Every registration and renewal carries it.
+    #[must_use]
+    pub const fn report(&self) -> &HostReport {
+        &self.report
+    }
+
+    pub(super) fn on_host_event(&mut self, now: Tick, event: HostEvent, out: &mut Vec<Effect>) {
+        let changed = match event {
+            HostEvent::Accepted { shard, epoch }
+            | HostEvent::Refused { shard, epoch, .. }
+            | HostEvent::Abandoned { shard, epoch }
+                if self.shards.assigned(shard) != Some(epoch) =>
+            {
+                false
+            }
+            HostEvent::Accepted { shard, epoch } => {
+                self.report.refused_at(shard) != Some(epoch) && self.report.refusals.remove(&shard).is_some()
+            }
+            HostEvent::Refused { shard, epoch, reason } => self.refuse_shard(shard, epoch, &reason, out),
+            HostEvent::Abandoned { shard, epoch } => {
+                let floor = self.floors.entry(shard).or_insert(epoch);
+                *floor = epoch.max(*floor);
+                self.abandoned.insert(shard, epoch) != Some(epoch)
+            }
+            HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
+            HostEvent::Fit => self.report.unfit.take().is_some(),
+        };
+        if changed {
+            self.report.number += 1;
+            self.open_waiting(out);
+            self.call_at_once(now, out);
+        }
+    }
+
+    /// Returns whether the refusal is new.
+    fn refuse_shard(&mut self, shard: ShardId, epoch: ShardEpoch, reason: &str, out: &mut Vec<Effect>) -> bool {
+        let refusals = &mut self.report.refusals;
+        let reason = match refusals.get(&shard) {
+            Some(earlier) if earlier.epoch == epoch => return false,
+            _ if refusals.len() < MAX_REASONS => valid_reason(reason),
+            Some(earlier) => earlier.reason.clone(),
+            None => "see its log".to_owned(),
+        };
+        refusals.insert(shard, ShardRefusal { epoch, reason });
+        self.lose(self.settings.handoff_grace, |open, _| (open == shard).then_some(Loss::Refused), out);
+        true
+    }
+
+    /// E2: tells the host that `which` of its shards are lost, including those that it is handing over.
+    pub(super) fn tell_lost(&self, why: Loss, which: impl Fn(ShardId, ShardEpoch) -> bool, out: &mut Vec<Effect>) {
+        let shards: Vec<_> = self.shards.at_host().filter(|(shard, epoch)| which(*shard, *epoch)).collect();
+        if !shards.is_empty() {
+            out.push(Effect::Lost { shards, why });
+        }
+    }
+}

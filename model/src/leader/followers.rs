@@ -1,0 +1,46 @@
+//! Followers: their streams, and how one takes over a name without being dialled.
+
+use super::Leader;
+use crate::ids::{ExecutorId, InvalidValue, LeaseKeyHash};
+use crate::message::Push;
+use crate::refusal::Refusal;
+use crate::state::Executor;
+
+impl Leader {
+    /// The set that a new `FollowShards` stream begins with. Later ones come as [`super::Effect::Push`].
+    ///
+    /// # Errors
+    /// If `executor` is not a registered follower, or `key_hash` is not that of its key.
+    pub fn first_push(&self, executor: ExecutorId, key_hash: LeaseKeyHash) -> Result<Push, Refusal> {
+        if self.over {
+            return Err(Refusal::NotLeader { leader: None });
+        }
+        self.authenticated(executor, key_hash)?;
+        if !executor.is_follower() {
+            let accepted = "the id of a follower; this executor gets its sets by AssignShards";
+            return Err(Refusal::InvalidField(InvalidValue::new("executor_id", executor, accepted)));
+        }
+        Ok(Push { executor, key_hash, set: self.set_of(executor) })
+    }
+
+    /// R35 for a follower that asks for the name of `predecessor`: it must show that it is alive.
+    ///
+    /// The late registration of a dead process must not displace its successor. So the first request is refused, and a live
+    /// follower asks again with a higher report `number`. Copies of one request have the same number.
+    pub(super) fn challenge(
+        &mut self,
+        (id, row): (ExecutorId, &Executor),
+        number: u64,
+        predecessor: ExecutorId,
+    ) -> Result<(), Refusal> {
+        if let Some(record) = self.standings.get_mut(&predecessor) {
+            record.challenger.take_if(|(challenger, _)| *challenger != id);
+            let (_, first) = *record.challenger.get_or_insert((id, number));
+            if number > first {
+                return Ok(());
+            }
+        }
+        let why = format!("executor {predecessor} has it; the next attempt takes it over");
+        Err(Refusal::NameTaken { name: row.name.to_string(), why })
+    }
+}

@@ -1,0 +1,53 @@
+//! How long hand-overs took, so that `explain` can say whom a shard waited for.
+
+use crate::command::Move;
+use crate::ids::{ExecutorName, ShardId};
+use crate::state::{ClusterState, ShardState};
+use crate::time::Tick;
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+/// A quicker hand-over is not remembered.
+const SLOW: Duration = Duration::from_millis(250);
+
+/// Hand-overs that began under this leader: at most one entry for each shard.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Handovers {
+    began: BTreeMap<ShardId, Tick>,
+    slow: BTreeMap<ShardId, (ExecutorName, Duration)>,
+}
+
+/// No decision depends on this history, so the model checker must not tell states apart by it.
+impl Hash for Handovers {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+impl Handovers {
+    /// Takes in the `moves` that were committed on top of `before`.
+    pub fn record(&mut self, now: Tick, before: &ClusterState, moves: &[Move]) {
+        for Move { shard, from, to, .. } in moves.iter().filter(|step| step.from.state != step.to.state) {
+            match from.state {
+                ShardState::Owned(_) => {
+                    self.slow.remove(shard);
+                    if to.state != ShardState::Unassigned {
+                        self.began.insert(*shard, now);
+                    }
+                }
+                ShardState::Releasing { from, .. } => {
+                    let took = self.began.remove(shard).map(|began| now.since(began)).filter(|took| *took >= SLOW);
+                    if let Some((took, row)) = took.zip(before.executor(from)) {
+                        self.slow.insert(*shard, (row.name.clone(), took));
+                    }
+                }
+                ShardState::Unassigned => {}
+            }
+        }
+    }
+
+    /// A sentence about the last hand-over of `shard`, if it was slow.
+    pub fn explain(&self, shard: ShardId) -> Option<String> {
+        let (name, took) = self.slow.get(&shard)?;
+        Some(format!("its last hand-over waited {} ms for {name} to let go", took.as_millis()))
+    }
+}
