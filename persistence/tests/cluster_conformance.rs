@@ -25,6 +25,7 @@ mod memory {
     }
 
     leasehold_persistence::cluster_store_conformance!(Memory::default());
+    leasehold_persistence::cluster_store_conformance!(Memory::default(); the_oplog_store_is_kept_until_a_write_changes_it,);
 }
 
 #[cfg(feature = "postgres")]
@@ -47,6 +48,7 @@ mod postgres {
     }
 
     leasehold_persistence::cluster_store_conformance!(Server(Postgres::start()));
+    leasehold_persistence::cluster_store_conformance!(Server(Postgres::start()); the_oplog_store_is_kept_until_a_write_changes_it,);
 }
 
 #[cfg(feature = "sqlite")]
@@ -67,6 +69,7 @@ mod sqlite {
     }
 
     leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap()));
+    leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap()); the_oplog_store_is_kept_until_a_write_changes_it,);
 }
 
 #[cfg(feature = "etcd")]
@@ -107,4 +110,5 @@ mod etcd {
     }
 
     leasehold_persistence::cluster_store_conformance!(Node::start());
+    leasehold_persistence::cluster_store_conformance!(Node::start(); the_oplog_store_is_kept_until_a_write_changes_it,);
 }

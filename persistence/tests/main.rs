@@ -21,6 +21,8 @@ mod oplog_audit;
 mod oplog_audit_layers;
 mod oplog_conformance;
 mod oplog_frozen;
+#[cfg(all(feature = "sqlite", feature = "postgres", feature = "redis"))]
+mod oplog_marks;
 mod oplog_memory;
 mod oplog_postgres;
 mod oplog_redis;

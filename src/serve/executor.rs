@@ -20,6 +20,7 @@ use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl};
 use leasehold_model::ExecutorName;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_persistence::oplog::{self, Error as OplogError};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::channel::Dialer;
@@ -62,6 +63,8 @@ impl ExecutorProcess {
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let resolved = config.executor.resolve(grpc);
         let (name, address) = resolved.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
+        let opened = config.clone();
+        let (layers, oplog_store) = aside(async move { open_oplogs(&opened).await }).await??;
         let identity = holder::Identity {
             cluster: config.cluster.clone(),
             name: name.clone(),
@@ -69,10 +72,8 @@ impl ExecutorProcess {
             zone: config.executor.zone.clone(),
             weight: config.executor.weight,
             shard_count: config.shard_count,
-            oplog_store: None,
+            oplog_store: Some(oplog_store),
         };
-        let opened = config.clone();
-        let layers = aside(async move { open_oplogs(&opened).await }).await??;
         let mut registry = Registry::default();
         let actors = start_actors(config, identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
@@ -200,7 +201,7 @@ fn with_ephemeral(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTyp
     Ok(types)
 }
 
-async fn open_oplogs(config: &ExecutorConfig) -> Result<Layers, Failure> {
+async fn open_oplogs(config: &ExecutorConfig) -> Result<(Layers, OplogStoreRef), Failure> {
     let url = &config.oplog.url;
     if let StorageUrl::Sqlite(folder) = url {
         make_folder(folder).map_err(|failure| failure.about(&format!("oplog.url = {url}")))?;
@@ -211,7 +212,12 @@ async fn open_oplogs(config: &ExecutorConfig) -> Result<Layers, Failure> {
     for warning in opened.warnings {
         tracing::warn!(%warning, "oplog.url");
     }
-    archive::layered(config, opened.store).await
+    let mut location = url.to_string();
+    if let StorageUrl::Sqlite(_) = url {
+        // The same path is another disk on each machine.
+        location = format!("{location} on {}", rustix::system::uname().nodename().to_string_lossy());
+    }
+    Ok((archive::layered(config, opened.store).await?, OplogStoreRef::new(opened.mark, &location)))
 }
 
 /// What the oplog store said, and the exit code for it.
@@ -238,7 +244,8 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), Failure> {
 }
 
 /// A number for the store at `url`, the same for all who use that one ([`leasehold_model::message::Condition`]): so that the manager notices
-/// executors that each have one of their own. A folder is known by its place on the disk of a running machine, also where containers call
+/// executors on copies of a store, which share its mark.
+/// A folder is known by its place on the disk of a running machine, also where containers call
 /// it differently. Of servers only the kind is told: one server has many names.
 fn which_store(url: &StorageUrl) -> u64 {
     let known = match url {

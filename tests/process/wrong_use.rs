@@ -196,12 +196,17 @@ fn of_a_file_without_a_size_no_more_is_read_than_of_any_other() {
     refused(&output, 64, &["at most 67108864 are read"]);
 }
 
-/// Both work, each with a folder of its own: what moves from one to the other has lost its state.
+/// A copy has the mark of its original, so both register: what moves from one to the other has lost its state.
 #[test]
 fn executors_that_keep_oplogs_in_folders_of_their_own_are_shown_as_trouble() {
     let (one, two) = (Place::new(), Place::new());
     let mut manager = one.manager_with(&[]);
     let address = manager.address();
+    let mut maker = one.executor(&address, "executor-1", &[]);
+    one.served(&address, 1);
+    maker.terminate();
+    maker.ended();
+    assert!(Command::new("cp").arg("-r").arg(one.path().join("oplogs")).arg(two.path()).status().unwrap().success());
     let _first = one.executor(&address, "executor-1", &[]);
     let _second = two.executor(&address, "executor-2", &[]);
     let status = || text(&one.manager(&["status", "--manager", &address]).stdout);

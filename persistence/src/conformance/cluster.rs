@@ -11,10 +11,12 @@ use crate::cluster::{ClusterStore, Counts, Error, Write};
 use async_trait::async_trait;
 use leasehold_model::command::{Changes, Command, Draft};
 use leasehold_model::message::Weight;
+use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::plan::Plan;
 use leasehold_model::state::{ClusterState, Executor, Shard, ShardState};
 use leasehold_model::{
-    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId, Ttl,
+    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId, StoreMark,
+    Ttl,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
@@ -396,4 +398,21 @@ pub async fn confirming_the_leadership_writes_nothing(fixture: &dyn Fixture) {
     assert_eq!((after.commits, after.rows), (before.commits, before.rows));
     assert_eq!(after.confirmations, 100);
     assert_eq!(load(&opened.store, 64).await, state, "compaction forgets nothing of the present state");
+}
+
+/// For stores that implement [`ClusterStore::commit_with`]. It is optional, so the macro runs it only when it is named.
+pub async fn the_oplog_store_is_kept_until_a_write_changes_it(fixture: &dyn Fixture) {
+    let named = |mark, location| OplogStoreRef::new(StoreMark::from_u128(mark), location);
+    let (first, second) = (named(7, "sqlite:it's here"), named(8, ""));
+    let mut state = ClusterState::empty(cluster(), count(64));
+    for (tag, written, expected) in [(1, Some(&first), &first), (2, None, &first), (3, Some(&second), &second)] {
+        let store = open(fixture).await.store;
+        assert_eq!(load(&store, 64).await, state);
+        let (write, _) = draft(&state, tag, &[]);
+        store.commit_with(&write, written).await.expect("a write");
+        let stale = Write { tag: 9, ..write };
+        store.commit_with(&stale, Some(&named(9, "stale"))).await.expect_err("a stale revision");
+        state = load(&store, 64).await;
+        assert_eq!(state.oplog_store(), Some(expected));
+    }
 }

@@ -3,9 +3,12 @@
 use super::layers::ChunkStore;
 use super::{Error, MemoryOplogStore, Warning};
 use crate::url::StoreUrl;
-use leasehold_model::ClusterName;
+use leasehold_model::{ClusterName, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Stores in memory share one mark: executors that keep nothing may work together, but not beside those that keep oplogs.
+const MEMORY_MARK: StoreMark = StoreMark::from_u128(1);
 
 /// A store, and what an operator should know of it.
 pub struct Opened {
@@ -13,11 +16,13 @@ pub struct Opened {
     pub store: Arc<dyn ChunkStore>,
     /// Settings of the server that weaken what it promises.
     pub warnings: Vec<Warning>,
+    /// The mark inside the store. The first opening puts it there.
+    pub mark: StoreMark,
 }
 
 impl Opened {
-    fn sound(store: impl ChunkStore) -> Self {
-        Self { store: Arc::new(store), warnings: Vec::new() }
+    fn sound(store: impl ChunkStore, mark: StoreMark) -> Self {
+        Self { store: Arc::new(store), warnings: Vec::new(), mark }
     }
 }
 
@@ -44,14 +49,15 @@ pub fn check(url: &StoreUrl) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Invalid`] when the backend was not built in (names the cargo feature), or keeps no oplogs; otherwise as the backend's own opening.
 pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Duration) -> Result<Opened, Error> {
+    let fresh = StoreMark(uuid::Uuid::new_v4());
     // Some of it is of use only to a backend that may not be built in.
-    let _ = (cluster, step_around_after);
+    let _ = (cluster, step_around_after, fresh);
     let absent = |name: &str, feature: &str| {
         Error::Invalid(format!("{url}: this build has no {name} store; build it with the cargo feature `{feature}`"))
     };
     let _ = &absent;
     match url {
-        StoreUrl::Memory => Ok(Opened::sound(MemoryOplogStore::new())),
+        StoreUrl::Memory => Ok(Opened::sound(MemoryOplogStore::new(), MEMORY_MARK)),
         #[cfg(feature = "sqlite")]
         StoreUrl::Sqlite(folder) => {
             let settings = super::sqlite::Settings { step_around_after, ..Default::default() };
@@ -61,14 +67,15 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
                 super::sqlite::owner::forget(folder)?;
             }
             super::sqlite::owner::note(folder, cluster)?;
-            Ok(Opened::sound(store))
+            let mark = store.mark(fresh).await?;
+            Ok(Opened::sound(store, mark))
         }
         #[cfg(not(feature = "sqlite"))]
         StoreUrl::Sqlite(_) => Err(absent("SQLite", "sqlite")),
         #[cfg(feature = "postgres")]
         StoreUrl::Postgres(url) => {
             let store = super::PostgresOplogStore::open(url, cluster).await?;
-            Ok(Opened { warnings: store.warnings().to_vec(), store: Arc::new(store) })
+            Ok(Opened { mark: store.mark(fresh).await?, warnings: store.warnings().to_vec(), store: Arc::new(store) })
         }
         #[cfg(not(feature = "postgres"))]
         StoreUrl::Postgres(_) => Err(absent("PostgreSQL", "postgres")),
@@ -76,7 +83,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
         StoreUrl::Redis { url, ca_file } => {
             let settings = super::redis::Settings { ca_file: ca_file.clone(), ..Default::default() };
             let store = super::RedisOplogStore::open_with(url, cluster, settings).await?;
-            Ok(Opened { warnings: store.warnings().to_vec(), store: Arc::new(store) })
+            Ok(Opened { mark: store.mark(fresh).await?, warnings: store.warnings().to_vec(), store: Arc::new(store) })
         }
         #[cfg(not(feature = "redis"))]
         StoreUrl::Redis { .. } => Err(absent("Redis", "redis")),

@@ -25,6 +25,7 @@ mod chunks;
 mod dispatch;
 mod ends;
 mod error;
+mod mark;
 mod rows;
 mod server;
 mod sessions;

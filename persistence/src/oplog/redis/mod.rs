@@ -24,6 +24,7 @@ mod chunks;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod link;
+mod mark;
 mod scripts;
 mod server;
 mod trust;

@@ -2,6 +2,8 @@
 //!
 //! A batch holds at most one call per agent, so its calls cannot depend on each other; an agent's calls keep their order.
 
+mod mark;
+
 use super::generation::{BUSY_TIMEOUT, Directory, Held, LONGEST_LOOK, classify, is_busy};
 use super::rows::{Addressed, Claim, Rows};
 use super::{Counters, Point};
