@@ -199,6 +199,7 @@ impl Election {
         let id = leading.candidacy;
         let store = self.parts.elections.store(leading);
         let mut with = self.parts.with.clone();
+        with.metrics.leads_while(gate.clone());
         with.links = Arc::new(GatedLinks { links: with.links, gate: gate.clone() });
         let (settings, ttl) = (self.parts.manager.clone(), self.parts.election.ttl.as_duration());
         let stage = self.parts.stage.clone();

@@ -1,5 +1,7 @@
 //! The manager's counters, in Prometheus' conventions. Names are listed in docs/metrics.md.
 
+use super::gate::Gate;
+use super::leader_gauge::LeaderGauge;
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::state::ClusterState;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -35,7 +37,7 @@ pub struct ManagerMetrics(Arc<Metrics>);
 
 #[derive(Debug, Clone)]
 struct Metrics {
-    is_leader: Gauge,
+    is_leader: LeaderGauge,
     executors: Gauge,
     unfit: Gauge,
     refused: Gauge,
@@ -60,7 +62,7 @@ impl ManagerMetrics {
     #[must_use]
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Metrics {
-            is_leader: Gauge::default(),
+            is_leader: LeaderGauge::default(),
             executors: Gauge::default(),
             unfit: Gauge::default(),
             refused: Gauge::default(),
@@ -103,7 +105,7 @@ impl ManagerMetrics {
     }
 
     pub(super) fn leads(&self, leads: bool) {
-        self.0.is_leader.set(i64::from(leads));
+        self.0.is_leader.set_running(leads);
         // Reports last as long as a leadership.
         self.unable(0, 0);
     }
@@ -111,6 +113,11 @@ impl ManagerMetrics {
     pub(super) fn unable(&self, unfit: usize, refused: usize) {
         self.0.unfit.set(i64::try_from(unfit).unwrap_or(i64::MAX));
         self.0.refused.set(i64::try_from(refused).unwrap_or(i64::MAX));
+    }
+
+    /// This process counts as the leader only while `gate` is open.
+    pub(super) fn leads_while(&self, gate: Gate) {
+        self.0.is_leader.set_gate(gate);
     }
 
     pub(super) fn published(&self, state: &ClusterState, changes: &Changes) {

@@ -13,6 +13,7 @@ mod front;
 mod gate;
 mod handle;
 mod leader;
+mod leader_gauge;
 mod metrics;
 mod move_log;
 mod persistence;

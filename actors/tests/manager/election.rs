@@ -410,3 +410,14 @@ async fn a_ttl_granted_longer_than_asked_is_the_one_that_counts() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_wakes_after_its_deadline_reports_at_once_that_it_does_not_lead() {
+    local(async {
+        let w = Managers::new(1).await;
+        assert_eq!(w.all[0].metric("leasehold_is_leader"), Some(1.0));
+        w.all[0].clock.sleep_machine(TTL);
+        assert_eq!(w.all[0].metric("leasehold_is_leader"), Some(0.0));
+    })
+    .await;
+}

@@ -1,0 +1,42 @@
+//! `leasehold_is_leader`, judged when it is read: a process that wakes after its leadership's deadline says 0 before any of its actors has run.
+
+use super::gate::Gate;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// 1 while the `Leader` runs and its gate, if it has one, is open. Clones are the same gauge.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LeaderGauge(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    running: bool,
+    /// `None` in local mode.
+    gate: Option<Gate>,
+}
+
+impl LeaderGauge {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_running(&self, running: bool) {
+        self.state().running = running;
+    }
+
+    pub fn set_gate(&self, gate: Gate) {
+        self.state().gate = Some(gate);
+    }
+}
+
+impl EncodeMetric for LeaderGauge {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        let state = self.state();
+        encoder.encode_gauge(&i64::from(state.running && state.gate.as_ref().is_none_or(Gate::is_open)))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
+    }
+}
