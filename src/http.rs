@@ -39,10 +39,11 @@ pub(crate) fn operations(mut operations: Operations) -> Router {
 }
 
 /// `/leaderz`: 200 on the leader; elsewhere 503, with the leader's address if it is known.
-pub(crate) fn leaderz(standing: watch::Receiver<Standing>) -> Router {
+pub(crate) fn leaderz(standing: watch::Receiver<Standing>, own: leasehold_model::Address) -> Router {
     let answer = move || {
         let standing = standing.borrow();
-        let answer = match (standing.leadership(), standing.leader()) {
+        // The last leader that this process saw may be its own former leadership.
+        let answer = match (standing.leadership(), standing.leader().filter(|leader| **leader != own)) {
             (Some(_), _) => (StatusCode::OK, "this process leads\n".to_owned()),
             (None, Some(leader)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{leader} leads\n")),
             (None, None) => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n".to_owned()),

@@ -1,19 +1,20 @@
 //! The command line of `shard-manager`.
 
 use super::config::{self, ConfigCommand, ConfigOptions};
+use super::status::{explain_silence, render_executors, render_status};
 use super::target::{ManagerArgs, named};
 use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::router::WITHIN_MOST;
 use crate::serve::manager::{self, ManagerProcess};
 use crate::serve::replica::{self, ReplicaProcess};
-use chrono::{DateTime, Local};
 use clap::{Parser, Subcommand};
+use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
 use leasehold_config::{Configuration as _, ManagerConfig};
-use leasehold_model::message::{ClusterStatus, ExecutorStatus, NOBODY_TAKES, Route, RoutingTable, ShardExplanation};
+use leasehold_model::message::{ExecutorStatus, NOBODY_TAKES, Route, RoutingTable, ShardExplanation};
 use leasehold_model::routing::shard_of;
-use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, Refusal, ShardId};
+use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
@@ -67,6 +68,13 @@ enum Command {
     Undrain {
         /// Its name
         executor: ExecutorName,
+        #[command(flatten)]
+        ask: Ask,
+    },
+    /// Move the cluster to another oplog store; copies nothing, and all executors must be stopped
+    SetOplogStore {
+        /// The new store's mark, as a refused executor prints it
+        mark: StoreMark,
         #[command(flatten)]
         ask: Ask,
     },
@@ -139,12 +147,13 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     init_logging(&cli.log, QUIET)?;
     match cli.command {
         Command::Serve | Command::Dev(_) => unreachable!("handled above"),
-        Command::Status(ask) => status(&ask.find(&cli.config)?).await,
+        Command::Status(ask) => status(&ask.find(&cli.config)?, &cli.config).await,
         Command::Shards(ask) => shards(&ask.find(&cli.config)?).await,
         Command::Executors(ask) => executors(&ask.find(&cli.config)?).await,
         Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config)?).await,
         Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
         Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
+        Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
         Command::Config(command) => {
             if let ConfigCommand::Check = command {
                 check(&cli.config)?;
@@ -223,89 +232,29 @@ async fn stop_at(signal: Signal, stopped: impl Future<Output = ()>, signals: &mu
     Ok(Exit::Fine)
 }
 
-async fn status(ask: &Asked) -> Result<Exit, Failure> {
-    let status = ask.answer(ask.manager().status()).await?;
-    show(&status, ask.json, || render_status(&status))?;
-    let well = status.troubles.is_empty() && status.totals.unassigned == 0;
+async fn status(ask: &Asked, options: &ConfigOptions) -> Result<Exit, Failure> {
+    let report = match ask.answer(ask.manager().report()).await {
+        Ok(report) => report,
+        Err(failure) => return Err(explain_silence(failure, options).await),
+    };
+    show(&report, ask.json, || render_status(&report))?;
+    let well = report.status.troubles.is_empty() && report.status.totals.unassigned == 0;
     Ok(if well { Exit::Fine } else { Exit::Failed })
 }
 
-fn render_status(status: &ClusterStatus) -> String {
-    let totals = status.totals;
-    let mut lines = vec![
-        format!("cluster    {} ({} shards)", status.cluster, status.shard_count),
-        format!("manager    {}, leading for {}", status.manager, span(status.leading_ms)),
-        format!("revision   {}", status.revision),
-        format!("shards     {} owned, {} releasing, {} unassigned", totals.owned, totals.releasing, totals.unassigned),
-    ];
-    if let Some(why) = &status.unassigned_because {
-        lines.push(format!("           unassigned because {why}"));
-    }
-    lines.push(String::new());
-    lines.push(render_executors(&status.executors));
-    if !status.troubles.is_empty() {
-        lines.push(String::new());
-        lines.extend(status.troubles.iter().map(|trouble| format!("! {trouble}")));
-    }
-    lines.join("\n")
-}
-
-fn render_executors(executors: &[ExecutorStatus]) -> String {
-    if executors.is_empty() {
-        return "no executor is registered".to_owned();
-    }
-    let mut rows = table(&["executor", "address", "shards", "lease left", "running", "state", "since"]);
-    for executor in executors {
-        let shards = match executor.releasing {
-            0 => executor.owned.to_string(),
-            releasing => format!("{} (+{releasing} releasing)", executor.owned),
-        };
-        rows.add_row([
-            executor.name.to_string(),
-            executor.address.to_string(),
-            shards,
-            span(executor.lease_remaining_ms),
-            executor.condition.running.to_string(),
-            state_of(executor),
-            when(executor.registered_at_ms),
-        ]);
-    }
-    rows.to_string()
-}
-
-/// What an executor does, in a word or two. Without a lease it does nothing, whatever it did before.
-fn state_of(executor: &ExecutorStatus) -> String {
-    let state = match executor {
-        ExecutorStatus { superseded: true, .. } => "superseded".to_owned(),
-        ExecutorStatus { lease_remaining_ms: 0, .. } => "lapsed".to_owned(),
-        ExecutorStatus { draining: true, .. } => "draining".to_owned(),
-        ExecutorStatus { lagging_ms: Some(lag), .. } => format!("catching up ({})", span(*lag)),
-        ExecutorStatus { lagging_ms: None, .. } => "serving".to_owned(),
-    };
-    match executor.condition.oplog_failing_ms {
-        0 => state,
-        failing => format!("{state}, oplogs fail ({})", span(failing)),
-    }
-}
-
-fn span(ms: u64) -> String {
-    match ms {
-        0..1000 => format!("{ms} ms"),
-        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
-        _ => format!("{} min", ms / 60_000),
-    }
-}
-
-fn when(unix_ms: i64) -> String {
-    DateTime::from_timestamp_millis(unix_ms)
-        .map_or_else(String::new, |at| at.with_timezone(&Local).format("%F %T").to_string())
+async fn set_oplog_store(mark: StoreMark, ask: &Asked) -> Result<Exit, Failure> {
+    ask.answer(ask.manager().set_oplog_store(mark)).await?;
+    show(&serde_json::json!({ "mark": mark }), ask.json, || {
+        format!("the cluster uses the oplog store with mark {mark}")
+    })?;
+    Ok(Exit::Fine)
 }
 
 /// One row of `shards`.
 #[derive(Serialize)]
 struct ShardRow {
     shard: u32,
-    state: &'static str,
+    state: String,
     epoch: Option<u64>,
     owner: Option<String>,
     address: Option<String>,
@@ -319,25 +268,36 @@ fn shard_rows(table: &RoutingTable) -> Vec<ShardRow> {
             Route::Releasing(owner) => ("releasing", table.owners.get(*owner as usize), None),
         };
         let (name, address) = owner.map(|owner| (owner.name.to_string(), owner.address.to_string())).unzip();
-        ShardRow { shard, state, epoch, owner: name, address }
+        ShardRow { shard, state: state.to_owned(), epoch, owner: name, address }
     };
     (0..).zip(&table.routes).map(row).collect()
 }
 
+/// How many releasing shards are asked about at a time.
+const EXPLAINED_AT_ONCE: usize = 16;
+
+/// The routing table has no epoch for a releasing shard. The whole row is read again, because the shard may have moved on.
+async fn with_epoch(row: ShardRow, manager: &Managers) -> Result<ShardRow, CallError> {
+    if row.state != "releasing" {
+        return Ok(row);
+    }
+    let ShardExplanation { epoch, state, owner, .. } = manager.explain(ShardId(row.shard)).await?;
+    let epoch = owner.is_some().then_some(epoch.get());
+    let (owner, address) = owner.map(|owner| (owner.name.to_string(), owner.address.to_string())).unzip();
+    Ok(ShardRow { shard: row.shard, state, epoch, owner, address })
+}
+
 async fn shards(ask: &Asked) -> Result<Exit, Failure> {
-    let routing = ask.answer(ask.manager().routing_table()).await?;
-    let rows = shard_rows(&routing);
+    let manager = ask.manager();
+    let routing = ask.answer(manager.routing_table()).await?;
+    let rows = stream::iter(shard_rows(&routing)).map(|row| with_epoch(row, &manager)).buffered(EXPLAINED_AT_ONCE);
+    let rows: Vec<ShardRow> = ask.answer(rows.try_collect()).await?;
     show(&rows, ask.json, || {
         let mut shown = table(&["shard", "state", "epoch", "owner", "address"]);
         for row in &rows {
             let epoch = row.epoch.map(|epoch| epoch.to_string());
-            let cells = [
-                Some(row.shard.to_string()),
-                Some(row.state.to_owned()),
-                epoch,
-                row.owner.clone(),
-                row.address.clone(),
-            ];
+            let cells =
+                [Some(row.shard.to_string()), Some(row.state.clone()), epoch, row.owner.clone(), row.address.clone()];
             shown.add_row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
         }
         shown.to_string()

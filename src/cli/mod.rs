@@ -17,6 +17,7 @@ mod output;
 mod process;
 mod serve;
 mod signals;
+mod status;
 pub mod summary;
 pub mod target;
 pub mod words;

@@ -17,10 +17,10 @@ use leasehold_actors::manager::{
 };
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
-use leasehold_model::{Ttl, election};
+use leasehold_model::{Address, Ttl, election};
 use leasehold_persistence::Elections;
 use leasehold_persistence::cluster::Error as StoreError;
-use leasehold_persistence::election::EtcdElections;
+use leasehold_persistence::election::{EtcdElections, EtcdRoster};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::server::serve_manager;
@@ -90,6 +90,11 @@ pub(crate) fn configured(config: &ManagerConfig, access: &EtcdAccess) -> Result<
     Ok(connection.options().clone())
 }
 
+/// The managers and the members of etcd, as `config` reaches them.
+pub(crate) fn roster(config: &ManagerConfig, leadership: &Leadership) -> Result<EtcdRoster, Failure> {
+    EtcdRoster::new(&options(&leadership.etcd)?, config.cluster.clone()).map_err(|error| store_failure(config, &error))
+}
+
 /// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 
@@ -124,6 +129,7 @@ impl ReplicaProcess {
         let storing =
             storing.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))?;
         let connection = connect(config, &leadership.etcd, storing).await?;
+        let roster = Arc::new(roster(config, leadership)?);
         let mut registry = Registry::default();
         let mut manager = settings(config);
         // Longer than its own lease no leadership waits for its store.
@@ -137,7 +143,7 @@ impl ReplicaProcess {
             // As patient as a successor, who would wait for the lease of one that is dead.
             election: election::Settings { ttl, allowance: config.lease.allowance, patience: leadership.lease_ttl },
             call_deadline: leadership.etcd.request_timeout,
-            address,
+            address: address.clone(),
             clock: Arc::new(HolderClock),
             manager,
             with: Surroundings {
@@ -152,11 +158,12 @@ impl ReplicaProcess {
         let (election, standing, ended) = elected
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
         let (signs, unreachable) = (Arc::<Signs>::default(), watch::Sender::new(None));
-        tokio::spawn(introduce(standing.clone(), Arc::clone(&signs)));
+        let introduced = introduce(standing.clone(), Arc::clone(&signs));
+        let announced = tokio::spawn(announce(introduced, Arc::clone(&roster), address.clone(), stopping.clone()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs));
         let operations = Operations { not_ready, registry };
-        let routes = http::operations(operations).merge(http::leaderz(standing.clone()));
-        let front = ManagerFront::new(standing.clone());
+        let routes = http::operations(operations).merge(http::leaderz(standing.clone(), address));
+        let front = ManagerFront::new(standing.clone()).with_roster(roster);
         let routes = routes.merge(lookup::at_manager(front.clone()));
         let routes = http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics");
         let grpc_served = match leadership.standby_grpc {
@@ -176,7 +183,7 @@ impl ReplicaProcess {
         };
         let connections = config.limits.connections as usize;
         let http_served = serve("HTTP", http::serve(http_listener, routes, connections, told(stopping)));
-        let servers = vec![grpc_served, http_served];
+        let servers = vec![grpc_served, http_served, announced];
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, election, ended, unreachable, signs, stop, servers })
     }
@@ -252,10 +259,23 @@ fn not_ready(
     })
 }
 
-/// Notes when it is first known who leads.
-async fn introduce(mut standing: watch::Receiver<Standing>, signs: Arc<Signs>) {
-    let known = |standing: &Standing| standing.leadership().is_some() || standing.leader().is_some();
-    if standing.wait_for(known).await.is_ok() {
-        signs.introduced.store(true, Ordering::Release);
+/// Lists this manager for `status`, from when it has found the election until it stops.
+async fn announce(
+    introduced: impl Future<Output = bool>,
+    roster: Arc<EtcdRoster>,
+    address: Address,
+    stopping: watch::Receiver<bool>,
+) {
+    tokio::select! {
+        true = introduced => roster.announce(&address, told(stopping)).await,
+        () = told(stopping.clone()) => {}
     }
+}
+
+/// Notes when it is first known who leads. `false` if the election ends before that.
+async fn introduce(mut standing: watch::Receiver<Standing>, signs: Arc<Signs>) -> bool {
+    let known = |standing: &Standing| standing.leadership().is_some() || standing.leader().is_some();
+    let introduced = standing.wait_for(known).await.is_ok();
+    signs.introduced.store(introduced, Ordering::Release);
+    introduced
 }

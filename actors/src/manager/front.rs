@@ -12,6 +12,7 @@ use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_persistence::election::Roster;
 use leasehold_rpc::api::{ManagerApi, Pushes};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -56,17 +57,26 @@ impl Standing {
 
 /// The switch; see the module. Cheap to clone.
 #[derive(Clone)]
-pub struct ManagerFront(watch::Receiver<Standing>);
+pub struct ManagerFront {
+    standing: watch::Receiver<Standing>,
+    roster: Option<Arc<dyn Roster>>,
+}
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub const fn new(standing: watch::Receiver<Standing>) -> Self {
-        Self(standing)
+        Self { standing, roster: None }
+    }
+
+    /// Lets reports list the managers and the store's members, and say why nobody leads.
+    #[must_use]
+    pub fn with_roster(self, roster: Arc<dyn Roster>) -> Self {
+        Self { roster: Some(roster), ..self }
     }
 
     fn leadership(&self) -> Result<Arc<Leadership>, CallError> {
-        let standing = self.0.borrow();
+        let standing = self.standing.borrow();
         let not_leader = || Refusal::NotLeader { leader: standing.leader().cloned() }.into();
         standing.leadership().cloned().ok_or_else(not_leader)
     }
@@ -128,7 +138,22 @@ impl ManagerApi for ManagerFront {
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {
-        self.leadership()?.handle.report().await
+        let report = async { self.leadership()?.handle.report().await }.await;
+        let Some(roster) = &self.roster else { return report };
+        let mut report = match report {
+            Ok(report) => report,
+            Err(error) => {
+                return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
+            }
+        };
+        let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
+        match (managers, outage) {
+            (Ok(managers), _) => report.add_managers(managers),
+            (Err(_), Some(outage)) => report.status.troubles.insert(0, outage),
+            (Err(error), None) => report.status.troubles.push(format!("the managers cannot be listed: {error}")),
+        }
+        report.add_store_members(members);
+        Ok(report)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

@@ -4,6 +4,10 @@
 //!
 //! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with `{"address":"HOST:PORT"}`.
 
+mod roster;
+
+pub use roster::EtcdRoster;
+
 use super::Elections;
 use crate::cluster::etcd::check_stored;
 use crate::cluster::{ClusterStore, Error, EtcdClusterStore};

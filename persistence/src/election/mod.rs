@@ -9,12 +9,13 @@ mod etcd;
 pub mod memory;
 
 #[cfg(feature = "etcd")]
-pub use etcd::EtcdElections;
+pub use etcd::{EtcdElections, EtcdRoster};
 pub use memory::MemoryElections;
 
 use crate::cluster::{ClusterStore, Error};
 use async_trait::async_trait;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
+use leasehold_model::report::{ManagerStatus, StoreMember};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use std::sync::Arc;
 
@@ -61,4 +62,20 @@ pub trait Elections: Send + Sync + 'static {
     /// # Errors
     /// When it may still be there.
     async fn leave(&self, id: CandidacyId) -> Result<(), Error>;
+}
+
+/// Who takes part in an election, and how its store is doing. For people: no decision depends on it. Every call ends within a second.
+#[async_trait]
+pub trait Roster: Send + Sync + 'static {
+    /// The managers: the leader, the standbys in the order of the queue, then those that vanished lately.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] when the store did not answer; [`Error::Corrupt`] naming a key that cannot be read.
+    async fn managers(&self) -> Result<Vec<ManagerStatus>, Error>;
+
+    /// The members of the store, each with how it answers now.
+    async fn members(&self) -> Vec<StoreMember>;
+
+    /// Why the store cannot elect a leader, or `None` as soon as one member serves a read.
+    async fn outage(&self) -> Option<String>;
 }

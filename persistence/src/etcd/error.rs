@@ -49,6 +49,11 @@ impl Failure {
         }
     }
 
+    /// Whether the member answered that it has no leader.
+    pub(crate) fn is_no_leader(&self) -> bool {
+        self.why().contains(NO_LEADER)
+    }
+
     pub(crate) fn why(&self) -> &str {
         match self {
             Self::NotSent(why)

@@ -1,0 +1,192 @@
+//! The managers of a cluster on etcd, and the members of etcd.
+//!
+//! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops cleanly. A key without a
+//! place in the election's queue is therefore a manager that vanished, and any later leader can report it until that lease ends.
+
+use super::{EtcdElections, Place, leading, repeatable};
+use crate::cluster::Error;
+use crate::election::{Elections, Roster};
+use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
+use async_trait::async_trait;
+use etcd_client::{GetOptions, Member, PutOptions, ResponseHeader, SortOrder, SortTarget};
+use futures::future::{join_all, select_ok};
+use futures::stream::{FuturesUnordered, StreamExt};
+use leasehold_model::election::{CandidacyId, Kept};
+use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
+use leasehold_model::{Address, ClusterName, Ttl};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How long etcd may take to answer. `status` divides its time among all managers, so this is short.
+const DEADLINE: Duration = Duration::from_millis(800);
+/// How often a manager renews its key.
+const RENEW_EVERY: Duration = Duration::from_secs(10);
+/// The most managers that are read from one list.
+const MAX_MANAGERS: i64 = 1024;
+
+/// The roster of one cluster. It has its own connections, so that it delays neither the election nor a write.
+#[derive(Debug)]
+pub struct EtcdRoster {
+    elections: EtcdElections,
+    /// One connection for each configured endpoint. Credentials go to no other address.
+    endpoints: Vec<EtcdConnection>,
+}
+
+async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Err(Error::Unavailable(format!("etcd: no answer within {DEADLINE:?}")));
+    timeout(DEADLINE, call).await.unwrap_or_else(late)
+}
+
+impl EtcdRoster {
+    /// The roster of `cluster`. Connects when it is first used.
+    ///
+    /// # Errors
+    /// As [`EtcdConnection::lazy`].
+    pub fn new(options: &EtcdOptions, cluster: ClusterName) -> Result<Self, Error> {
+        let single =
+            |url: &String| EtcdConnection::lazy(EtcdOptions { endpoints: vec![url.clone()], ..options.clone() });
+        let endpoints = options.endpoints.iter().map(single).collect::<Result<_, _>>()?;
+        Ok(Self { elections: EtcdElections::new(EtcdConnection::lazy(options.clone())?, cluster), endpoints })
+    }
+
+    fn keys(&self) -> String {
+        format!("{}managers/", prefix(&self.elections.cluster))
+    }
+
+    /// Lists the manager at `address` until `stop`, then removes it.
+    pub async fn announce(&self, address: &Address, stop: impl Future<Output = ()>) {
+        let mut lease = None;
+        let keep_listed = async {
+            loop {
+                if let Err(error) = self.renew(address, &mut lease).await {
+                    tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
+                }
+                sleep(RENEW_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = keep_listed => {}
+            () = stop => {}
+        }
+        let Some((id, _)) = lease else { return };
+        let revoked = self.on_any_endpoint(|connection| async move {
+            EtcdElections::new(connection.clone(), self.elections.cluster.clone()).leave(id).await
+        });
+        if let Err(error) = revoked.await {
+            tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
+        }
+    }
+
+    /// `lease` holds the lease, and whether the key is known to be under it.
+    async fn renew(&self, address: &Address, lease: &mut Option<(CandidacyId, bool)>) -> Result<(), Error> {
+        if let Some((id, _)) = *lease
+            && matches!(self.elections.keep_alive(id).await?, Kept::Gone)
+        {
+            *lease = None;
+        }
+        if lease.is_none() {
+            let ttl = Ttl::from_duration(MISSING_REPORTED_FOR).expect("less than a day");
+            *lease = Some((self.elections.join(ttl).await?.0, false));
+        }
+        if let Some((id, false)) = *lease {
+            let put = self.elections.connection.call(|mut client| async move {
+                let value = serde_json::to_vec(&Place { address: address.clone() }).expect("an address is text");
+                client.put(format!("{}{address}", self.keys()), value, Some(PutOptions::new().with_lease(id.0))).await
+            });
+            put.await.map_err(repeatable)?;
+            *lease = Some((id, true));
+        }
+        Ok(())
+    }
+
+    /// Calls all endpoints at once and takes the first success, so that a member that hangs costs no time.
+    async fn on_any_endpoint<'a, T, F>(&'a self, call: impl Fn(&'a EtcdConnection) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let calls: Vec<_> = self.endpoints.iter().map(call).map(Box::pin).collect();
+        bounded(select_ok(calls)).await.map(|(answer, _)| answer)
+    }
+
+    /// The addresses under `keys`, oldest first.
+    async fn addresses(&self, keys: &str) -> Result<Vec<Address>, Error> {
+        let read = move |mut client: etcd_client::Client| async move {
+            let oldest_first = GetOptions::new().with_sort(SortTarget::Create, SortOrder::Ascend);
+            client.get(keys, Some(oldest_first.with_prefix().with_limit(MAX_MANAGERS))).await
+        };
+        let found = self.on_any_endpoint(|connection| connection.read(read)).await?;
+        found.kvs().iter().map(|pair| Ok(leading(pair)?.address)).collect()
+    }
+
+    /// Asks one endpoint for a linearizable read, which needs a quorum and no special right. Also returns the id of the member that served it.
+    async fn probe(&self, connection: &EtcdConnection) -> (StoreMember, Option<u64>) {
+        let read = connection.call(|mut client| async move { client.get(self.keys(), None).await });
+        let (state, id) = match timeout(DEADLINE, read).await {
+            Ok(Ok(read)) => (MemberState::Healthy, read.header().map(ResponseHeader::member_id)),
+            Ok(Err(failed)) if failed.is_no_leader() => (MemberState::NoLeader, None),
+            Ok(Err(_)) | Err(_) => (MemberState::Unavailable, None),
+        };
+        (StoreMember { name: None, endpoint: connection.endpoint(), state }, id)
+    }
+
+    /// The members as etcd lists them. Without the list, endpoints are shown without names.
+    async fn listed_members(&self) -> Vec<Member> {
+        let list = |mut client: etcd_client::Client| async move { client.member_list().await };
+        match self.on_any_endpoint(|connection| connection.read(list)).await {
+            Ok(list) => list.members().to_vec(),
+            Err(error) => {
+                tracing::warn!(%error, "etcd did not list its members");
+                Vec::new()
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Roster for EtcdRoster {
+    async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
+        let (queue, keys) = (self.elections.queue(), self.keys());
+        let (queued, mut missing) = tokio::try_join!(self.addresses(&queue), self.addresses(&keys))?;
+        missing.retain(|address| !queued.contains(address));
+        let roles = [ManagerRole::Leader].into_iter().chain(std::iter::repeat(ManagerRole::Standby));
+        let missing = missing.into_iter().map(|address| (address, ManagerRole::Missing));
+        Ok(queued
+            .into_iter()
+            .zip(roles)
+            .chain(missing)
+            .map(|(address, role)| ManagerStatus { address, role })
+            .collect())
+    }
+
+    async fn members(&self) -> Vec<StoreMember> {
+        let probes = join_all(self.endpoints.iter().map(|connection| self.probe(connection)));
+        let (mut members, listed) = tokio::join!(probes, self.listed_members());
+        for listed in listed {
+            let (name, urls) = (Some(listed.name().to_owned()), listed.client_urls());
+            let probed = members.iter_mut().find(|(member, id)| match id {
+                Some(id) => *id == listed.id(),
+                None => urls.contains(&member.endpoint),
+            });
+            if let Some((member, _)) = probed {
+                member.name = name;
+            } else {
+                let member = StoreMember { name, endpoint: urls.join(","), state: MemberState::Unchecked };
+                members.push((member, Some(listed.id())));
+            }
+        }
+        members.into_iter().map(|(member, _)| member).collect()
+    }
+
+    async fn outage(&self) -> Option<String> {
+        let mut probes: FuturesUnordered<_> = self.endpoints.iter().map(|connection| self.probe(connection)).collect();
+        let (mut troubles, mut cause) = (Vec::new(), "etcd has no quorum, or cannot be reached");
+        while let Some((member, _)) = probes.next().await {
+            troubles.push(member.trouble()?);
+            if member.state == MemberState::NoLeader {
+                cause = "etcd has no quorum";
+            }
+        }
+        troubles.sort();
+        Some(format!("{cause}: {}. No manager can lead until a majority of the members is back", troubles.join("; ")))
+    }
+}

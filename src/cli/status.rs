@@ -1,0 +1,132 @@
+//! What `status` and `executors` print.
+
+use super::config::ConfigOptions;
+use super::{Exit, Failure, table};
+use crate::serve::replica;
+use chrono::{DateTime, Local};
+use leasehold_config::ManagerConfig;
+use leasehold_model::message::ExecutorStatus;
+use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, StoreMember};
+use leasehold_persistence::election::Roster;
+
+/// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
+/// itself can tell, and only a manager's configuration says where etcd is.
+pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -> Failure {
+    if failure.exit != Exit::NobodyAnswers {
+        return failure;
+    }
+    // The configuration may be an executor's or a gateway's.
+    let config = options.load::<ManagerConfig>(Vec::new()).ok().map(|loaded| loaded.config);
+    let cause = match config.and_then(|config| Some(replica::roster(&config, config.leadership.as_ref()?))) {
+        Some(Ok(roster)) => roster.outage().await.unwrap_or_else(|| "etcd has a quorum".to_owned()),
+        Some(Err(error)) => format!("etcd was not checked: {error}"),
+        None => "if the managers run on etcd, pass a manager's --config to check its quorum".to_owned(),
+    };
+    Failure::new(failure.exit, format!("{failure}; {cause}"))
+}
+
+pub(super) fn render_status(report: &ClusterReport) -> String {
+    let status = &report.status;
+    let totals = status.totals;
+    let mut lines = vec![
+        format!("cluster    {} ({} shards)", status.cluster, status.shard_count),
+        format!("manager    {}, leading for {}", status.manager, span(status.leading_ms)),
+        format!("revision   {}", status.revision),
+        format!("shards     {} owned, {} releasing, {} unassigned", totals.owned, totals.releasing, totals.unassigned),
+    ];
+    if let Some(why) = &status.unassigned_because {
+        lines.push(format!("           unassigned because {why}"));
+    }
+    lines.extend(report.oplog_store.iter().map(|store| format!("oplogs     {store}")));
+    if !report.managers.is_empty() {
+        lines.extend([String::new(), render_managers(&report.managers)]);
+    }
+    if !report.store_members.is_empty() {
+        lines.extend([String::new(), render_members(&report.store_members)]);
+    }
+    lines.push(String::new());
+    lines.push(render_executors(&status.executors));
+    if !status.troubles.is_empty() {
+        lines.push(String::new());
+        lines.extend(status.troubles.iter().map(|trouble| format!("! {trouble}")));
+    }
+    lines.join("\n")
+}
+
+fn render_managers(managers: &[ManagerStatus]) -> String {
+    let mut rows = table(&["manager", "role"]);
+    for manager in managers {
+        let role = match manager.role {
+            ManagerRole::Leader => "leader",
+            ManagerRole::Standby => "standby",
+            ManagerRole::Missing => "missing",
+        };
+        rows.add_row([manager.address.as_str(), role]);
+    }
+    rows.to_string()
+}
+
+fn render_members(members: &[StoreMember]) -> String {
+    let mut rows = table(&["etcd member", "endpoint", "state"]);
+    for member in members {
+        let state = match member.state {
+            MemberState::Healthy => "healthy",
+            MemberState::NoLeader => "no leader",
+            MemberState::Unavailable => "unavailable",
+            MemberState::Unchecked => "unchecked (not in store.url)",
+        };
+        rows.add_row([member.name.as_deref().unwrap_or("-"), &member.endpoint, state]);
+    }
+    rows.to_string()
+}
+
+pub(super) fn render_executors(executors: &[ExecutorStatus]) -> String {
+    if executors.is_empty() {
+        return "no executor is registered".to_owned();
+    }
+    let mut rows = table(&["executor", "address", "shards", "lease left", "running", "state", "since"]);
+    for executor in executors {
+        let shards = match executor.releasing {
+            0 => executor.owned.to_string(),
+            releasing => format!("{} (+{releasing} releasing)", executor.owned),
+        };
+        rows.add_row([
+            executor.name.to_string(),
+            executor.address.to_string(),
+            shards,
+            span(executor.lease_remaining_ms),
+            executor.condition.running.to_string(),
+            state_of(executor),
+            when(executor.registered_at_ms),
+        ]);
+    }
+    rows.to_string()
+}
+
+/// What an executor does, in a word or two. Without a lease it does nothing, whatever it did before.
+fn state_of(executor: &ExecutorStatus) -> String {
+    let state = match executor {
+        ExecutorStatus { superseded: true, .. } => "superseded".to_owned(),
+        ExecutorStatus { lease_remaining_ms: 0, .. } => "lapsed".to_owned(),
+        ExecutorStatus { draining: true, .. } => "draining".to_owned(),
+        ExecutorStatus { lagging_ms: Some(lag), .. } => format!("catching up ({})", span(*lag)),
+        ExecutorStatus { lagging_ms: None, .. } => "serving".to_owned(),
+    };
+    match executor.condition.oplog_failing_ms {
+        0 => state,
+        failing => format!("{state}, oplogs fail ({})", span(failing)),
+    }
+}
+
+fn span(ms: u64) -> String {
+    match ms {
+        0..1000 => format!("{ms} ms"),
+        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
+        _ => format!("{} min", ms / 60_000),
+    }
+}
+
+fn when(unix_ms: i64) -> String {
+    DateTime::from_timestamp_millis(unix_ms)
+        .map_or_else(String::new, |at| at.with_timezone(&Local).format("%F %T").to_string())
+}
