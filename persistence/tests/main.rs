@@ -17,6 +17,7 @@ mod cluster_sqlite;
 mod election_etcd;
 #[cfg(feature = "etcd")]
 mod etcd_support;
+mod etcd_versions;
 mod oplog_audit;
 mod oplog_audit_layers;
 mod oplog_conformance;

@@ -103,7 +103,7 @@ async fn connect(config: &ManagerConfig, access: &EtcdAccess, driven_by: Handle)
     let failed = |error| store_failure(config, &error);
     let connection = EtcdConnection::driven_by(driven_by, configured(config, access)?).map_err(failed)?;
     let silent = || Err(StoreError::Unavailable(format!("no etcd endpoint answered within {FIRST_ANSWER:?}")));
-    match timeout(FIRST_ANSWER, connection.reach()).await.unwrap_or_else(|_| silent()) {
+    match timeout(FIRST_ANSWER, connection.reach(&config.cluster)).await.unwrap_or_else(|_| silent()) {
         Err(error @ StoreError::Unavailable(_)) => tracing::warn!(%error, "etcd does not answer; trying on"),
         reached => reached.map_err(failed)?,
     }

@@ -3,7 +3,7 @@
 //! One endpoint is used until it fails; then the next one is. What failed is connected anew when its turn comes again, so a
 //! connection whose packets go nowhere is never used twice, and an endpoint that is dead costs one call its time, once.
 
-use super::{EtcdOptions, Failure, LeaderKey, asks_nobody, asks_who, failure, prefix};
+use super::{EtcdOptions, Failure, LeaderKey, asks_nobody, asks_who, failure, head_key, prefix};
 use crate::cluster::Error;
 use etcd_client::{Client, GetOptions};
 use leasehold_model::ClusterName;
@@ -47,13 +47,13 @@ impl std::fmt::Debug for EtcdConnection {
 }
 
 impl EtcdConnection {
-    /// Connects to the first endpoint that answers.
+    /// Connects to the first endpoint that answers. For tests and tools: the user must be allowed to read `/leasehold/`.
     ///
     /// # Errors
     /// As [`EtcdConnection::lazy`] and [`EtcdConnection::reach`].
     pub async fn open(options: EtcdOptions) -> Result<Self, Error> {
         let connection = Self::lazy(options)?;
-        connection.reach().await?;
+        connection.probe("/leasehold/").await?;
         Ok(connection)
     }
 
@@ -79,22 +79,32 @@ impl EtcdConnection {
         Ok(Self { shared: Arc::new(Shared { options, runtime, inner }) })
     }
 
-    /// Turns to the first endpoint that answers. Each is given one `request_timeout`.
+    /// Turns to the first endpoint that answers a read of the head of `cluster`. Each is given one `request_timeout`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when none answers, naming each with its reason; [`Error::Incompatible`] when the server refuses the
     /// credentials.
-    pub async fn reach(&self) -> Result<(), Error> {
+    pub async fn reach(&self, cluster: &ClusterName) -> Result<(), Error> {
+        self.probe(&head_key(cluster)).await
+    }
+
+    /// Probes by a read, because etcd 3.4.42, 3.5.28, 3.6 and later answer `Status` to root only.
+    async fn probe(&self, key: &str) -> Result<(), Error> {
         let mut reasons = Vec::new();
         for _ in 0..self.shared.options.endpoints.len() {
             let endpoint = self.endpoint();
-            match self.call(|mut client| async move { client.status().await }).await {
-                Ok(_) => return Ok(()),
+            match self.read_key(key).await {
+                Ok(()) => return Ok(()),
                 Err(Failure::Refused(why)) => return Err(self.refused(&why)),
                 Err(other) => reasons.push(format!("{endpoint}: {}", other.why())),
             }
         }
         Err(Error::Unavailable(format!("no etcd endpoint answers: {}", reasons.join("; "))))
+    }
+
+    async fn read_key(&self, key: &str) -> Result<(), Failure> {
+        let read = |mut client: Client| async move { client.get(key, Some(GetOptions::new().with_keys_only())).await };
+        self.call(read).await.map(drop)
     }
 
     /// The prefix of the keys of `cluster`, with a `/` at its end.
@@ -120,13 +130,8 @@ impl EtcdConnection {
     /// # Errors
     /// [`Error::Incompatible`] when it does not, saying what to check; [`Error::Unavailable`] when that is not known.
     pub(crate) async fn admitted(&self, cluster: &ClusterName) -> Result<(), Error> {
-        let key = format!("{}head", prefix(cluster));
-        let read = self.call(|mut client| {
-            let key = key.clone();
-            async move { client.get(key, Some(GetOptions::new().with_keys_only())).await }
-        });
-        match read.await {
-            Ok(_) => Ok(()),
+        match self.read_key(&head_key(cluster)).await {
+            Ok(()) => Ok(()),
             Err(Failure::Refused(why)) => Err(self.refused(&why)),
             Err(failed) => Err(Error::Unavailable(failed.why().to_owned())),
         }
@@ -323,7 +328,7 @@ mod tests {
         let options = EtcdOptions { endpoints: etcd.endpoints(), ..EtcdOptions::default() };
         let connection = EtcdConnection::driven_by(own.handle().clone(), options).unwrap();
         callers.block_on(async {
-            connection.reach().await.unwrap();
+            connection.revision().await.unwrap();
             let (free, busy) = mpsc::channel::<()>();
             let working = tokio::spawn(async move { busy.recv().is_err() });
             let answer = connection.revision().await;

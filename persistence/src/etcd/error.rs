@@ -69,6 +69,10 @@ impl Failure {
 /// etcd's own clients tell errors of one code apart by these texts, so they are part of the protocol. Said before a call is looked
 /// at, by a member that has no leader.
 const NO_LEADER: &str = "etcdserver: no leader";
+/// Said by a member that does not vote yet, before it looks at a call. The status code depends on etcd's version.
+const LEARNER: &str = "etcdserver: rpc not supported for learner";
+/// Said by a member that has not learnt the cluster's version yet, likewise.
+const NOT_CAPABLE: &str = "etcdserver: not capable";
 /// Said to a signed token (`--auth-token=jwt`) after any change of any user or role, before anything is applied. A new login helps.
 const OLD_TOKEN: &str = "etcdserver: revision of auth store is old";
 /// Said to whoever logs in while etcd asks nobody who they are.
@@ -123,7 +127,7 @@ pub(crate) fn asks_who(error: &etcd_client::Error) -> bool {
 
 fn of_status(status: &Status) -> Failure {
     let why = text(status);
-    if never_connected(status) {
+    if never_connected(status) || [LEARNER, NOT_CAPABLE].contains(&status.message()) {
         return Failure::NotSent(why);
     }
     match status.code() {

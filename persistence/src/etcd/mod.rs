@@ -28,6 +28,11 @@ pub fn prefix(cluster: &ClusterName) -> String {
     format!("/leasehold/{}/", cluster.as_str())
 }
 
+/// The key that every write of `cluster` changes.
+fn head_key(cluster: &ClusterName) -> String {
+    format!("{}head", prefix(cluster))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

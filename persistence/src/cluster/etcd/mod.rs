@@ -43,7 +43,7 @@ pub struct EtcdClusterStore {
     inner: Mutex<Inner>,
     /// Commits with the etcd revision that they made, oldest first.
     marks: Short<VecDeque<(Revision, i64)>>,
-    /// Up to where history was forgotten by this store.
+    /// The revision of the last compaction that etcd carried out or refused.
     compacted: AtomicI64,
     /// Parts after which a commit stops, for tests.
     interrupt_after: AtomicUsize,
@@ -448,8 +448,11 @@ impl ClusterStore for EtcdClusterStore {
         if target <= 0 || target - before < (retention / 10).max(1) {
             return Ok(());
         }
-        self.wire.compact(target).await?;
-        self.compacted.fetch_max(target, Ordering::Relaxed);
-        Ok(())
+        let outcome = self.wire.compact(target).await;
+        // A refusal lasts, so it is not asked for and logged again after every write.
+        if matches!(outcome, Ok(()) | Err(Error::Incompatible(_))) {
+            self.compacted.fetch_max(target, Ordering::Relaxed);
+        }
+        outcome
     }
 }

@@ -232,6 +232,11 @@ impl Wire {
         match answer.await {
             // Somebody has gone further already.
             Ok(_) | Err(Failure::Compacted(_)) => Ok(()),
+            Err(Failure::Refused(why)) => Err(Error::Incompatible(format!(
+                "{why}: etcd 3.4.42, 3.5.28, 3.6 and later let only root compact, and history grows until etcd is full; start \
+                 etcd with --auto-compaction-mode=revision --auto-compaction-retention=1000 and set \
+                 store.compaction_retention_revisions = 0"
+            ))),
             Err(other) => Err(Error::Unavailable(other.why().to_owned())),
         }
     }
