@@ -662,3 +662,31 @@ async fn a_pooler_in_transaction_or_statement_mode_is_refused_and_one_in_session
     assert_eq!(store.confirm_leadership().await, Ok(()));
     assert_eq!(load(&store).await, state);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_lock_outlives_the_servers_idle_session_timeout() {
+    use sqlx::Connection;
+    let server = Postgres::start();
+    let url = format!("{}?options=-c%20idle_session_timeout%3D2s", server.url());
+    let (store, _) = filled_at(&url, options()).await;
+    // It falls idle after the store's sessions, so it ends after they would have.
+    let _witness = sqlx::PgConnection::connect(&format!("{url}&application_name=witness")).await.unwrap();
+    let witnesses = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'witness'";
+    wait_until("an idle session is ended", PATIENCE, || server.sql(witnesses) == "0");
+    assert_eq!(store.confirm_leadership().await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_holder_that_is_named_is_the_one_in_the_same_database() {
+    let server = Postgres::start();
+    server.sql("CREATE DATABASE other");
+    let open = async |url: &str, address: &str| {
+        let options = Options { address: Some(address.into()), ..options() };
+        PostgresClusterStore::open_with(url, &cluster(), options).await
+    };
+    let (here, there) = (server.url(), format!("{}?dbname=other", server.url()));
+    let _holders = (open(&here, "here:1").await.unwrap(), open(&there, "there:1").await.unwrap());
+    let refused = tokio::join!(open(&here, "late:1"), open(&there, "late:1"));
+    says(&refused.0.unwrap_err(), &["(leasehold-manager here:1)"]);
+    says(&refused.1.unwrap_err(), &["(leasehold-manager there:1)"]);
+}

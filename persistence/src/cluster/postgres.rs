@@ -24,6 +24,11 @@ use server::Server;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Overrides server defaults that no store can work with. `idle_session_timeout` exists from PostgreSQL 14 on.
+pub(crate) const SESSION_OVERRIDES: &str = "\
+    SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
+    SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
+
 /// How a store is opened.
 #[derive(Debug, Clone)]
 pub struct Options {

@@ -42,12 +42,12 @@ pub(super) async fn take(server: &Server, mut connection: PgConnection) -> Resul
     }
 }
 
-/// Says who holds the lock, as far as can be told.
+/// Says who holds the lock, as far as can be told. The same key in another database is another lock.
 async fn holder_of(server: &Server, connection: &mut PgConnection, key: i64) -> Error {
     const HOLDER: &str = "SELECT a.pid, a.application_name, host(a.client_addr) AS host, \
          to_char(a.backend_start AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') AS since \
          FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
-         AND ((l.classid::bigint << 32) | l.objid::bigint) = $1 LIMIT 1";
+         AND a.datname = current_database() AND ((l.classid::bigint << 32) | l.objid::bigint) = $1 LIMIT 1";
     let row = server.bounded(query(HOLDER).bind(key).fetch_optional(&mut *connection)).await;
     let who = row.ok().flatten().map_or_else(
         || "another session".to_owned(),

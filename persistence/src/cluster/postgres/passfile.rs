@@ -29,8 +29,10 @@ pub(super) fn password(path: &Path, connect: &PgConnectOptions) -> Result<Option
 
 fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String> {
     let port = connect.get_port().to_string();
-    // libpq's word for a socket.
-    let host = if connect.get_socket().is_some() { "localhost" } else { connect.get_host() };
+    let host = connect.get_socket().and_then(|folder| folder.to_str()).unwrap_or_else(|| connect.get_host());
+    // A line names a socket by its folder, or as localhost.
+    let is_socket =
+        |field: &str| host.starts_with('/') && (field == "localhost" || Path::new(field) == Path::new(host));
     let user = connect.get_username();
     let wanted = [host, &port, connect.get_database().unwrap_or(user), user];
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
@@ -38,7 +40,8 @@ fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String
         if place.len() != wanted.len() {
             return Err(format!("line {} is not host:port:database:user:password", number + 1));
         }
-        if place.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted) {
+        let fits = |at: usize| place[at] == "*" || place[at] == wanted[at];
+        if (fits(0) || is_socket(&place[0])) && (1..wanted.len()).all(fits) {
             return Ok(Some(password.clone()));
         }
     }
@@ -79,8 +82,16 @@ mod tests {
         ] {
             assert_eq!(find(text, &connect()).unwrap().as_deref(), password, "{text}");
         }
-        let socket = connect().socket("/run/pg");
-        assert_eq!(find("localhost:5432:x:me:secret", &socket).unwrap().as_deref(), Some("secret"));
+    }
+
+    #[test]
+    fn a_line_names_a_socket_by_its_folder_or_as_localhost() {
+        // PGHOST reaches the driver as a host.
+        for socket in [connect().socket("/run/pg"), connect().host("/run/pg")] {
+            for (host, fits) in [("/run/pg", true), ("localhost", true), ("/run/other", false), ("db", false)] {
+                assert_eq!(find(&format!("{host}:5432:x:me:secret"), &socket).unwrap().is_some(), fits, "{host}");
+            }
+        }
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The server: how it is reached, and what every session is set to.
 
-use super::Options;
 use super::address::Address;
 use super::error::{Failed, code, of_statement, unwritten};
+use super::{Options, SESSION_OVERRIDES};
 use crate::cluster::{Error, schema};
 use leasehold_model::ClusterName;
 use sqlx::migrate::Migrator;
@@ -79,17 +79,16 @@ impl Server {
         Error::Incompatible(format!("{}: {failed}{hint}", self.place))
     }
 
-    /// Sets a session up: bounds on everything, durability, and the server's own look-out for a dead peer, so that the lock of a
-    /// machine that vanished is free within a quarter of a minute.
+    /// Sets the session's timeouts, durability and keepalives. The server frees the lock of a vanished machine after 6 s, so a
+    /// successor can renew `lan` leases before they lapse.
     pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let ms = |span: Duration| span.as_millis().max(1);
         let (lock, statement) = (ms(self.options.lock_timeout), ms(self.options.statement_timeout));
         let sql = format!(
             "SET search_path TO leasehold; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {statement}; SET default_transaction_isolation = 'read committed'; \
-             SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 4; \
-             SET tcp_user_timeout = 13000; \
-             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"
+             SET tcp_keepalives_idle = 3; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 3; \
+             SET tcp_user_timeout = 6000; {SESSION_OVERRIDES}"
         );
         let done = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).execute(connection)).await;
         done.map(drop).map_err(|failed| unwritten(&self.place, &failed))
@@ -142,4 +141,24 @@ async fn newest_version(connection: &mut PgConnection) -> Result<i64, sqlx::Erro
     let newest =
         query("SELECT coalesce(max(version), 0) FROM leasehold._sqlx_migrations").fetch_one(connection).await?;
     newest.try_get(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_harness::Postgres;
+    use leasehold_model::lease::Profile;
+
+    #[tokio::test]
+    async fn the_server_gives_up_a_vanished_manager_within_two_thirds_of_a_lan_lease() {
+        const LONGEST_MS: &str = "SELECT greatest(current_setting('tcp_user_timeout')::int, 1000 * \
+            (current_setting('tcp_keepalives_idle')::int \
+            + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int))";
+        let postgres = Postgres::start();
+        let server = Server::new(&postgres.url(), &ClusterName::new("c").unwrap(), Options::default()).unwrap();
+        let mut connection = PgConnectOptions::connect(&server.connect).await.unwrap();
+        server.set_up(&mut connection).await.unwrap();
+        let longest: i32 = query(LONGEST_MS).fetch_one(&mut connection).await.unwrap().get(0);
+        assert!(Duration::from_millis(longest.try_into().unwrap()) < Profile::Lan.duration() * 2 / 3, "{longest} ms");
+    }
 }

@@ -4,7 +4,7 @@ use super::Settings;
 use super::error::{corrupt, of_driver, unusable, unwritten};
 use crate::cluster::postgres::address::Address;
 use crate::cluster::postgres::error::{Failed, code};
-use crate::cluster::postgres::pooler;
+use crate::cluster::postgres::{SESSION_OVERRIDES, pooler};
 use crate::cluster::schema::newest_known;
 use crate::oplog::{Error, Warning};
 use leasehold_model::ClusterName;
@@ -116,8 +116,7 @@ impl Server {
              SET idle_in_transaction_session_timeout = {statement}; SET default_transaction_isolation = 'read committed'; \
              SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_nestloop = {nested}; SET jit = off; \
              SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 4; \
-             SET tcp_user_timeout = 13000; \
-             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'; \
+             SET tcp_user_timeout = 13000; {SESSION_OVERRIDES}; \
              SELECT pid, (extract(epoch FROM backend_start) * 1000000)::bigint, \
              (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint FROM pg_stat_activity WHERE pid = pg_backend_pid()"
         );
