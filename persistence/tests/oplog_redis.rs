@@ -587,3 +587,10 @@ async fn what_cannot_be_right_is_told_with_its_place() {
     let error = store.append(one(&agent("index"), writer(5), 3, "3")).await.expect_err("damage");
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
 }
+
+#[tokio::test]
+async fn a_server_that_skips_fsync_during_rewrites_is_warned_about() {
+    let server = Redis::start();
+    server.command(&["CONFIG", "SET", "no-appendfsync-on-rewrite", "yes"]);
+    assert_eq!(open(&server).await.unwrap().warnings(), [Warning::RedisNoFsyncOnRewrite]);
+}

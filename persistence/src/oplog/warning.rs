@@ -16,6 +16,8 @@ pub enum Warning {
     },
     /// Redis' `appendfsync` is not `always`.
     RedisFsync(String),
+    /// Redis' `no-appendfsync-on-rewrite` is on.
+    RedisNoFsyncOnRewrite,
     /// Redis may evict keys that expire. None of the store's do.
     RedisEviction(String),
     /// The server does not show its settings.
@@ -46,6 +48,10 @@ impl fmt::Display for Warning {
                 "appendfsync is {how} at the Redis server: a crash of its machine loses what was acknowledged in about the last {}; set \
                  appendfsync always",
                 if how == "everysec" { "second" } else { "half minute" }
+            ),
+            Self::RedisNoFsyncOnRewrite => f.write_str(
+                "no-appendfsync-on-rewrite is yes at the Redis server: a crash of its machine during a rewrite or a snapshot loses \
+                 acknowledged entries; set no-appendfsync-on-rewrite no",
             ),
             Self::RedisEviction(policy) => write!(
                 f,

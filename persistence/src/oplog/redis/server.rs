@@ -40,7 +40,7 @@ pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(S
     fit(&info)?;
     let run = info.get("run_id").copied().unwrap_or_default().to_owned();
     let mut settings = HashMap::new();
-    for name in ["appendonly", "appendfsync", "save", "maxmemory-policy"] {
+    for name in ["appendonly", "appendfsync", "no-appendfsync-on-rewrite", "save", "maxmemory-policy"] {
         let asked: RedisResult<HashMap<String, String>> =
             Cmd::new().arg("CONFIG").arg("GET").arg(name).query_async(connection).await;
         match asked {
@@ -55,12 +55,14 @@ pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(S
 
 fn fit(info: &HashMap<&str, &str>) -> Result<(), Unfit> {
     let get = |name| info.get(name).copied().unwrap_or_default();
-    if get("redis_mode") == "cluster" || get("cluster_enabled") == "1" {
+    // Valkey calls it `server_mode`.
+    let modes = [get("redis_mode"), get("server_mode")];
+    if modes.contains(&"cluster") || get("cluster_enabled") == "1" {
         return Err(Unfit::Never(
             "it runs in Cluster mode, which this store does not use; name one Redis server that is not part of a Cluster".into(),
         ));
     }
-    if get("redis_mode") == "sentinel" {
+    if modes.contains(&"sentinel") {
         return Err(Unfit::Never("it is a Sentinel, which keeps no data; name the Redis server itself".into()));
     }
     let version = get("redis_version");
@@ -90,6 +92,9 @@ fn judge(get: &dyn Fn(&str) -> String) -> Result<Vec<Warning>, Unfit> {
         ("yes", fsync) if fsync == "always" => {}
         ("yes", fsync) => warnings.push(Warning::RedisFsync(fsync)),
         _ => warnings.push(Warning::RedisNoAppendOnly { save: get("save") }),
+    }
+    if get("appendonly") == "yes" && get("no-appendfsync-on-rewrite") == "yes" {
+        warnings.push(Warning::RedisNoFsyncOnRewrite);
     }
     if policy.starts_with("volatile") {
         warnings.push(Warning::RedisEviction(policy));
@@ -155,7 +160,9 @@ mod tests {
             let settings =
                 [("appendonly", appendonly), ("appendfsync", fsync), ("save", save), ("maxmemory-policy", policy)];
             let settings = settings.map(|(name, value)| (name, value.to_owned()));
-            judge(&|name| settings.iter().find(|(known, _)| *known == name).unwrap().1.clone())
+            judge(&|name| {
+                settings.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone()).unwrap_or_default()
+            })
         };
         let warned =
             |warnings: Result<Vec<Warning>, Unfit>| warnings.unwrap_or_else(|why| panic!("{}", told(Err(why))));
@@ -166,5 +173,11 @@ mod tests {
         assert_eq!(warned(ask("no", "always", "60 1", "volatile-lru")), both);
         let refused = told(ask("yes", "always", "", "allkeys-lru").map(drop));
         assert!(refused.starts_with("never") && refused.contains("set maxmemory-policy noeviction"), "{refused}");
+    }
+
+    #[test]
+    fn a_valkey_sentinel_is_refused_as_a_sentinel() {
+        let info = "redis_version:7.2.4\r\nserver_name:valkey\r\nserver_mode:sentinel\r\n";
+        assert!(told(fit(&lines(info))).starts_with("never: it is a Sentinel"));
     }
 }
