@@ -373,3 +373,16 @@ async fn a_deadline_must_be_one() {
         assert!(matches!(&refused, Err(Error::Invalid(told)) if told.contains("request timeout")), "{refused:?}");
     }
 }
+
+#[tokio::test]
+async fn a_put_that_is_answered_409_while_no_object_is_there_is_repeated() {
+    let server = S3::start();
+    let blobs = at(&server.endpoint()).await;
+    let conflict = || server.strike("PutObject", Strike::Refuse("OperationAborted"));
+    conflict();
+    assert_eq!(blobs.put("7/a/object", b"x".to_vec()).await, Ok(()));
+    assert_eq!(blobs.get("7/a/object").await, Ok(Some(b"x".to_vec())));
+    (0..100).for_each(|_| conflict());
+    let given_up = blobs.check().await;
+    assert!(matches!(&given_up, Err(Error::Unavailable(why)) if why.contains("conflict")), "{given_up:?}");
+}

@@ -45,6 +45,9 @@ pub const MAX_CALLS: usize = 16;
 /// How often a call to S3 is repeated.
 pub const MAX_RETRIES: usize = 3;
 
+/// The pause before a put that met a conflict is repeated.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
+
 /// The largest object that is read, in bytes: no chunk is larger.
 pub const MAX_OBJECT: u64 = chunk::MAX_RAW as u64 + (1 << 20);
 
@@ -342,7 +345,8 @@ impl ObjectBlobs {
         let location = self.location(path)?;
         let payload = PutPayload::from(bytes);
         let mut conditional = self.0.conditional.load(Ordering::Relaxed);
-        loop {
+        let mut conflicts = 0;
+        while conflicts <= MAX_RETRIES {
             let inner = Arc::clone(&self.0);
             let (at, sent) = (location.clone(), payload.clone());
             let outcome = self
@@ -359,17 +363,26 @@ impl ObjectBlobs {
                     }
                     conditional = false;
                 }
-                Err(object_store::Error::AlreadyExists { .. }) => return self.same(path, &payload).await,
+                Err(object_store::Error::AlreadyExists { .. }) => {
+                    if self.holds(path, &payload).await? {
+                        return Ok(());
+                    }
+                    // S3 also answers 409 while another request for the path is under way, and then wants a retry.
+                    conflicts += 1;
+                    tokio::time::sleep(CONFLICT_PAUSE).await;
+                }
                 Err(error) => return Err(self.failed(told::Did::Put, path, &error)),
             }
         }
+        let what = format!("{conflicts} puts were answered with a conflict, and no object is there; try again later");
+        Err(Error::Unavailable(format!("archive {}: object {path:?}: {what}", self.place())))
     }
 
-    /// An attempt of this put was taken for lost and was not; anything else in its place is somebody else's.
-    async fn same(&self, path: &str, payload: &PutPayload) -> Result<(), Error> {
-        let sent: Vec<u8> = payload.iter().flat_map(|part| part.iter().copied()).collect();
-        if self.try_get(path).await?.is_some_and(|found| found == sent) {
-            return Ok(());
+    /// Whether an earlier attempt stored `payload` at `path`. Any other object there is an error.
+    async fn holds(&self, path: &str, payload: &PutPayload) -> Result<bool, Error> {
+        let Some(found) = self.try_get(path).await? else { return Ok(false) };
+        if payload.iter().flat_map(|part| part.iter()).eq(&found) {
+            return Ok(true);
         }
         let what = "there is another object already; it was not replaced";
         Err(Error::Invalid(format!("archive {}: object {path:?}: {what}", self.place())))

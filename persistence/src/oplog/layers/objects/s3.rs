@@ -42,7 +42,7 @@ fn open_in(
     let region = region(settings, environment)?;
     let endpoint = match &settings.endpoint {
         Some(endpoint) => endpoint.clone(),
-        None => Endpoint::parse(&format!("https://s3.{region}.amazonaws.com")).map_err(|error| error.to_string())?,
+        None => Endpoint::parse(&amazon_endpoint("s3", &region)).map_err(|error| error.to_string())?,
     };
     if !endpoint.is_encrypted() && !endpoint.is_local() && !settings.allow_http {
         return Err(format!(
@@ -54,6 +54,8 @@ fn open_in(
     let connector = Connector::new(endpoint.host().to_owned(), endpoint.is_encrypted(), ca_file, attempt)?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
+        // For a web identity. The environment may name another.
+        .with_config(Key::StsEndpoint, amazon_endpoint("sts", &region))
         .with_region(region)
         .with_endpoint(endpoint.as_str())
         // Bulk deletion is not known everywhere.
@@ -64,6 +66,11 @@ fn open_in(
     let store = builder.build().map_err(|error| format!("the settings make no sense: {error}"))?;
     let kind = Kind::S3 { bucket: bucket.to_owned(), endpoint: endpoint.to_string(), credentials: from };
     Ok((Arc::new(store), kind))
+}
+
+fn amazon_endpoint(service: &str, region: &str) -> String {
+    let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    format!("https://{service}.{region}.{domain}")
 }
 
 fn retry(within: Duration) -> RetryConfig {
@@ -195,5 +202,11 @@ mod tests {
         }
         let allowed = Settings { allow_http: true, ..at("http://10.0.0.1:9000") };
         assert_eq!(opened(&allowed, &KEYS).unwrap().0, "http://10.0.0.1:9000");
+    }
+
+    #[test]
+    fn regions_in_china_have_their_own_domain() {
+        let settings = Settings { region: Some("cn-north-1".into()), ..Settings::default() };
+        assert_eq!(opened(&settings, &KEYS).unwrap().0, "https://s3.cn-north-1.amazonaws.com.cn");
     }
 }
