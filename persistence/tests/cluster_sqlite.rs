@@ -659,3 +659,19 @@ fn limit_file_size(bytes: Option<u64>) {
     let maximum = getrlimit(Resource::Fsize).maximum;
     setrlimit(Resource::Fsize, Rlimit { current: bytes.or(maximum), maximum }).unwrap();
 }
+
+#[tokio::test]
+async fn a_wal_that_has_grown_gives_its_room_back() {
+    let (place, mut state) = Place::filled().await;
+    let store = place.open().await.unwrap();
+    let wal_mib = || fs::metadata(place.0.path().join("manager.db-wal")).unwrap().len() >> 20;
+    let mut other = place.connect().await;
+    raw_sql("CREATE TABLE ballast AS SELECT zeroblob(12 << 20)").execute(&mut other).await.unwrap();
+    assert!(wal_mib() >= 12);
+    for _ in 0..3 {
+        let (write, after) = raise(&state);
+        store.commit(&write).await.unwrap();
+        state = after;
+    }
+    assert!(wal_mib() <= 8, "{} MiB", wal_mib());
+}

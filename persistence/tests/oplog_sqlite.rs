@@ -501,3 +501,21 @@ async fn a_writer_with_a_slow_disk_lets_others_in() {
     never_idle.iter().for_each(tokio::task::JoinHandle::abort);
     assert!(waited <= 30, "ten writes waited for {waited} of somebody else's");
 }
+
+#[tokio::test]
+async fn the_wal_gives_its_room_back_after_a_reader_held_it_up() {
+    let folder = TempDir::new().unwrap();
+    let store = store(folder.path(), Settings::default()).await;
+    let wal_mib = || std::fs::metadata(folder.path().join("gen-000001.db-wal")).unwrap().len() >> 20;
+    let mut reader = foreign(folder.path()).await;
+    sqlx::raw_sql("BEGIN; SELECT count(*) FROM entries").execute(&mut reader).await.unwrap();
+    for index in 4..24 {
+        store.append(append(&agent("a"), index, 1 << 20)).await.unwrap();
+    }
+    assert!(wal_mib() >= 20);
+    reader.close().await.unwrap();
+    for index in 24..27 {
+        store.append(append(&agent("a"), index, 1)).await.unwrap();
+    }
+    assert!(wal_mib() < 16, "{} MiB", wal_mib());
+}

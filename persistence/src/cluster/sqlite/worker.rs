@@ -66,6 +66,8 @@ impl Worker {
             .foreign_keys(false)
             // In KiB: the state is in memory already, so that pages are read once, when the store is opened.
             .pragma("cache_size", "-256")
+            // A WAL that grew while a reader held up checkpoints is cut back to 8 MiB, twice its usual size.
+            .pragma("journal_size_limit", "8388608")
             .busy_timeout(options.busy_timeout)
             .disable_statement_logging();
         let file = path.display().to_string();

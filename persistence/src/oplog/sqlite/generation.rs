@@ -29,6 +29,9 @@ const PAGE_BYTES: u32 = 2048;
 /// Pages of the WAL before they are copied into the database.
 const CHECKPOINT_PAGES: u32 = 4000;
 
+/// A WAL that grew beyond this, because a reader held up checkpoints, is cut back. Twice its usual size.
+const WAL_KEPT_BYTES: u32 = 2 * CHECKPOINT_PAGES * PAGE_BYTES;
+
 /// Results of one call that may lie ready: more than the statements of one call, see `rows::BATCHES`.
 const ROW_BUFFER: usize = 256;
 
@@ -318,6 +321,7 @@ impl Directory {
         let options = SqliteConnectOptions::new().filename(&path).create_if_missing(false).foreign_keys(false);
         let mut options = options.synchronous(SqliteSynchronous::Full).busy_timeout(BUSY_TIMEOUT);
         options = options.pragma("wal_autocheckpoint", CHECKPOINT_PAGES.to_string());
+        options = options.pragma("journal_size_limit", WAL_KEPT_BYTES.to_string());
         if let Some(pages) = self.settings.max_pages {
             options = options.pragma("max_page_count", pages.to_string());
         }
