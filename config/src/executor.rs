@@ -211,6 +211,11 @@ impl Configuration for ExecutorConfig {
             archive: Archive::read(reader, &url),
             url,
         };
+        if oplog.archive.blobs.is_some() && matches!(cluster.as_str(), "." | "..") {
+            let why =
+                format!("\"{cluster}\" cannot name the cluster's folder below oplog.archive.url; choose another name");
+            reader.contradiction(&keys::CLUSTER_NAME, why);
+        }
         if oplog.url == StorageUrl::Memory {
             reader.warnings.push("oplog.url is memory: agents' state is forgotten when the process ends".into());
         }

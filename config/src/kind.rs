@@ -211,6 +211,16 @@ pub(crate) fn whole(text: &str, min: u64, max: u64) -> Option<u64> {
     text.parse().ok().filter(|number| (min..=max).contains(number))
 }
 
+/// Plain digits for a whole number as other programs write it: `5.0`, `1e+06`, `-0`. Any other text stays as it is.
+pub(crate) fn plain_digits(text: String) -> String {
+    // Below this, a float tells every whole number from the next.
+    const EXACT: f64 = 9_007_199_254_740_992.0;
+    match text.parse::<f64>() {
+        Ok(number) if number.fract() == 0.0 && (0.0..EXACT).contains(&number) => number.abs().to_string(),
+        Ok(_) | Err(_) => text,
+    }
+}
+
 pub(crate) fn listen(text: &str) -> Option<SocketAddr> {
     text.parse().ok()
 }
@@ -238,8 +248,8 @@ pub(crate) fn region(text: &str) -> Option<String> {
 
 pub(crate) fn yes(text: &str) -> Option<bool> {
     match text {
-        "yes" => Some(true),
-        "no" => Some(false),
+        "yes" | "true" => Some(true),
+        "no" | "false" => Some(false),
         _ => None,
     }
 }

@@ -60,9 +60,11 @@ impl Layers {
     fn over(self, sources: &Sources) -> Self {
         let mut layers = self;
         if let Some(path) = &sources.file {
-            match read_file(path) {
-                Ok(text) => layers.add_file(path, &text),
-                Err(message) => layers.problems.push(Problem::File { path: path.clone(), line: None, message }),
+            let problem = |line, message| Problem::File { path: path.clone(), line, message };
+            match read_file(path).map(|bytes| crate::text::decode(&bytes)) {
+                Ok(Ok(text)) => layers.add_file(path, &text),
+                Ok(Err(error)) => layers.problems.push(problem(Some(error.line), error.to_string())),
+                Err(message) => layers.problems.push(problem(None, message)),
             }
         }
         layers.add_environment(sources);
@@ -249,13 +251,13 @@ fn nearest(keys: &[&'static Key], least: f64, score: impl Fn(&Key) -> f64) -> Op
 }
 
 /// # Errors
-/// What to tell: not there, not readable, too large, not UTF-8.
-fn read_file(path: &Path) -> Result<String, String> {
+/// What to tell: not there, not readable, too large.
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     let file = std::fs::File::open(path).map_err(|error| format!("cannot be read: {error}"))?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| format!("cannot be read: {error}"))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("is larger than {MAX_FILE_BYTES} bytes"));
     }
-    String::from_utf8(bytes).map_err(|_| "is not UTF-8".to_owned())
+    Ok(bytes)
 }

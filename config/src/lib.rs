@@ -37,6 +37,7 @@ mod render;
 mod sections;
 mod show;
 mod source;
+pub mod text;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;

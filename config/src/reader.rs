@@ -39,7 +39,8 @@ impl Reader {
     pub fn optional<T>(&mut self, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let unset_by_empty = matches!(key.default, Default::Unset { .. });
         let (text, source) = self.layers.value(key).filter(|(text, _)| !(unset_by_empty && text.is_empty()))?;
-        let parsed = parse(&text);
+        let parsed =
+            if let Kind::Whole { .. } = key.kind { parse(&kind::plain_digits(text.clone())) } else { parse(&text) };
         // The text goes into what is shown and into complaints; a URL may hold a password, also where none belongs.
         let text = match key.kind {
             Kind::Storage(_)

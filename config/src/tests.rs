@@ -8,6 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+mod formats;
+
 pub(crate) fn flags(list: &[&str]) -> Sources {
     Sources { overrides: list.iter().map(ToString::to_string).collect(), ..Sources::default() }
 }
@@ -477,7 +479,7 @@ fn a_file_that_cannot_be_read_is_named() {
         (folder.path().join("absent.toml"), "cannot be read: No such file"),
         (folder.path().to_owned(), "cannot be read: Is a directory"),
         (write("large.toml", &vec![b'#'; (1 << 20) + 1]), "is larger than 1048576 bytes"),
-        (write("binary.toml", &[0xff, 0xfe]), "is not UTF-8"),
+        (write("binary.toml", b"#\n\xff"), "binary.toml:2: is not UTF-8"),
         (write("broken.toml", b"[lease]\nduration = = 1\n"), "broken.toml:2: "),
         (write("twice.toml", b"[lease]\nduration = '60s'\nduration = '60s'\n"), "twice.toml:3: duplicate key"),
     ];

@@ -4,8 +4,10 @@ use super::config::ConfigOptions;
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
 use crate::serve::executor::{ExecutorProcess, configured};
-use leasehold_config::ExecutorConfig;
+use leasehold_config::{BlobStorage, ExecutorConfig, StorageUrl};
+use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;
+use std::path::Path;
 
 /// Runs an executor with the shipped agent types.
 ///
@@ -43,7 +45,21 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
 /// 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
     let config = options.load::<ExecutorConfig>(Vec::new())?.config;
-    configured(AgentTypes::new(shipped()), &config).await.map(drop)
+    configured(AgentTypes::new(shipped()), &config).await?;
+    if let StorageUrl::Sqlite(folder) = &config.oplog.url {
+        check_can_be_folder("oplog.url", folder)?;
+    }
+    if let Some(BlobStorage { url: ArchiveUrl::Files(folder), .. }) = &config.oplog.archive.blobs {
+        check_can_be_folder("oplog.archive.url", folder)?;
+    }
+    Ok(())
+}
+
+/// A start finds this out by making the folder. A check makes nothing.
+fn check_can_be_folder(key: &str, folder: &Path) -> Result<(), Failure> {
+    let Some(file) = folder.ancestors().find(|path| path.exists() && !path.is_dir()) else { return Ok(()) };
+    let why = format!("{key}: {} is not a folder; move it away, or correct the path", file.display());
+    Err(Failure::new(Exit::BadConfiguration, why))
 }
 
 /// The exit code of an executor's end.

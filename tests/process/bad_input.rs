@@ -212,7 +212,15 @@ fn config_check_refuses_what_serve_refuses_for_its_configuration_alone() {
         place.executor_command(&command.iter().copied().chain(settings).collect::<Vec<_>>())
     };
     let s3 = ["oplog.archive.to=blobs", "oplog.archive.url=s3://bucket/x", "oplog.archive.endpoint=http://127.0.0.1:1"];
+    std::fs::write(place.path().join("file"), "").unwrap();
+    let below_a_file = format!("oplog.archive.url=file://{}/file/archive", place.path().display());
+    let free_ports = ["listen.grpc=127.0.0.1:0", "listen.http=127.0.0.1:0"];
     for (list, told) in [
+        ([free_ports.as_slice(), &["oplog.url=sqlite:file"]].concat(), "oplog.url"),
+        (
+            [free_ports.as_slice(), &["oplog.url=sqlite:oplogs", "oplog.archive.to=blobs", &below_a_file]].concat(),
+            "oplog.archive.url",
+        ),
         (
             vec!["oplog.archive.to=list", "oplog.archive.ephemeral=contour"],
             "oplog.archive.ephemeral: this executor has no",

@@ -103,9 +103,10 @@ fn unopened(path: &Path, why: &io::Error) -> Error {
     }
 }
 
-/// Refuses a `path` in a folder that is not there, or is none. What else may be wrong shows only to who opens it.
+/// Refuses a `path` that is a folder, or whose parent is not one. What else may be wrong shows only to who opens it.
 pub(super) fn check_folder(path: &Path) -> Result<(), Error> {
     let why = match path.parent().map(fs::metadata) {
+        _ if path.is_dir() => io::ErrorKind::IsADirectory,
         Some(Ok(metadata)) if !metadata.is_dir() => io::ErrorKind::NotADirectory,
         Some(Err(why)) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&why.kind()) => why.kind(),
         Some(Ok(_) | Err(_)) | None => return Ok(()),
