@@ -23,7 +23,7 @@ const PACE: Duration = Duration::from_secs(2);
 /// What both commands need to know.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Counting {
-    /// The file to count, at most 64 MiB
+    /// The file to count: UTF-8 or UTF-16, at most 64 MiB
     file: PathBuf,
     /// Which agents count
     #[arg(long = "type", value_enum, default_value = "counter")]
@@ -105,14 +105,14 @@ pub(super) async fn load(args: LoadArgs, options: &ConfigOptions) -> Result<Exit
 impl Load {
     fn prepare(args: LoadArgs, options: &ConfigOptions) -> Result<Self, Failure> {
         let Counting { file, kind, per, concurrency, timeout, target, json: _ } = args.counting;
-        let input = Input::read(&file, per)?;
+        let earlier = args.progress.as_deref().map(Saved::read).transpose()?.flatten();
+        let input = Input::resume(&file, per, earlier.as_ref().map(|saved| saved.input))?;
         let passes = args.repeat.map(|repeat| input.len().saturating_mul(repeat));
         let total = match (passes, args.limit) {
             (None, None) => input.len(),
             (Some(all), None) | (None, Some(all)) => all,
             (Some(all), Some(limit)) => all.min(limit),
         };
-        let earlier = args.progress.as_deref().map(Saved::read).transpose()?.flatten();
         let earlier_id = earlier.as_ref().map(|saved| saved.run_id.clone());
         let run_id = args.run_id.or(earlier_id).unwrap_or_else(|| Uuid::new_v4().to_string());
         let method = args.method.unwrap_or_else(|| kind.counts_with().to_owned());

@@ -1,8 +1,9 @@
 //! A real file as a sequence of invocations.
 //!
-//! *Words* are the maximal runs of ASCII letters, in lower case: exactly the non-empty lines of
-//! `tr -cs 'A-Za-z' '\n' < FILE | tr A-Z a-z`, in order. *Lines* end at a newline; ASCII blanks around them do not count, and
-//! empty ones are left out.
+//! The file is UTF-8 or UTF-16, and is brought into Unicode's composed form (NFC). *Words* are the maximal runs of letters of
+//! any script with their accents, in lower case. For ASCII these are the non-empty lines of
+//! `tr -cs 'A-Za-z' '\n' < FILE | tr A-Z a-z`. *Lines* end at LF, CRLF or CR; ASCII blanks around them do not count, and empty
+//! ones are left out.
 
 use super::{Exit, Failure};
 use leasehold_model::AgentId;
@@ -13,6 +14,8 @@ use std::fs::File;
 use std::io::Read;
 use std::ops::Range;
 use std::path::Path;
+use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::char::is_combining_mark;
 
 /// The largest file that is read: 64 MiB.
 pub const FILE_MOST: u64 = 64 * 1024 * 1024;
@@ -26,7 +29,7 @@ const KEY_MOST: usize = 256;
 pub enum Per {
     /// A line
     Line,
-    /// A run of ASCII letters, in lower case
+    /// A run of letters, in lower case
     Word,
 }
 
@@ -46,14 +49,22 @@ pub struct Input {
     text: Vec<u8>,
     units: Vec<Range<usize>>,
     per: Per,
+    /// Whether letters beyond ASCII were looked for. The same text then has other words than [`Input::new`] finds.
+    unicode_words: bool,
 }
 
 impl Input {
     /// Reads a file of at most [`FILE_MOST`] bytes.
     ///
     /// # Errors
-    /// Exit code 64 when it cannot be read, is too large, or has no word or line at all.
+    /// Exit code 64 when it cannot be read, is too large, is not text (names the line), or has no word or line at all.
     pub fn read(path: &Path, per: Per) -> Result<Self, Failure> {
+        Self::resume(path, per, None)
+    }
+
+    /// As [`Input::read`], for a load that began on an input with the fingerprint `begun`. A load that began by splitting bytes
+    /// goes on that way: its progress and its idempotency keys are positions in that sequence.
+    pub(super) fn resume(path: &Path, per: Per, begun: Option<u64>) -> Result<Self, Failure> {
         let refuse = |why: String| Failure::new(Exit::Usage, format!("{}: {why}", path.display()));
         let mut text = Vec::new();
         // What a pipe or a device holds, its size does not tell.
@@ -62,11 +73,36 @@ impl Input {
         if text.len() as u64 > FILE_MOST {
             return Err(refuse(format!("too many bytes; at most {FILE_MOST} are read")));
         }
-        let input = Self::new(text, per);
+        let decoded = leasehold_config::text::decode(&text).map(|text| Self::of_text(&text, per));
+        let other = begun.filter(|begun| decoded.as_ref().map(Self::fingerprint) != Ok(*begun));
+        let input = match other.map(|_| Self::new(text, per)).filter(|bytes| Some(bytes.fingerprint()) == begun) {
+            Some(bytes) => {
+                tracing::warn!(
+                    file = %path.display(),
+                    "this load was begun by a version that reads only ASCII, and is finished the same way"
+                );
+                bytes
+            }
+            None => decoded.map_err(|error| refuse(format!("line {} {error}", error.line)))?,
+        };
         if input.units.is_empty() { Err(refuse("it has no words".into())) } else { Ok(input) }
     }
 
     /// The words or lines of `text`.
+    fn of_text(text: &str, per: Per) -> Self {
+        let text = match per {
+            Per::Word => composed(text.to_lowercase()),
+            Per::Line => {
+                composed(text.split("\r\n").map(|part| part.replace('\r', "\n")).collect::<Vec<_>>().join("\r\n"))
+            }
+        };
+        if per == Per::Line || text.is_ascii() {
+            return Self::new(text.into_bytes(), per);
+        }
+        Self { units: unicode_words(&text), text: text.into_bytes(), per, unicode_words: true }
+    }
+
+    /// The words or lines of bytes that are not decoded: only ASCII letters make words.
     #[must_use]
     pub fn new(mut text: Vec<u8>, per: Per) -> Self {
         let units = match per {
@@ -79,7 +115,7 @@ impl Input {
                 lines.filter(|line| !line.is_empty()).collect()
             }
         };
-        Self { text, units, per }
+        Self { text, units, per, unicode_words: false }
     }
 
     /// How many words or lines there are.
@@ -107,7 +143,7 @@ impl Input {
     /// A number that tells this input from others (FNV-1a, 64 bits).
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
-        fnv(&self.text) ^ (self.per as u64)
+        fnv(&self.text) ^ (self.per as u64) ^ (u64::from(self.unicode_words) << 1)
     }
 
     /// Every distinct word or line as it is counted, with how often it occurs.
@@ -119,6 +155,23 @@ impl Input {
         }
         counts
     }
+}
+
+/// In NFC, without soft hyphens and without the byte order marks that joined files have in their middle.
+fn composed(text: String) -> String {
+    if text.is_ascii() { text } else { text.chars().filter(|c| !matches!(c, '\u{ad}' | '\u{feff}')).nfc().collect() }
+}
+
+fn unicode_words(text: &str) -> Vec<Range<usize>> {
+    // Persian and the scripts of India write zero-width joiners inside words.
+    let in_word = |c: char| c.is_alphabetic() || is_combining_mark(c) || matches!(c, '\u{200c}' | '\u{200d}');
+    let (mut words, mut end) = (Vec::new(), 0);
+    while let Some(gap) = text[end..].find(char::is_alphabetic) {
+        let start = end + gap;
+        end = text[start..].find(|c| !in_word(c)).map_or(text.len(), |length| start + length);
+        words.push(start..end);
+    }
+    words
 }
 
 fn runs(text: &[u8], belongs: impl Fn(u8) -> bool) -> Vec<Range<usize>> {
@@ -252,6 +305,44 @@ mod tests {
         }
         let licence = std::fs::read("/usr/share/common-licenses/GPL-3").unwrap_or_else(|_| b"GNU General".to_vec());
         assert_eq!(words(&licence), tr(&licence));
+    }
+
+    fn read(bytes: &[u8], per: Per, begun: Option<u64>) -> Result<Input, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, bytes).unwrap();
+        Input::resume(file.path(), per, begun)
+    }
+
+    fn keys(input: &Input) -> Vec<String> {
+        (0..input.len()).map(|at| key(input.unit(at))).collect()
+    }
+
+    #[test]
+    fn words_of_any_script_are_read_as_people_write_them() {
+        let text = "\u{feff}JÜRGEN Groß, café—cafe\u{301} Zü\u{ad}rich ΟΔΟΣ हिन्दी ❤\u{fe0f}";
+        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            let found = keys(&read(&bytes, Per::Word, None).unwrap());
+            assert_eq!(found, ["jürgen", "groß", "café", "café", "zürich", "οδος", "हिन्दी"]);
+        }
+        assert_eq!(keys(&read(b"\xef\xbb\xbfA\rB\r\nC\n", Per::Line, None).unwrap()), ["A", "B", "C"]);
+    }
+
+    #[test]
+    fn a_file_in_a_code_page_is_refused_with_its_line() {
+        let refused = read(b"Anna\r\nJ\xfcrgen", Per::Line, None).unwrap_err();
+        assert!(refused.exit == Exit::Usage && refused.message.contains("line 2 is not UTF-8"), "{refused}");
+    }
+
+    #[test]
+    fn a_load_resumes_with_the_words_that_it_began_with() {
+        for text in ["jürgen".as_bytes(), b"j\xfcrgen", b"j rgen"] {
+            // What version 0.1.0 writes into its progress file.
+            let begun = fnv(text) ^ 1;
+            let input = read(text, Per::Word, Some(begun)).unwrap();
+            assert_eq!((keys(&input).join(" ").as_str(), input.fingerprint()), ("j rgen", begun));
+        }
+        let begun = read("jürgen".as_bytes(), Per::Word, None).unwrap().fingerprint();
+        assert_eq!(keys(&read("jürgen".as_bytes(), Per::Word, Some(begun)).unwrap()), ["jürgen"]);
     }
 
     #[test]
