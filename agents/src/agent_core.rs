@@ -17,6 +17,7 @@
 mod archiving;
 mod deletion;
 mod ending;
+mod keys;
 mod outside;
 mod paging;
 
@@ -28,6 +29,7 @@ use super::agent_phase::{Closing, Consulting, Phase, Running};
 use super::agent_recent::Recent;
 use super::agent_type::{AgentState, AgentType, Decider, Decision, MAX_EVENTS};
 use super::oplog_entry::{Body, EntryId, Invoked, MAX_BODY};
+use crate::payload::PayloadHash;
 use leasehold_model::fence::Closed;
 use leasehold_model::{CallError, Refusal, Tick};
 use leasehold_persistence::oplog::{Append, Claimed, Entry, EntryIndex, Error, NewEntry};
@@ -178,28 +180,6 @@ impl AgentCore {
         out.push(Effect::Answer(job.id, Err(refusal.into())));
     }
 
-    /// A caller that gave up an attempt asks again under its key. However full the queue is, it hears what came of that, or waits for it, or takes
-    /// the place of its earlier attempt, which `job` is then: what would be refused might have run.
-    fn answers_again(&mut self, job: &mut Job, out: &mut Vec<Effect>) -> bool {
-        let Some(key) = job.work.key() else { return false };
-        // Before it is open, what it remembers may be of a life that is over.
-        if self.phase.is_open()
-            && let Some(answer) = self.recent.find(key)
-            && self.gate(self.moment, job).is_ok()
-        {
-            out.push(Effect::Answer(job.id, Ok(Reply { payload: answer.to_vec(), replayed: true })));
-            return true;
-        }
-        if let Some(earlier) = self.queue.iter_mut().find(|waiting| waiting.work.key() == Some(key)) {
-            std::mem::swap(earlier, job);
-        } else if self.phase.job().is_some_and(|running| running.work.key() == Some(key)) {
-            // One beyond the limit: the next attempt takes its place.
-            self.queue.push_back(job.clone());
-            return true;
-        }
-        false
-    }
-
     /// Begins what can be begun.
     fn advance(&mut self, out: &mut Vec<Effect>) {
         self.stay_deleted(out);
@@ -247,8 +227,8 @@ impl AgentCore {
             Work::Open => out.push(Effect::Answer(job.id, Ok(Reply::default()))),
             Work::Delete => self.delete(job, out),
             Work::Invoke { key: Some(key), .. } => {
-                if let Some(answer) = self.recent.find(key) {
-                    out.push(Effect::Answer(job.id, Ok(Reply { payload: answer.to_vec(), replayed: true })));
+                if let Some(used) = self.recent.find(key) {
+                    out.push(Effect::Answer(job.id, used.answer(&job.work)));
                 } else if self.recent.complete {
                     self.decide(job, out);
                 } else {
@@ -276,12 +256,12 @@ impl AgentCore {
             decision @ (Decision::Reject(_)
             | Decision::UnknownMethod
             | Decision::Answer(_)
-            | Decision::Append { .. }) => self.settle(job, decision, out),
+            | Decision::Append { .. }) => self.settle(job, &payload, decision, out),
         }
     }
 
     /// Does what was decided for `job`, here or outside.
-    fn settle(&mut self, job: Job, decision: Decision, out: &mut Vec<Effect>) {
+    fn settle(&mut self, job: Job, payload: &Value, decision: Decision, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         let Work::Invoke { method, .. } = &job.work else {
             unreachable!("only invocations are decided, this is {job:?}")
@@ -294,7 +274,7 @@ impl AgentCore {
             }
             Decision::Answer(answer) => Ok(Reply { payload: answer.to_string().into(), replayed: false }),
             Decision::Append { events, answer } => {
-                match self.running(job.clone(), events, answer.to_string().into(), out) {
+                match self.running((job.clone(), payload), events, answer.to_string().into(), out) {
                     Ok(running) => return self.enter(Phase::Appending(Box::new(running)), out),
                     Err(refusal) => Err(refusal),
                 }
@@ -306,7 +286,7 @@ impl AgentCore {
     /// Makes the entries: the invocation, and before it a snapshot when one is due.
     fn running(
         &mut self,
-        job: Job,
+        (job, payload): (Job, &Value),
         events: Vec<Value>,
         answer: Vec<u8>,
         out: &mut Vec<Effect>,
@@ -319,7 +299,7 @@ impl AgentCore {
             return reject(format!("it would make {} events, {MAX_EVENTS} are allowed", events.len()));
         }
         let invoked = Invoked { method: method.clone(), answer: answer.clone(), events: events.clone() };
-        let entry = self.entry(&Body::Invocation(invoked), key.clone());
+        let entry = self.entry(&Body::Invocation(invoked), key.as_deref().map(|key| (key, payload)));
         if entry.body.len() > MAX_BODY {
             return reject(format!("its entry would have {} bytes, {MAX_BODY} are allowed", entry.body.len()));
         }
@@ -340,9 +320,14 @@ impl AgentCore {
         Ok(Running { job, append, events, answer, doubt: None, attempts: 0 })
     }
 
-    fn entry(&mut self, body: &Body, key: Option<String>) -> NewEntry {
+    /// `keyed` is the idempotency key and the payload of an invocation that has a key.
+    fn entry(&mut self, body: &Body, keyed: Option<(&str, &Value)>) -> NewEntry {
         self.serial += 1;
-        NewEntry { kind: body.kind(), key, body: body.encode(EntryId::new(self.identity.life, self.serial)) }
+        let id = match keyed {
+            Some((_, payload)) => EntryId::keyed(self.identity.life, self.serial, PayloadHash::of(payload)),
+            None => EntryId::new(self.identity.life, self.serial),
+        };
+        NewEntry { kind: body.kind(), key: keyed.map(|(key, _)| key.to_owned()), body: body.encode(id) }
     }
 
     // --- Answers of the store ---
@@ -420,43 +405,12 @@ impl AgentCore {
             }
             Body::Invocation(invoked) => {
                 self.apply(&invoked.events).map_err(|why| self.identity.corrupt(at, why))?;
-                self.remember(entry.entry.key.clone(), invoked.answer);
+                self.remember(&entry.entry, invoked.method, invoked.answer);
             }
         }
         self.next = EntryIndex(at.0 + 1);
         self.replayed += 1;
         Ok(())
-    }
-
-    fn found(&mut self, job: Job, answer: Result<Option<Entry>, Error>, out: &mut Vec<Effect>) {
-        match answer {
-            Ok(None) => self.decide(job, out),
-            // It was written late, after the state was read: who hears of it must find it in the state.
-            Ok(Some(entry)) if entry.index >= self.next && self.closing != Some(Closing::Swept) => {
-                self.queue.push_front(job);
-                self.replayed = 0;
-                self.enter(Phase::Replaying(Some(EntryIndex(entry.index.0 + 1))), out);
-            }
-            Ok(Some(entry)) => {
-                self.phase = Phase::Idle;
-                let answer = match Body::decode(entry.entry.kind, &entry.entry.body) {
-                    Ok(Body::Invocation(invoked)) => Ok(Reply { payload: invoked.answer, replayed: true }),
-                    Ok(Body::Snapshot(_)) => Err("a snapshot has an idempotency key".to_owned()),
-                    Err(error) => Err(error.to_string()),
-                };
-                let answer = answer.map_err(|what| given_up(&self.identity.corrupt(entry.index, what)).into());
-                out.push(Effect::Answer(job.id, answer));
-            }
-            Err(Error::Fenced { recorded, .. }) => self.latch(recorded, Some((job.id, false)), out),
-            Err(error) => {
-                if retryable(&error) && self.wait(APPEND_ATTEMPTS, out) {
-                    self.phase = Phase::Finding(job);
-                } else {
-                    self.phase = Phase::Idle;
-                    out.push(Effect::Answer(job.id, Err(given_up(&error).into())));
-                }
-            }
-        }
     }
 
     fn appended(&mut self, mut running: Box<Running>, answer: Result<EntryIndex, Error>, out: &mut Vec<Effect>) {
@@ -542,13 +496,13 @@ impl AgentCore {
         if running.append.entries.len() > 1 {
             self.since_snapshot = 0;
         }
-        let Work::Invoke { key, .. } = running.job.work else {
+        let (Work::Invoke { method, .. }, Some(entry)) = (&running.job.work, running.append.entries.last()) else {
             unreachable!("only invocations are appended, this is {:?}", running.job)
         };
         let answer = match self.apply(&running.events) {
             Ok(()) => {
                 self.phase = Phase::Idle;
-                self.remember(key, running.answer.clone());
+                self.remember(entry, method.clone(), running.answer.clone());
                 Ok(Reply { payload: running.answer, replayed: false })
             }
             // The agent's type does not understand its own event: the state is not to be trusted, the oplog is.
@@ -597,12 +551,6 @@ impl AgentCore {
     fn apply(&mut self, events: &[Value]) -> Result<(), String> {
         self.since_snapshot = self.since_snapshot.saturating_add(1);
         events.iter().try_for_each(|event| self.state.apply(event)).map_err(|unreadable| unreadable.0)
-    }
-
-    fn remember(&mut self, key: Option<String>, answer: Vec<u8>) {
-        if let Some(key) = key {
-            self.recent.remember(key, answer, self.limits);
-        }
     }
 }
 

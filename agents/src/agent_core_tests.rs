@@ -14,6 +14,8 @@ use std::time::Duration;
 mod append;
 #[path = "agent_core_archiving_tests.rs"]
 mod archiving;
+#[path = "agent_core_key_tests.rs"]
+mod keys;
 #[path = "agent_core_lifecycle_tests.rs"]
 mod lifecycle;
 
@@ -391,16 +393,17 @@ fn a_key_pushed_out_of_memory_is_looked_up_in_the_store() {
 #[test]
 fn keys_in_memory_are_bounded_by_bytes_too() {
     let limits = AgentLimits { recent_bytes: 100, ..AgentLimits::default() };
+    let used = |bytes| crate::agent_recent::KeyUse::new(String::new(), vec![0; bytes], &[]);
     let mut recent = Recent { complete: true, ..Recent::default() };
-    recent.remember("a".into(), vec![0; 60], limits);
-    recent.remember("a".into(), vec![0; 70], limits);
+    recent.remember("a".into(), used(60), limits);
+    recent.remember("a".into(), used(70), limits);
     assert_eq!((recent.bytes, recent.complete), (71, true));
-    recent.remember("a".into(), vec![0; 99], limits);
+    recent.remember("a".into(), used(99), limits);
     assert_eq!((recent.bytes, recent.complete), (100, true), "as many as are allowed");
-    recent.remember("b".into(), vec![0; 60], limits);
+    recent.remember("b".into(), used(60), limits);
     assert_eq!((recent.bytes, recent.complete), (61, false));
     assert!(recent.find("a").is_none() && recent.find("b").is_some());
-    recent.remember("c".into(), vec![0; 200], limits);
+    recent.remember("c".into(), used(200), limits);
     assert_eq!((recent.bytes, recent.order.len(), recent.answers.len()), (0, 0, 0));
 }
 

@@ -1,12 +1,52 @@
 //! The idempotency keys that one agent remembers.
 
-use super::agent_event::AgentLimits;
+use super::agent_event::{AgentLimits, Reply, Work};
+use crate::agent_outcome::parse;
+use crate::oplog_entry::payload_hash;
+use crate::payload::PayloadHash;
+use leasehold_model::{CallError, Refusal};
 use std::collections::{HashMap, VecDeque};
+
+/// The call that a key was used for, and its answer.
+#[derive(Debug)]
+pub(super) struct KeyUse {
+    method: String,
+    /// `None` if the entry has no hash: then any call under its key is a replay.
+    payload: Option<PayloadHash>,
+    answer: Vec<u8>,
+}
+
+impl KeyUse {
+    /// `entry` is the encoded entry that `method` and `answer` are of.
+    pub(super) fn new(method: String, answer: Vec<u8>, entry: &[u8]) -> Self {
+        Self { method, payload: payload_hash(entry), answer }
+    }
+
+    /// Answers `work`, which has the same key: a replay for the same method and payload, a refusal for any other.
+    pub(super) fn answer(&self, work: &Work) -> Result<Reply, CallError> {
+        if let (Some(hash), Work::Invoke { method, payload, key: Some(key) }) = (self.payload, work) {
+            let same_method = *method == self.method;
+            if !same_method || PayloadHash::of(&parse(payload).map_err(Refusal::InvalidField)?) != hash {
+                let difference = if same_method { " with another payload".into() } else { format!(", not {method:?}") };
+                let used = &self.method;
+                let why = format!(
+                    "idempotency key {key:?} was used for method {used:?}{difference}; give each call its own key"
+                );
+                return Err(Refusal::InvocationRejected { why }.into());
+            }
+        }
+        Ok(Reply { payload: self.answer.clone(), replayed: true })
+    }
+
+    fn bytes(&self) -> usize {
+        self.method.len() + self.answer.len()
+    }
+}
 
 /// Keys answered lately, the oldest forgotten first.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    pub(super) answers: HashMap<String, Vec<u8>>,
+    pub(super) answers: HashMap<String, KeyUse>,
     pub(super) order: VecDeque<String>,
     pub(super) bytes: usize,
     /// Whether no key of the oplog is missing here: then the store need not be asked.
@@ -14,20 +54,20 @@ pub(super) struct Recent {
 }
 
 impl Recent {
-    pub(super) fn find(&self, key: &str) -> Option<&[u8]> {
-        self.answers.get(key).map(Vec::as_slice)
+    pub(super) fn find(&self, key: &str) -> Option<&KeyUse> {
+        self.answers.get(key)
     }
 
-    pub(super) fn remember(&mut self, key: String, answer: Vec<u8>, limits: AgentLimits) {
-        self.bytes += key.len() + answer.len();
-        if let Some(replaced) = self.answers.insert(key.clone(), answer) {
-            self.bytes -= key.len() + replaced.len();
+    pub(super) fn remember(&mut self, key: String, used: KeyUse, limits: AgentLimits) {
+        self.bytes += key.len() + used.bytes();
+        if let Some(replaced) = self.answers.insert(key.clone(), used) {
+            self.bytes -= key.len() + replaced.bytes();
         } else {
             self.order.push_back(key);
         }
         while self.order.len() > limits.recent_keys || self.bytes > limits.recent_bytes {
             let Some(oldest) = self.order.pop_front() else { break };
-            let answer = self.answers.remove(&oldest).map_or(0, |answer| answer.len());
+            let answer = self.answers.remove(&oldest).map_or(0, |used| used.bytes());
             self.bytes -= oldest.len() + answer;
             self.complete = false;
         }

@@ -20,5 +20,6 @@ pub mod message;
 pub mod metrics;
 pub mod oplog_entry;
 pub mod oplog_health;
+mod payload;
 pub mod recovery;
 pub mod types;

@@ -5,10 +5,11 @@
 //! | --- | --- |
 //! | version | 1: [`VERSION`] |
 //! | tag | 1: 1 invocation, 2 snapshot |
-//! | entry id | 16: who wrote it and which of its entries it is |
+//! | entry id | 16: who wrote it and which of its entries it is; if the top bit of the last 8 is set, they are the payload's hash |
 //! | invocation | method, answer, event count (u32), events; each text as length (u32, big-endian) and JSON |
 //! | snapshot | the rest: as the agent type made it |
 
+use crate::payload::PayloadHash;
 use leasehold_persistence::oplog::EntryKind;
 use serde_json::Value;
 
@@ -19,6 +20,8 @@ pub const MAX_BODY: usize = 1024 * 1024;
 
 const TAG_INVOCATION: u8 = 1;
 const TAG_SNAPSHOT: u8 = 2;
+/// Marks the second half of an entry id as a payload's hash. No serial number gets this far.
+const HASHED: u64 = 1 << 63;
 
 /// Tells one written entry from every other, so that a writer recognises its own after an unknown outcome (case 3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -30,6 +33,20 @@ impl EntryId {
     pub fn new(life: u64, serial: u64) -> Self {
         Self((u128::from(life) << 64 | u128::from(serial)).to_be_bytes())
     }
+
+    /// The same for an invocation with an idempotency key: both numbers share the first half, and the second has the payload's
+    /// hash. It stands here because every reader of format 1 skips the id, and refuses bytes added anywhere else.
+    pub(crate) fn keyed(life: u64, serial: u64, payload: PayloadHash) -> Self {
+        // The incarnations of one writer are numbered in the low bits.
+        Self::new(life.wrapping_add(serial.reverse_bits()), HASHED | payload.0)
+    }
+}
+
+/// The hash of the payload that the encoded entry was written for, if its id has one.
+pub(crate) fn payload_hash(entry: &[u8]) -> Option<PayloadHash> {
+    // After the version, the tag and the first half of the id.
+    let half = u64::from_be_bytes(*entry.get(2 + 8..)?.first_chunk()?);
+    (half & HASHED != 0).then_some(PayloadHash(half & !HASHED))
 }
 
 /// What an entry says.

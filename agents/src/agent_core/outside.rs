@@ -63,7 +63,7 @@ impl AgentCore {
                 let why = "it cannot ask in its turn".to_owned();
                 self.fault(&consulting.job, Refusal::AppFault { kind, why }, out);
             }
-            Ok(decision) => self.settle(consulting.job, decision, out),
+            Ok(decision) => self.settle(consulting.job, &consulting.question.payload, decision, out),
             Err(Undecided::Unusable(why)) => self.fault(&consulting.job, Refusal::AppFault { kind, why }, out),
             Err(Undecided::Away(why)) => {
                 consulting.attempts += 1;

@@ -32,7 +32,7 @@ pub fn shipped() -> Vec<Arc<dyn AgentType>> {
     vec![Arc::new(Counter), Arc::new(Tally), Arc::new(Kv)]
 }
 
-/// The payload as `T`; `null` counts as `{}`.
+/// The payload as `T`; `null` counts as `{}`, and `5.0` as an integer.
 fn read<T: DeserializeOwned>(payload: &Value) -> Result<T, Decision> {
     let empty = Value::Object(serde_json::Map::new());
     let payload = if payload.is_null() { &empty } else { payload };
@@ -40,7 +40,13 @@ fn read<T: DeserializeOwned>(payload: &Value) -> Result<T, Decision> {
         // Deserializing would take the items of an array for the fields, in their order.
         return Err(Decision::Reject("payload: expected an object, such as {}".to_owned()));
     }
-    T::deserialize(payload).map_err(|error| Decision::Reject(format!("payload: {error}")))
+    // Only on a second try, so that a field which takes any JSON keeps its `5.0`.
+    let with_integers = |_| {
+        let mut payload = payload.clone();
+        crate::payload::make_integers(&mut payload);
+        T::deserialize(&payload)
+    };
+    T::deserialize(payload).or_else(with_integers).map_err(|error| Decision::Reject(format!("payload: {error}")))
 }
 
 /// A stored event or snapshot as `T`.
@@ -169,5 +175,17 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn whole_numbers_are_read_as_other_languages_write_them() {
+        let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+        let mut counter = Bench::new(Counter, "x");
+        for (by, sum) in [("5.0", 5), ("-0", 5), ("1e3", 1005), ("-2.0", 1003)] {
+            assert_eq!(counter.ask("increment", json(&format!(r#"{{"by":{by}}}"#)))["value"], sum);
+        }
+        let mut kv = Bench::new(Kv, "x");
+        kv.ask("put", json(r#"{"key":"a","value":5.0}"#));
+        assert_eq!(kv.ask("get", json(r#"{"key":"a"}"#))["value"].to_string(), "5.0");
     }
 }

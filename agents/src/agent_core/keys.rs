@@ -1,0 +1,73 @@
+//! Answers calls whose idempotency key has been used, from memory or from the store.
+
+use super::{APPEND_ATTEMPTS, AgentCore, Effect, Job};
+use crate::agent_outcome::{given_up, retryable};
+use crate::agent_phase::{Closing, Phase};
+use crate::agent_recent::KeyUse;
+use crate::oplog_entry::Body;
+use leasehold_persistence::oplog::{Entry, EntryIndex, Error, NewEntry};
+
+impl AgentCore {
+    /// A caller that gave up an attempt asks again under its key. However full the queue is, it hears what came of that, or waits for it, or takes
+    /// the place of its earlier attempt, which `job` is then: what would be refused might have run.
+    pub(super) fn answers_again(&mut self, job: &mut Job, out: &mut Vec<Effect>) -> bool {
+        let Some(key) = job.work.key() else { return false };
+        // Before it is open, what it remembers may be of a life that is over.
+        if self.phase.is_open()
+            && let Some(used) = self.recent.find(key)
+            && self.gate(self.moment, job).is_ok()
+        {
+            out.push(Effect::Answer(job.id, used.answer(&job.work)));
+            return true;
+        }
+        if let Some(earlier) = self.queue.iter_mut().find(|waiting| waiting.work.key() == Some(key)) {
+            std::mem::swap(earlier, job);
+        } else if self.phase.job().is_some_and(|running| running.work.key() == Some(key)) {
+            // One beyond the limit: the next attempt takes its place.
+            self.queue.push_back(job.clone());
+            return true;
+        }
+        false
+    }
+
+    /// The store has looked up the key of `job`.
+    pub(super) fn found(&mut self, job: Job, answer: Result<Option<Entry>, Error>, out: &mut Vec<Effect>) {
+        match answer {
+            Ok(None) => self.decide(job, out),
+            // It was written late, after the state was read: who hears of it must find it in the state.
+            Ok(Some(entry)) if entry.index >= self.next && self.closing != Some(Closing::Swept) => {
+                self.queue.push_front(job);
+                self.replayed = 0;
+                self.enter(Phase::Replaying(Some(EntryIndex(entry.index.0 + 1))), out);
+            }
+            Ok(Some(entry)) => {
+                self.phase = Phase::Idle;
+                let damaged = |what| Err(given_up(&self.identity.corrupt(entry.index, what)).into());
+                let answer = match Body::decode(entry.entry.kind, &entry.entry.body) {
+                    Ok(Body::Invocation(invoked)) => {
+                        KeyUse::new(invoked.method, invoked.answer, &entry.entry.body).answer(&job.work)
+                    }
+                    Ok(Body::Snapshot(_)) => damaged("a snapshot has an idempotency key".to_owned()),
+                    Err(error) => damaged(error.to_string()),
+                };
+                out.push(Effect::Answer(job.id, answer));
+            }
+            Err(Error::Fenced { recorded, .. }) => self.latch(recorded, Some((job.id, false)), out),
+            Err(error) => {
+                if retryable(&error) && self.wait(APPEND_ATTEMPTS, out) {
+                    self.phase = Phase::Finding(job);
+                } else {
+                    self.phase = Phase::Idle;
+                    out.push(Effect::Answer(job.id, Err(given_up(&error).into())));
+                }
+            }
+        }
+    }
+
+    /// Keeps the key of a stored invocation in memory, if it has one.
+    pub(super) fn remember(&mut self, entry: &NewEntry, method: String, answer: Vec<u8>) {
+        if let Some(key) = &entry.key {
+            self.recent.remember(key.clone(), KeyUse::new(method, answer, &entry.body), self.limits);
+        }
+    }
+}
