@@ -93,7 +93,8 @@ impl Rig {
 
     async fn list(&self, after: Option<&str>, limit: u32) -> (Vec<(String, &'static str)>, bool) {
         let query = AgentQuery { shard: SHARD, after: after.map(agent), limit };
-        let page = self.host.send(ListAgents { query, place: place() }).await.unwrap().unwrap();
+        let page =
+            self.host.send(ListAgents { query: query.into(), place: place() }).await.unwrap().unwrap().into_plain();
         let listed = |one: ListedAgent| (one.agent.key().to_owned(), one.standing.as_str());
         (page.agents.into_iter().map(listed).collect(), page.more)
     }
@@ -262,7 +263,7 @@ fn agents_are_listed_page_by_page_with_where_they_stand() {
         assert_eq!(next.list(None, MAX_PAGE).await, (listed.to_vec(), false));
         next.store.script(Call::Agents, Fault::Refuse);
         let query = AgentQuery { shard: SHARD, after: None, limit: 1 };
-        let failed = next.host.send(ListAgents { query, place: place() }).await.unwrap();
+        let failed = next.host.send(ListAgents { query: query.into(), place: place() }).await.unwrap();
         assert_eq!(failed.unwrap_err().reason(), "STORE_UNAVAILABLE");
     });
 }

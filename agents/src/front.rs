@@ -8,7 +8,7 @@ use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect};
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
 use leasehold_model::routing::shard_of;
@@ -185,6 +185,11 @@ impl ExecutorApi for ExecutorFront {
 
     async fn list_agents(&self, query: AgentQuery) -> Result<AgentPage, CallError> {
         let _held = self.holds(query.shard)?;
+        self.list_agents_of(query.into()).await.map(ShardsPage::into_plain)
+    }
+
+    /// The store is shared, so shards that are not held here are listed too.
+    async fn list_agents_of(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
         let place = self.enter()?;
         let answer = self.list.send(ListAgents { query, place }).timeout(HOLDER_WAIT).await;
         answer.unwrap_or_else(|error| Err(lost("AgentHost", &error, HOLDER_WAIT)))

@@ -36,6 +36,46 @@ pub struct AgentPage {
     pub more: bool,
 }
 
+/// Asks for the agents of several shards in one call (`ListAgents`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardsQuery {
+    /// At least one, ascending.
+    pub shards: Vec<ShardId>,
+    /// In the first shard, only ids after this one.
+    pub after: Option<AgentId>,
+    /// How many agents at most: 1 to [`MAX_PAGE`].
+    pub limit: u32,
+}
+
+impl From<AgentQuery> for ShardsQuery {
+    fn from(AgentQuery { shard, after, limit }: AgentQuery) -> Self {
+        Self { shards: vec![shard], after, limit }
+    }
+}
+
+/// The answer to a [`ShardsQuery`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ShardsPage {
+    /// By ascending shard, then id.
+    pub agents: Vec<(ShardId, ListedAgent)>,
+    /// How many of the query's shards, from the first on, have no further agents.
+    pub finished: u32,
+}
+
+impl ShardsPage {
+    /// The answer of an executor that lists only the query's first shard.
+    #[must_use]
+    pub fn of_first(shard: ShardId, page: AgentPage) -> Self {
+        Self { agents: page.agents.into_iter().map(|agent| (shard, agent)).collect(), finished: u32::from(!page.more) }
+    }
+
+    /// Without the shards' numbers. `more` tells of the query's first shard.
+    #[must_use]
+    pub fn into_plain(self) -> AgentPage {
+        AgentPage { agents: self.agents.into_iter().map(|(_, agent)| agent).collect(), more: self.finished == 0 }
+    }
+}
+
 /// One agent of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedAgent {

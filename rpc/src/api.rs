@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
@@ -133,6 +133,16 @@ pub trait ExecutorApi: Send + Sync + 'static {
     /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
     async fn list_agents(&self, _: AgentQuery) -> Result<AgentPage, CallError> {
         Err(Refusal::UnknownMethod { what: "listing agents".to_owned() }.into())
+    }
+
+    /// `ListAgents` for several shards, page by page. By default a page ends with the first shard.
+    ///
+    /// # Errors
+    /// As [`ExecutorApi::list_agents`].
+    async fn list_agents_of(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
+        let Some(&shard) = query.shards.first() else { return Ok(ShardsPage::default()) };
+        let page = self.list_agents(AgentQuery { shard, after: query.after, limit: query.limit }).await?;
+        Ok(ShardsPage::of_first(shard, page))
     }
 }
 

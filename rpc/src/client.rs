@@ -11,7 +11,7 @@ use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
@@ -231,6 +231,15 @@ impl ExecutorApi for ExecutorClient {
         let answer =
             send(message, self.deadline, move |request| async move { client.list_agents(request).await }).await?;
         decode::agent_page(answer).map_err(unusable)
+    }
+
+    async fn list_agents_of(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
+        let Some(&first) = query.shards.first() else { return Ok(ShardsPage::default()) };
+        let mut client = self.client.clone();
+        let message = encode::shards_query(first, query);
+        let answer =
+            send(message, self.deadline, move |request| async move { client.list_agents(request).await }).await?;
+        decode::shards_page(first, answer).map_err(unusable)
     }
 }
 

@@ -1,12 +1,14 @@
 //! `shard-executor delete` and `shard-executor agents`.
 
+mod listing;
+
 use super::config::ConfigOptions;
 use super::executor::within;
 use super::target::{ManagerArgs, TargetArgs, named, until_signal};
 use super::{Exit, Failure, Signals, number, patiently, show, table};
 use crate::router::Doubt;
 use leasehold_config::{Configuration as _, ExecutorConfig};
-use leasehold_model::agents::{AgentPage, AgentQuery, MAX_PAGE};
+use leasehold_model::agents::ShardsQuery;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::refusal::Class;
 use leasehold_model::{Address, AgentId, CallError, ShardId};
@@ -14,13 +16,13 @@ use leasehold_rpc::api::{ExecutorApi, ManagerApi};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::managers::Managers;
+use listing::{List, Listed};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Between two attempts to list the agents of a shard that is on the move.
+/// Between two attempts to list agents.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `delete`.
@@ -90,22 +92,6 @@ pub(super) async fn delete(args: DeleteArgs, options: &ConfigOptions) -> Result<
     Ok(Exit::Fine)
 }
 
-#[derive(Debug, Serialize)]
-struct Listed {
-    agent: String,
-    shard: u32,
-    executor: String,
-    standing: &'static str,
-}
-
-/// What `agents` prints.
-#[derive(Debug, Default, Serialize)]
-struct List {
-    agents: Vec<Listed>,
-    /// Whether there may be more.
-    more: bool,
-}
-
 /// Lists agents.
 ///
 /// # Errors
@@ -118,7 +104,8 @@ pub(super) async fn agents(args: AgentsArgs, options: &ConfigOptions) -> Result<
     show(&list, json, || {
         let mut table = table(&["agent", "shard", "executor", "standing"]);
         for Listed { agent, shard, executor, standing } in &list.agents {
-            table.add_row([agent.clone(), shard.to_string(), executor.clone(), (*standing).to_owned()]);
+            let executor = if executor.is_empty() { "(between owners)" } else { executor };
+            table.add_row([agent.as_str(), &shard.to_string(), executor, standing]);
         }
         let more = if list.more { "\nthere are more: --limit, or --shard with --after" } else { "" };
         format!("{table}{more}")
@@ -131,7 +118,6 @@ struct Lister {
     asked: String,
     dialer: Dialer,
     managers: Managers,
-    executors: BTreeMap<Address, ExecutorClient>,
     deadline: Instant,
 }
 
@@ -140,10 +126,10 @@ impl Lister {
         let (dialer, asked) = (Dialer::tcp(), named(managers));
         let managers = Managers::dial(dialer.clone(), managers);
         let deadline = Instant::now() + args.timeout;
-        Self { args, asked, dialer, managers, executors: BTreeMap::new(), deadline }
+        Self { args, asked, dialer, managers, deadline }
     }
 
-    async fn list(mut self) -> Result<List, Failure> {
+    async fn list(self) -> Result<List, Failure> {
         let mut routes = self.table().await?;
         let count = u32::try_from(routes.routes.len()).unwrap_or(u32::MAX);
         let shards = match self.args.shard {
@@ -154,30 +140,22 @@ impl Lister {
             Some(shard) => shard..shard + 1,
             None => 0..count,
         };
-        let mut list = List::default();
-        for shard in shards.map(ShardId) {
-            let mut after = self.args.after.clone();
-            loop {
-                let left = self.args.limit - u32::try_from(list.agents.len()).unwrap_or(self.args.limit);
-                if left == 0 {
-                    list.more = true;
-                    return Ok(list);
-                }
-                let query = AgentQuery { shard, after: after.take(), limit: left.min(MAX_PAGE) };
-                let (page, executor) = self.page(&mut routes, query).await?;
-                after = page.agents.last().map(|listed| listed.agent.clone());
-                list.agents.extend(page.agents.into_iter().map(|listed| Listed {
-                    agent: listed.agent.to_string(),
-                    shard: shard.0,
-                    executor: executor.clone(),
-                    standing: listed.standing.as_str(),
-                }));
-                if !page.more {
-                    break;
-                }
+        let query = ShardsQuery {
+            shards: shards.map(ShardId).collect(),
+            after: self.args.after.clone(),
+            limit: self.args.limit,
+        };
+        loop {
+            let ask = |address: &Address| {
+                let (lister, client) = (&self, ExecutorClient::new(self.dialer.dial(address)));
+                async move |query| lister.in_time(client.list_agents_of(query)).await
+            };
+            match listing::list(&routes, &query, ask).await {
+                Ok(list) => return Ok(list),
+                Err((_, error)) if self.later(&error).await => routes = self.table().await?,
+                Err((whom, error)) => return Err(Failure::from(error).about(&whom)),
             }
         }
-        Ok(list)
     }
 
     async fn table(&self) -> Result<Arc<RoutingTable>, Failure> {
@@ -188,36 +166,6 @@ impl Lister {
                 Err(error) => return Err(Failure::from(error).about(&self.asked)),
             }
         }
-    }
-
-    /// One page from the shard's owner, and the owner's name. Who owns it is looked up again after each failure.
-    async fn page(
-        &mut self,
-        routes: &mut Arc<RoutingTable>,
-        query: AgentQuery,
-    ) -> Result<(AgentPage, String), Failure> {
-        loop {
-            let shard = query.shard;
-            let error = match routes.owner(shard) {
-                Some((owner, _)) => {
-                    let (name, client) = (owner.name.to_string(), self.executor(&owner.address));
-                    match self.in_time(client.list_agents(query.clone())).await {
-                        Ok(page) => return Ok((page, name)),
-                        Err(error) => error,
-                    }
-                }
-                None => CallError::Unreachable(format!("shard {shard} has no owner")),
-            };
-            if !self.later(&error).await {
-                return Err(Failure::from(error).about(&format!("shard {shard}")));
-            }
-            *routes = self.table().await?;
-        }
-    }
-
-    fn executor(&mut self, address: &Address) -> ExecutorClient {
-        let dial = || ExecutorClient::new(self.dialer.dial(address));
-        self.executors.entry(address.clone()).or_insert_with(dial).clone()
     }
 
     /// The answer to `call`, if it comes before the time is up.

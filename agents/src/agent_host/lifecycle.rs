@@ -7,7 +7,7 @@ use super::super::ask::Ask;
 use super::super::oplog_health::StoreCall;
 use super::{AgentHost, Standing, overloaded};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseActFuture, ResponseFuture, WrapFuture};
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
 use leasehold_model::fence::Admitted;
 use leasehold_model::{AgentId, CallError, Refusal, Tick};
 use std::time::Duration;
@@ -46,10 +46,10 @@ pub struct Delete {
 
 /// rpc to `AgentHost`: which agents are there?
 #[derive(Debug, Message)]
-#[rtype(result = "Result<AgentPage, CallError>")]
+#[rtype(result = "Result<ShardsPage, CallError>")]
 pub struct ListAgents {
     /// Which.
-    pub query: AgentQuery,
+    pub query: ShardsQuery,
     /// Its place in the [`super::HostQueue`].
     pub place: OwnedSemaphorePermit,
 }
@@ -174,25 +174,27 @@ impl Handler<Delete> for AgentHost {
 }
 
 impl Handler<ListAgents> for AgentHost {
-    type Result = ResponseActFuture<Self, Result<AgentPage, CallError>>;
+    type Result = ResponseActFuture<Self, Result<ShardsPage, CallError>>;
 
     fn handle(&mut self, ListAgents { query, place }: ListAgents, _: &mut Self::Context) -> Self::Result {
         drop(place);
         let around = self.parts.around.clone();
         let stored = async move {
-            let AgentQuery { shard, after, limit } = query;
-            // One more tells whether that is all.
-            let asked = around.store.agents(shard, after.as_ref(), limit + 1);
+            // One more tells where the list goes on.
+            let asked = around.store.agents_of(&query.shards, query.after.as_ref(), query.limit + 1);
             let stored = Surroundings::timed(around.store_timeout, asked).await;
-            around.note(StoreCall::Agents, (shard, None), stored.as_ref().map(drop));
-            (stored, limit as usize)
+            if let Some(first) = query.shards.first() {
+                around.note(StoreCall::Agents, (*first, None), stored.as_ref().map(drop));
+            }
+            (stored, query)
         };
-        Box::pin(stored.into_actor(self).map(|(stored, limit), host, _| {
+        Box::pin(stored.into_actor(self).map(|(stored, query), host, _| {
             let mut stored = stored.map_err(|error| Refusal::StoreUnavailable { why: error.to_string() })?;
-            let more = stored.len() > limit;
-            stored.truncate(limit);
-            let agents = stored.into_iter().map(|(agent, running)| host.listed(agent, running)).collect();
-            Ok(AgentPage { agents, more })
+            let next = stored.get(query.limit as usize).map(|(shard, ..)| *shard);
+            let finished = query.shards.partition_point(|shard| next.is_none_or(|next| *shard < next));
+            stored.truncate(query.limit as usize);
+            let agents = stored.into_iter().map(|(shard, agent, running)| (shard, host.listed(agent, running)));
+            Ok(ShardsPage { agents: agents.collect(), finished: u32::try_from(finished).unwrap_or(u32::MAX) })
         }))
     }
 }

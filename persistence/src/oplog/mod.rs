@@ -263,6 +263,33 @@ pub trait OplogStore: Send + Sync + 'static {
     /// Unavailable or corrupt.
     async fn agents(&self, shard: ShardId, after: Option<&AgentId>, limit: u32) -> Result<Vec<(AgentId, bool)>, Error>;
 
+    /// As [`OplogStore::agents`] for several `shards`, which ascend: by shard, then id. `after` is of the first shard.
+    /// By default the shards are asked for one by one, a few at a time.
+    ///
+    /// # Errors
+    /// Unavailable or corrupt.
+    async fn agents_of(
+        &self,
+        shards: &[ShardId],
+        after: Option<&AgentId>,
+        limit: u32,
+    ) -> Result<Vec<(ShardId, AgentId, bool)>, Error> {
+        const AT_ONCE: usize = 32;
+        let mut listed = Vec::new();
+        for group in shards.chunks(AT_ONCE) {
+            let ask = |shard: &ShardId| self.agents(*shard, after.filter(|_| *shard == shards[0]), limit);
+            let asked: Vec<_> = group.iter().map(ask).collect();
+            for (shard, agents) in group.iter().zip(futures::future::try_join_all(asked).await?) {
+                listed.extend(agents.into_iter().map(|(agent, running)| (*shard, agent, running)));
+            }
+            if listed.len() >= limit as usize {
+                break;
+            }
+        }
+        listed.truncate(limit as usize);
+        Ok(listed)
+    }
+
     /// Who may write `agent`'s oplog. Not fenced.
     ///
     /// # Errors

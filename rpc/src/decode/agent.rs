@@ -3,9 +3,11 @@
 use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings, millis, text};
 use crate::bounds::{MAX_IDEMPOTENCY_KEY, MAX_METHOD, MAX_PAYLOAD};
 use crate::wire;
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE};
+use leasehold_model::agents::{
+    AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery,
+};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch};
+use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 
 /// `Invoke`.
 pub(crate) fn invocation(wire: wire::InvokeRequest) -> Decoded<Invocation> {
@@ -81,6 +83,27 @@ pub(crate) fn agent_page(wire: wire::ListAgentsResponse) -> Decoded<AgentPage> {
     Ok(AgentPage { agents, more: wire.more })
 }
 
+/// `ListAgents` for several shards.
+pub(crate) fn shards_query(wire: wire::ListAgentsRequest) -> Decoded<ShardsQuery> {
+    if wire.shards.first() != Some(&wire.shard) || !wire.shards.is_sorted_by(|a, b| a < b) {
+        let found = format!("{} shards", wire.shards.len());
+        return Err(InvalidValue::new("shards", found, "ascending, each once, beginning with `shard`"));
+    }
+    let shards = wire.shards.iter().copied().map(any_shard).collect::<Decoded<_>>().called("shards")?;
+    Ok(ShardsQuery { shards, ..agent_query(wire)?.into() })
+}
+
+/// The answer to `ListAgents` for several shards, of which `first` is the first.
+pub(crate) fn shards_page(first: ShardId, wire: wire::ListAgentsResponse) -> Decoded<ShardsPage> {
+    let Some(finished) = wire.finished_shards else { return Ok(ShardsPage::of_first(first, agent_page(wire)?)) };
+    if wire.agent_shards.len() != wire.agents.len() {
+        return Err(InvalidValue::new("agent_shards", wire.agent_shards.len(), "one for each agent"));
+    }
+    let shards =
+        wire.agent_shards.iter().copied().map(any_shard).collect::<Decoded<Vec<_>>>().called("agent_shards")?;
+    Ok(ShardsPage { agents: shards.into_iter().zip(agent_page(wire)?.agents).collect(), finished })
+}
+
 /// The answer to `Inspect`.
 pub(crate) fn inspection(wire: wire::InspectResponse) -> Decoded<Inspection> {
     Ok(Inspection {
@@ -93,4 +116,19 @@ pub(crate) fn inspection(wire: wire::InspectResponse) -> Decoded<Inspection> {
         draining: holdings(&wire.draining_shards, &wire.draining_epochs, ShardCount::MAX).within("draining")?,
         condition: condition(wire.condition)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_executor_that_ignores_the_list_of_shards_has_listed_the_first_alone() {
+        for (more, finished) in [(true, 0), (false, 1)] {
+            let agents = vec![wire::ListedAgent { agent: "a/b".into(), standing: wire::AgentStanding::Idle.into() }];
+            let answer = wire::ListAgentsResponse { agents, more, ..Default::default() };
+            let page = shards_page(ShardId(7), answer).unwrap();
+            assert_eq!((page.agents[0].0, page.finished), (ShardId(7), finished));
+        }
+    }
 }

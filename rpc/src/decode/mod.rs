@@ -7,7 +7,9 @@ mod extras;
 mod follow;
 mod lease;
 
-pub(crate) use agent::{agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation};
+pub(crate) use agent::{
+    agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,
+};
 pub(crate) use cluster::{draining, explanation, routing_table, shard, status};
 pub(crate) use extras::{registration_with, report};
 pub(crate) use follow::{followed, host_report, subscription};

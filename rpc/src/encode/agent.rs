@@ -2,9 +2,11 @@
 
 use super::{condition, holdings};
 use crate::wire;
-use leasehold_model::AgentId;
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::agents::{
+    AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery,
+};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
+use leasehold_model::{AgentId, ShardId};
 
 /// `Invoke`.
 pub(crate) fn invocation(invocation: Invocation) -> wire::InvokeRequest {
@@ -41,7 +43,7 @@ pub(crate) fn deletion_answer(answer: DeletionAnswer) -> wire::DeleteResponse {
 /// `ListAgents`.
 pub(crate) fn agent_query(query: AgentQuery) -> wire::ListAgentsRequest {
     let AgentQuery { shard, after, limit } = query;
-    wire::ListAgentsRequest { shard: shard.0, after: after.map(String::from), limit }
+    wire::ListAgentsRequest { shard: shard.0, after: after.map(String::from), limit, shards: Vec::new() }
 }
 
 /// The answer to `ListAgents`.
@@ -55,7 +57,24 @@ pub(crate) fn agent_page(page: AgentPage) -> wire::ListAgentsResponse {
         };
         wire::ListedAgent { agent: agent.into(), standing: standing.into() }
     };
-    wire::ListAgentsResponse { agents: page.agents.into_iter().map(listed).collect(), more: page.more }
+    wire::ListAgentsResponse {
+        agents: page.agents.into_iter().map(listed).collect(),
+        more: page.more,
+        ..Default::default()
+    }
+}
+
+/// `ListAgents` for several shards. An executor that does not know `shards` lists `first`.
+pub(crate) fn shards_query(first: ShardId, query: ShardsQuery) -> wire::ListAgentsRequest {
+    let ShardsQuery { shards, after, limit } = query;
+    let shards = shards.iter().map(|shard| shard.0).collect();
+    wire::ListAgentsRequest { shards, ..agent_query(AgentQuery { shard: first, after, limit }) }
+}
+
+/// The answer to `ListAgents` for several shards.
+pub(crate) fn shards_page(page: ShardsPage) -> wire::ListAgentsResponse {
+    let agent_shards = page.agents.iter().map(|(shard, _)| shard.0).collect();
+    wire::ListAgentsResponse { agent_shards, finished_shards: Some(page.finished), ..agent_page(page.into_plain()) }
 }
 
 /// The answer to `Inspect`.

@@ -61,6 +61,10 @@ impl ExecutorService for Handlers {
         request: Request<wire::ListAgentsRequest>,
     ) -> Result<Response<wire::ListAgentsResponse>, Status> {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        if !request.get_ref().shards.is_empty() {
+            let query = decode::shards_query(request.into_inner()).map_err(invalid)?;
+            return answered(self.api.list_agents_of(query).await, encode::shards_page);
+        }
         let query = decode::agent_query(request.into_inner()).map_err(invalid)?;
         answered(self.api.list_agents(query).await, encode::agent_page)
     }

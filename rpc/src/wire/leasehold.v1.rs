@@ -1634,15 +1634,24 @@ pub struct ListAgentsRequest {
     /// How many at most: 1 to 1000.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+    /// To list several shards, held here or not: all of them, ascending, beginning with `shard`. `after` is of the first.
+    #[prost(uint32, repeated, tag = "50")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListAgentsResponse {
-    /// By ascending id, at most 1000.
+    /// By ascending shard and id, at most 1000.
     #[prost(message, repeated, tag = "1")]
     pub agents: ::prost::alloc::vec::Vec<ListedAgent>,
-    /// Whether there may be more after the last one.
+    /// Whether `shard` may have more agents.
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// With `shards`: the shard of each agent.
+    #[prost(uint32, repeated, tag = "50")]
+    pub agent_shards: ::prost::alloc::vec::Vec<u32>,
+    /// With `shards`: how many of them have no further agents. Absent if the executor listed `shard` alone.
+    #[prost(uint32, optional, tag = "51")]
+    pub finished_shards: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListedAgent {
@@ -1832,7 +1841,7 @@ pub mod executor_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.ExecutorService", "Inspect"));
             self.inner.unary(req, path, codec).await
         }
-        /// The agents of one shard that this process holds, page by page.
+        /// The agents of one shard that this process holds, or of a list of shards, page by page.
         pub async fn list_agents(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAgentsRequest>,
@@ -1886,7 +1895,7 @@ pub mod executor_service_server {
             &self,
             request: tonic::Request<super::InspectRequest>,
         ) -> std::result::Result<tonic::Response<super::InspectResponse>, tonic::Status>;
-        /// The agents of one shard that this process holds, page by page.
+        /// The agents of one shard that this process holds, or of a list of shards, page by page.
         async fn list_agents(
             &self,
             request: tonic::Request<super::ListAgentsRequest>,

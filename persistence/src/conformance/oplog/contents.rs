@@ -127,6 +127,13 @@ pub async fn running_agents_are_listed_by_shard_in_pages(fixture: &dyn Fixture) 
     assert_eq!(store.agents(SHARD, None, 2).await, listed(0, 3));
     assert_eq!(store.agents(SHARD, Some(&names[2]), 1).await, listed(3, 4));
     assert_eq!(store.agents(SHARD, Some(&names[4]), 10).await, Ok(vec![]));
+    let (far, first_by_id) = (ShardId(60), agent("0"));
+    assert_eq!(store.claim(&first_by_id, far, ours).await, claimed(1));
+    let shards: Vec<_> = [SHARD].into_iter().chain((9..=far.0).map(ShardId)).collect();
+    let rest = vec![(SHARD, names[4].clone(), true), (far, first_by_id, true)];
+    assert_eq!(store.agents_of(&shards, Some(&names[3]), 10).await, Ok(rest), "`after` is of the first shard");
+    let first = vec![(SHARD, names[0].clone(), false), (SHARD, names[2].clone(), true)];
+    assert_eq!(store.agents_of(&shards, None, 2).await, Ok(first));
     assert_eq!(store.claim(&names[0], SHARD, writer(6, 2)).await, claimed(1), "an invocation starts it again");
     assert_eq!(store.running(SHARD, None, 1).await.as_deref(), Ok(&names[..1]));
 }

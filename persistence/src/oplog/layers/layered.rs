@@ -250,6 +250,15 @@ impl OplogStore for Layered {
         self.store.agents(shard, after, limit).await
     }
 
+    async fn agents_of(
+        &self,
+        shards: &[ShardId],
+        after: Option<&AgentId>,
+        limit: u32,
+    ) -> Result<Vec<(ShardId, AgentId, bool)>, Error> {
+        self.store.agents_of(shards, after, limit).await
+    }
+
     async fn recorded(&self, agent: &AgentId) -> Result<Option<Writer>, Error> {
         self.store.recorded(agent).await
     }

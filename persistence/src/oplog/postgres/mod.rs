@@ -263,6 +263,18 @@ impl OplogStore for PostgresOplogStore {
         rows.iter().map(|row| rows::listed(row, &place)).collect()
     }
 
+    async fn agents_of(
+        &self,
+        shards: &[ShardId],
+        after: Option<&AgentId>,
+        limit: u32,
+    ) -> Result<Vec<(ShardId, AgentId, bool)>, Error> {
+        let all: Vec<_> = shards.iter().map(|shard| i64::from(shard.0)).collect();
+        let asked = sqlx::query(rows::AGENTS_OF).bind(self.cluster).bind(all).bind(after.map_or("", AgentId::as_str));
+        let rows = self.rows(asked.bind(i64::from(limit))).await?;
+        rows.iter().map(|row| rows::listed_with_shard(row, self.place())).collect()
+    }
+
     async fn recorded(&self, agent: &AgentId) -> Result<Option<Writer>, Error> {
         let asked = sqlx::query(rows::RECORDED).bind(self.cluster).bind(agent.as_str().to_owned());
         let rows = self.rows(asked).await?;

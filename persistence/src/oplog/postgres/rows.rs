@@ -2,7 +2,7 @@
 
 use super::error::{corrupt, of_driver};
 use crate::oplog::{Append, Entry, EntryIndex, EntryKind, Error, NewEntry, Writer};
-use leasehold_model::{AgentId, ExecutorId, ShardEpoch};
+use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{Row, query};
 use std::fmt::Write as _;
@@ -54,6 +54,9 @@ pub(super) const AGENTS: &str = "SELECT agent, state FROM (\
      UNION ALL \
      (SELECT agent, state FROM records WHERE cluster = $1 AND shard = $2 AND state = 1 AND agent > $3 ORDER BY agent LIMIT $4)\
      ) AS both_states ORDER BY agent LIMIT $4";
+
+pub(super) const AGENTS_OF: &str = "SELECT shard, agent, state FROM records WHERE cluster = $1 AND state < 2 \
+     AND shard = ANY ($2) AND (shard > ($2)[1] OR agent > $3) ORDER BY shard, agent LIMIT $4";
 
 pub(super) const RECORDED: &str = "SELECT epoch, executor FROM records WHERE cluster = $1 AND agent = $2";
 
@@ -195,6 +198,12 @@ pub(super) fn entry_if_any(row: &PgRow, place: &str) -> Result<Option<Entry>, Er
 /// The agent of a row, and whether it is marked as running.
 pub(super) fn listed(row: &PgRow, place: &str) -> Result<(AgentId, bool), Error> {
     Ok((agent(row, place)?, state(row, place)? == RUNNING_STATE))
+}
+
+/// A row of [`AGENTS_OF`].
+pub(super) fn listed_with_shard(row: &PgRow, place: &str) -> Result<(ShardId, AgentId, bool), Error> {
+    let shard = u32::try_from(get::<i64>(row, "shard", place)?).map_err(|error| corrupt(place, error))?;
+    listed(row, place).map(|(agent, running)| (ShardId(shard), agent, running))
 }
 
 /// The agent of a row.

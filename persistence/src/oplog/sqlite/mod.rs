@@ -279,6 +279,20 @@ impl OplogStore for SqliteOplogStore {
         self.rows(rows::AGENTS, values).await?.iter().map(|row| rows::listed(row, &place)).collect()
     }
 
+    async fn agents_of(
+        &self,
+        shards: &[ShardId],
+        after: Option<&AgentId>,
+        limit: u32,
+    ) -> Result<Vec<(ShardId, AgentId, bool)>, Error> {
+        let Some(first) = shards.first() else { return Ok(Vec::new()) };
+        let all: serde_json::Value = shards.iter().map(|shard| shard.0).collect();
+        let values =
+            arguments!(all.to_string(), i64::from(first.0), after.map_or("", AgentId::as_str), i64::from(limit));
+        let place = self.place();
+        self.rows(rows::AGENTS_OF, values).await?.iter().map(|row| rows::listed_with_shard(row, &place)).collect()
+    }
+
     async fn recorded(&self, agent: &AgentId) -> Result<Option<Writer>, Error> {
         let rows = self.rows(rows::RECORDED, arguments!(agent.as_str())).await?;
         let place = rows::at_oplog(&self.place(), agent);

@@ -98,6 +98,10 @@ pub(super) const RUNNING: &str =
 pub(super) const AGENTS: &str =
     "SELECT agent, state FROM records WHERE shard = ?1 AND state < 2 AND agent > ?2 ORDER BY agent LIMIT ?3";
 
+/// One pass over the records for any number of shards, which come as a JSON array.
+pub(super) const AGENTS_OF: &str = "SELECT shard, agent, state FROM records WHERE state < 2 \
+    AND shard IN (SELECT value FROM json_each(?1)) AND (shard, agent) > (?2, ?3) ORDER BY shard, agent LIMIT ?4";
+
 pub(super) const RECORDED: &str =
     "SELECT r.epoch, w.executor FROM records r LEFT JOIN writers w ON w.id = r.writer WHERE r.agent = ?";
 
@@ -523,6 +527,12 @@ fn entry(row: &SqliteRow, place: &str) -> Result<Entry, Error> {
 /// The agent of a row, and whether it is marked as running.
 pub(super) fn listed(row: &SqliteRow, place: &str) -> Result<(AgentId, bool), Error> {
     Ok((agent(row, place)?, state(row, place)? == RUNNING_STATE))
+}
+
+/// A row of [`AGENTS_OF`].
+pub(super) fn listed_with_shard(row: &SqliteRow, place: &str) -> Result<(ShardId, AgentId, bool), Error> {
+    let shard = u32::try_from(integer(row, "shard", place)?).map_err(|error| corrupt(place, error))?;
+    listed(row, place).map(|(agent, running)| (ShardId(shard), agent, running))
 }
 
 /// The agent of a row.
