@@ -46,7 +46,7 @@ impl Default for HostQueue {
 pub struct HostLimits {
     /// Agents in memory.
     pub agents: usize,
-    /// Agents recovered at a time.
+    /// Agents recovered at a time. Their claims share commits, so this bounds how many are recovered for each sync of the disk.
     pub recoveries: usize,
     /// Deadline of one call of the oplog store.
     pub store_timeout: Duration,
@@ -62,6 +62,6 @@ impl Default for HostLimits {
     fn default() -> Self {
         let (store_timeout, agent) = (Duration::from_secs(5), AgentLimits::default());
         let sweep_archive_every = Duration::from_secs(3600);
-        Self { agents: 10_000, recoveries: 64, store_timeout, idle_after: None, sweep_archive_every, agent }
+        Self { agents: 10_000, recoveries: 256, store_timeout, idle_after: None, sweep_archive_every, agent }
     }
 }
