@@ -67,7 +67,7 @@ fix: ## format, apply clippy's suggestions, rewrite samples and the configuratio
 	$(CARGO) run -p leasehold-config --example write_samples
 
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
-	$(CARGO) build --locked --release --example bench --bin shard-manager
+	$(CARGO) build --locked --release --features unfenced --example bench --bin shard-manager
 	$${CARGO_TARGET_DIR:-target}/release/examples/bench $(ONLY)
 
 # Each target for SECONDS; new inputs are kept in target/corpus, those worth keeping are copied to fuzz/corpus by hand, where `make test` plays them.

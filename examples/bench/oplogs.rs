@@ -9,8 +9,8 @@ use leasehold_model::{AgentId, ClusterName, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::sqlite::Settings;
 use leasehold_persistence::oplog::{
-    Append, EntryIndex, EntryKind, NewEntry, PostgresOplogStore, RedisOplogStore, SqliteOplogStore, Writer, postgres,
-    redis,
+    Append, EntryIndex, EntryKind, Fencing, NewEntry, PostgresOplogStore, RedisOplogStore, SqliteOplogStore, Writer,
+    postgres, redis,
 };
 use std::path::Path;
 use std::sync::Arc;
@@ -58,14 +58,21 @@ impl Agents {
     }
 }
 
-async fn open(path: &Path, unfenced: bool) -> Result<Arc<dyn OplogStore>> {
-    Ok(Arc::new(SqliteOplogStore::open_with(path, Settings { unfenced, ..Settings::default() }).await?))
+fn fence_off() -> Result<Fencing> {
+    #[cfg(feature = "unfenced")]
+    return Ok(Fencing::Off);
+    #[cfg(not(feature = "unfenced"))]
+    Err("this figure needs the cargo feature `unfenced`, which `make bench` sets".into())
+}
+
+async fn open(path: &Path, fencing: Fencing) -> Result<Arc<dyn OplogStore>> {
+    Ok(Arc::new(SqliteOplogStore::open_with(path, Settings { fencing, ..Settings::default() }).await?))
 }
 
 /// `fenced_append_sqlite`: 64 agents, one table, with the fence and without.
 pub async fn fenced() -> Result<Measured> {
     let folder = folder()?;
-    let (fenced, unfenced) = (open(folder.path(), false).await?, open(folder.path(), true).await?);
+    let (fenced, unfenced) = (open(folder.path(), Fencing::On).await?, open(folder.path(), fence_off()?).await?);
     compared(&fenced, &unfenced, 121).await
 }
 
@@ -79,30 +86,30 @@ async fn compared(fenced: &Arc<dyn OplogStore>, unfenced: &Arc<dyn OplogStore>, 
 pub async fn fenced_postgres() -> Result<Measured> {
     let server = Postgres::start_with(&[("fsync", "on"), ("full_page_writes", "on")]);
     let cluster = ClusterName::new("bench")?;
-    let open = async |unfenced| -> Result<Arc<dyn OplogStore>> {
-        let settings = postgres::Settings { unfenced, ..Default::default() };
+    let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
+        let settings = postgres::Settings { fencing, ..Default::default() };
         let store = PostgresOplogStore::open_with(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(false).await?, &open(true).await?, 61).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
 }
 
 /// `fenced_append_redis`: the same on a server that syncs before each answer.
 pub async fn fenced_redis() -> Result<Measured> {
     let server = Redis::start();
     let cluster = ClusterName::new("bench")?;
-    let open = async |unfenced| -> Result<Arc<dyn OplogStore>> {
-        let settings = redis::Settings { unfenced, ..Default::default() };
+    let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
+        let settings = redis::Settings { fencing, ..Default::default() };
         let store = RedisOplogStore::open_with(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(false).await?, &open(true).await?, 61).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
 }
 
 /// `grouped_append_sqlite`: 256 agents at once against one.
 pub async fn grouped() -> Result<Measured> {
     let folder = folder()?;
-    let store = open(folder.path(), false).await?;
+    let store = open(folder.path(), Fencing::On).await?;
     let mut many = Agents::claim(&*store, "many", 256).await?;
     let mut one = Agents::claim(&*store, "one", 1).await?;
     in_turns(21, async || many.rate(&store, 20).await, async || one.rate(&store, 200).await).await
@@ -114,7 +121,7 @@ const APPENDS: u64 = 20;
 /// `grouped_append_vs_raw_sqlite`: 256 agents at once against SQLite's own batches of the same bytes.
 pub async fn grouped_sqlite() -> Result<Measured> {
     let folder = folder()?;
-    let store = open(folder.path(), false).await?;
+    let store = open(folder.path(), Fencing::On).await?;
     let mut raw = RawSqlite::open(folder.path()).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
     in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await

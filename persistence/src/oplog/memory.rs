@@ -9,6 +9,7 @@ mod fault;
 pub use fault::Fault;
 pub(crate) use fault::carried_out;
 
+use super::fence::{self, Record};
 use super::layers::{Chunk, Found, Page};
 use super::{Append, Claimed, Entry, EntryIndex, EntryKind, Error, OplogStore, Writer, check_writer, key_taken};
 use async_trait::async_trait;
@@ -86,6 +87,10 @@ struct Oplog {
 }
 
 impl Oplog {
+    fn record(&self) -> Record {
+        Record { writer: self.writer, deleted: self.life == Life::Deleted }
+    }
+
     fn primary_from(&self) -> u64 {
         self.chunks.last().map_or(self.base, |chunk| chunk.last.0 + 1)
     }
@@ -212,20 +217,13 @@ fn open<'a>(
     agent: &AgentId,
     offered: Writer,
 ) -> Result<&'a mut Oplog, Error> {
-    match oplogs.get_mut(agent) {
-        None => Err(Error::Fenced { recorded: None, offered }),
-        Some(oplog) if !offered.may_write(Some(oplog.writer)) => {
-            Err(Error::Fenced { recorded: Some(oplog.writer), offered })
-        }
-        Some(oplog) if oplog.life == Life::Deleted => Err(Error::Fenced { recorded: None, offered }),
-        Some(oplog) => Ok(oplog),
-    }
+    let oplog = oplogs.get_mut(agent).ok_or(fence::absent(offered))?;
+    oplog.record().admit(offered)?;
+    Ok(oplog)
 }
 
 fn take(oplog: &mut Oplog, shard: ShardId, offered: Writer) -> Result<Claimed, Error> {
-    if !offered.may_claim(Some(oplog.writer)) {
-        return Err(Error::Fenced { recorded: Some(oplog.writer), offered });
-    }
+    oplog.record().admit_claim(offered)?;
     oplog.writer = offered;
     oplog.shard = shard;
     oplog.life = Life::Running;
@@ -286,22 +284,19 @@ impl OplogStore for MemoryOplogStore {
     }
 
     async fn delete(&self, agent: &AgentId, writer: Writer, expected: EntryIndex) -> Result<(), Error> {
-        self.perform(Call::Delete, |oplogs| match oplogs.get_mut(agent) {
-            Some(oplog)
-                if writer.may_write(Some(oplog.writer)) && oplog.life != Life::Deleted && oplog.next() != expected =>
-            {
-                Err(Error::IndexConflict { expected, found: oplog.next() })
+        self.perform(Call::Delete, |oplogs| {
+            let oplog = oplogs.get_mut(agent).ok_or(fence::absent(writer))?;
+            oplog.record().admit_delete(writer)?;
+            if oplog.life != Life::Deleted && oplog.next() != expected {
+                return Err(Error::IndexConflict { expected, found: oplog.next() });
             }
-            Some(oplog) if writer.may_write(Some(oplog.writer)) => {
-                oplog.base = oplog.next().0;
-                oplog.chunks.clear();
-                oplog.keys.clear();
-                oplog.snapshot = None;
-                oplog.entries.clear();
-                oplog.life = Life::Deleted;
-                Ok(())
-            }
-            other => Err(Error::Fenced { recorded: other.map(|oplog| oplog.writer), offered: writer }),
+            oplog.base = oplog.next().0;
+            oplog.chunks.clear();
+            oplog.keys.clear();
+            oplog.snapshot = None;
+            oplog.entries.clear();
+            oplog.life = Life::Deleted;
+            Ok(())
         })
         .await
     }

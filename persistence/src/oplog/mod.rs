@@ -9,18 +9,24 @@
 pub mod audit;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod call;
+mod fence;
 mod gate;
 pub mod layers;
 pub mod memory;
 mod open;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+#[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
+mod queue;
 #[cfg(feature = "redis")]
 pub mod redis;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 mod warning;
 
+#[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
+#[doc(hidden)]
+pub use fence::Fencing;
 pub use gate::Gate;
 pub use leasehold_model::oplog::Writer;
 pub use memory::MemoryOplogStore;

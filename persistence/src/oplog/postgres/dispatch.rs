@@ -1,41 +1,25 @@
-//! The task that hands writes out: it collects calls of one kind and of different agents, and gives each batch to a session.
+//! Carries out one batch on a session, and answers its calls.
 //!
-//! An agent's calls keep their order: it has at most one in any batch that is under way. A call whose record another transaction has (a commit
-//! that the server holds, a predecessor's last write) waits here and not in the server, so that it holds nobody else up.
+//! A call whose record another transaction has locked (a commit that the server holds, a predecessor's last write) goes back to
+//! the queue. It does not wait in the server, where it would hold up the others.
 
 use super::ends::Ends;
 use super::error::{Outcome, of_write, unwritten};
-use super::rows::{self, Broken, Standing, at_oplog};
+use super::rows::{self, Broken, RecordRow, at_oplog};
 use super::sessions::Sessions;
 use super::unsettled::Unsettled;
 use super::writes::{self, Done, Kind};
 use super::{Counters, Settings};
 use crate::cluster::postgres::error::Failed;
 use crate::oplog::call::Call;
-use crate::oplog::{Claimed, EntryIndex, Error, key_taken};
+use crate::oplog::fence::{self, Record};
+use crate::oplog::queue::{Queued, Reply};
+use crate::oplog::{Append, Claimed, EntryIndex, Error, key_taken};
 use leasehold_model::AgentId;
-use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
-
-/// Calls in one statement.
-const MAX_BATCH_CALLS: usize = 512;
-
-/// Calls that another session is begun with while one could carry them all.
-const WORTH_A_SESSION: usize = 64;
-
-/// Bytes of entries in one statement, once it has a call.
-const MAX_BATCH_BYTES: usize = 4 << 20;
-
-/// Calls that the task has taken from the queue; the others wait in it.
-const MAX_WAITING: usize = 4 * MAX_BATCH_CALLS;
-
-/// Looks into the queue before a batch that could be larger: some 50 µs.
-const LOOKS: usize = 50;
+use tokio::time::Instant;
 
 /// How soon a call whose record was locked is tried again.
 const TRY_LOCKED_AFTER: Duration = Duration::from_millis(25);
@@ -45,20 +29,30 @@ const MAX_PURGES: usize = 1 << 20;
 
 pub(super) struct Job {
     pub call: Call,
-    pub answer: oneshot::Sender<Result<Claimed, Error>>,
+    pub answer: Reply<Claimed>,
     /// Since when its record is somebody else's.
     locked: Option<Instant>,
-    not_before: Option<Instant>,
+    pub not_before: Option<Instant>,
 }
 
 impl Job {
-    pub fn new(call: Call, answer: oneshot::Sender<Result<Claimed, Error>>) -> Self {
+    pub fn new(call: Call, answer: Reply<Claimed>) -> Self {
         Self { call, answer, locked: None, not_before: None }
     }
 
     /// A caller that is gone took its interest along; what was written stays written.
     fn answer(self, outcome: Result<Claimed, Error>) {
         drop(self.answer.send(outcome));
+    }
+}
+
+impl Queued for Job {
+    fn agent(&self) -> &AgentId {
+        self.call.agent()
+    }
+
+    fn bytes(&self) -> usize {
+        self.call.bytes()
     }
 }
 
@@ -69,90 +63,6 @@ pub(super) struct Carrier {
     pub counters: Arc<Counters>,
     pub ends: Ends,
     pub unsettled: Arc<Unsettled>,
-}
-
-/// What a batch leaves: the agents that it no longer holds up, and calls to be tried again.
-type Left = (Vec<AgentId>, Vec<Job>);
-
-/// Serves until every handle is gone and what they sent is answered.
-pub(super) async fn run(carrier: Arc<Carrier>, mut jobs: mpsc::Receiver<Job>) {
-    let slots = carrier.settings().writers;
-    let (mut waiting, mut busy) = (VecDeque::new(), HashSet::new());
-    let mut under_way = JoinSet::<Left>::new();
-    let mut open = true;
-    let mut answered = 0;
-    while open || !waiting.is_empty() || !under_way.is_empty() {
-        gather(&mut jobs, &mut waiting, std::mem::take(&mut answered)).await;
-        while under_way.len() < slots {
-            let batch = next_batch(&mut waiting, &mut busy, slots - under_way.len());
-            if batch.is_empty() {
-                break;
-            }
-            under_way.spawn(Arc::clone(&carrier).carry(batch));
-        }
-        let later = waiting.iter().filter_map(|job: &Job| job.not_before).min();
-        tokio::select! {
-            job = jobs.recv(), if open && waiting.len() < MAX_WAITING => match job {
-                Some(job) => waiting.push_back(job),
-                None => open = false,
-            },
-            Some(left) = under_way.join_next(), if !under_way.is_empty() => {
-                // A batch that panicked keeps its agents: nothing is known of it.
-                let (agents, again) = left.unwrap_or_default();
-                answered = agents.len();
-                for agent in agents {
-                    busy.remove(&agent);
-                }
-                again.into_iter().rev().for_each(|job| waiting.push_front(job));
-            }
-            () = sleep_until(later.unwrap_or_else(Instant::now)), if later.is_some() && under_way.len() < slots => {}
-        }
-    }
-    carrier.sessions.close().await;
-}
-
-/// Takes what has arrived. Callers that were answered together come back together, each as soon as it has been woken: another batch waits for
-/// as many as the last one answered, as long as [`LOOKS`] allow.
-async fn gather(jobs: &mut mpsc::Receiver<Job>, waiting: &mut VecDeque<Job>, answered: usize) {
-    for _ in 0..LOOKS {
-        tokio::task::yield_now().await;
-        while let Some(job) = (waiting.len() < MAX_WAITING).then(|| jobs.try_recv().ok()).flatten() {
-            waiting.push_back(job);
-        }
-        if waiting.len() >= answered {
-            return;
-        }
-    }
-}
-
-/// Takes the first call that may be carried out, and those that may go with it: not all, if there are many and other sessions are free.
-fn next_batch(waiting: &mut VecDeque<Job>, busy: &mut HashSet<AgentId>, free_sessions: usize) -> Vec<Job> {
-    let most = (waiting.len() / free_sessions.max(1)).clamp(WORTH_A_SESSION, MAX_BATCH_CALLS);
-    let (mut batch, mut later) = (Vec::new(), VecDeque::new());
-    let mut blocked = HashSet::new();
-    let (mut kind, mut bytes) = (None, 0);
-    let now = Instant::now();
-    for mut job in std::mem::take(waiting) {
-        let size = job.call.bytes();
-        let free = !busy.contains(job.call.agent()) && !blocked.contains(job.call.agent());
-        let due = job.not_before.is_none_or(|at| at <= now);
-        let fits = batch.is_empty() || (batch.len() < most && bytes + size <= MAX_BATCH_BYTES);
-        if free && due && fits && *kind.get_or_insert(Kind::of(&job.call)) == Kind::of(&job.call) {
-            bytes += size;
-            blocked.insert(job.call.agent().clone());
-            job.not_before = None;
-            batch.push(job);
-        } else {
-            // A call left for later still blocks those of its agent behind it.
-            blocked.insert(job.call.agent().clone());
-            later.push_back(job);
-        }
-    }
-    *waiting = later;
-    // In one order everywhere, so that two processes that make records do not wait for each other in a circle.
-    batch.sort_by(|one, other| one.call.agent().cmp(other.call.agent()));
-    busy.extend(batch.iter().map(|job| job.call.agent().clone()));
-    batch
 }
 
 /// How a round on one session ended for the calls that are not answered yet.
@@ -172,8 +82,10 @@ impl Carrier {
         &self.sessions.server.place
     }
 
-    async fn carry(self: Arc<Self>, batch: Vec<Job>) -> Left {
-        let agents = batch.iter().map(|job| job.call.agent().clone()).collect();
+    /// Returns the calls that are to be tried again.
+    pub async fn carry(&self, mut batch: Vec<Job>) -> Vec<Job> {
+        // One order everywhere, so that two processes that make records cannot deadlock.
+        batch.sort_unstable_by(|one, other| one.call.agent().cmp(other.call.agent()));
         let locked = match self.round(batch).await {
             Round::Locked(jobs) => jobs,
             Round::Apart(jobs) => {
@@ -185,7 +97,7 @@ impl Carrier {
                 locked
             }
         };
-        (agents, locked.into_iter().filter_map(|job| self.again(job)).collect())
+        locked.into_iter().filter_map(|job| self.again(job)).collect()
     }
 
     /// Tries a locked call again after a while, unless that was long enough.
@@ -219,11 +131,13 @@ impl Carrier {
         }
         let calls: Vec<_> = batch.iter().map(|job| &job.call).collect();
         let server = lent.session.backend.started;
-        let fenced = !self.settings().unfenced;
+        let fencing = self.settings().fencing;
         let connection = &mut lent.session.connection;
         let written = match self.ends.continued_by(&calls, server) {
-            Some(appends) => self.sessions.server.bounded(writes::go_on(connection, fenced, &appends)).await,
-            None => self.sessions.server.bounded(writes::write(connection, self.cluster, (kind, fenced), &calls)).await,
+            Some(appends) => self.sessions.server.bounded(writes::go_on(connection, fencing, &appends)).await,
+            None => {
+                self.sessions.server.bounded(writes::write(connection, self.cluster, (kind, fencing), &calls)).await
+            }
         };
         let failed = match written {
             Ok(done) => {
@@ -342,7 +256,7 @@ impl Carrier {
                 if let Some(error) = verdict(&job.call, standing) {
                     return Ok(Some(error));
                 }
-                let Some(Standing { oplog, .. }) = standing else { return Ok(None) };
+                let Some(RecordRow { oplog, .. }) = standing else { return Ok(None) };
                 if let Some(key) = rows::taken_key(connection, oplog, append).await? {
                     return Ok(Some(key_taken(&key)));
                 }
@@ -366,26 +280,21 @@ impl Carrier {
 }
 
 /// Why the call was not carried out, as its record stands; `None` when it would be now.
-fn verdict(call: &Call, standing: Option<Standing>) -> Option<Error> {
-    let (offered, fenced) = match call {
-        Call::Claim { writer, .. } => {
-            let higher = |recorded: &Standing| recorded.writer.epoch > writer.epoch;
-            let other = |recorded: &Standing| recorded.writer.epoch == writer.epoch && recorded.writer != *writer;
-            let stands = standing.filter(|recorded| higher(recorded) || other(recorded))?;
-            return Some(Error::Fenced { recorded: Some(stands.writer), offered: *writer });
-        }
-        Call::Append(append) | Call::AppendChunk { stubs: append, .. } => (append.writer, true),
-        Call::Suspend { writer, .. } => (*writer, true),
-        Call::MoveOut { writer, .. } => (*writer, true),
-        Call::Delete { writer, .. } => (*writer, false),
+fn verdict(call: &Call, standing: Option<RecordRow>) -> Option<Error> {
+    let record = standing.map(|row| Record { writer: row.writer, deleted: row.deleted });
+    let present = |offered| record.ok_or(fence::absent(offered));
+    let admitted = match *call {
+        Call::Claim { writer, .. } => record?.admit_claim(writer),
+        Call::Delete { writer, .. } => present(writer).and_then(|record| record.admit_delete(writer)),
+        Call::Append(Append { writer, .. })
+        | Call::AppendChunk { stubs: Append { writer, .. }, .. }
+        | Call::Suspend { writer, .. }
+        | Call::MoveOut { writer, .. } => present(writer).and_then(|record| record.admit(writer)),
     };
-    let Some(standing) = standing else { return Some(Error::Fenced { recorded: None, offered }) };
-    if standing.writer != offered {
-        return Some(Error::Fenced { recorded: Some(standing.writer), offered });
+    if let Err(fenced) = admitted {
+        return Some(fenced);
     }
-    if standing.deleted && fenced {
-        return Some(Error::Fenced { recorded: None, offered });
-    }
+    let standing = standing?;
     match call {
         Call::Append(append) | Call::AppendChunk { stubs: append, .. } if append.expected != standing.next => {
             Some(Error::IndexConflict { expected: append.expected, found: standing.next })

@@ -27,6 +27,7 @@ mod ends;
 mod error;
 mod mark;
 mod rows;
+mod schedule;
 mod server;
 mod sessions;
 mod unsettled;
@@ -37,7 +38,8 @@ pub(super) use server::address;
 
 use super::call::Call;
 use super::layers::ChunkStore;
-use super::{Append, Claimed, Entry, EntryIndex, Error, Gate, OplogStore, Warning, Writer, check_writer};
+use super::queue::{self, Submitter};
+use super::{Append, Claimed, Entry, EntryIndex, Error, Fencing, Gate, OplogStore, Warning, Writer, check_writer};
 use crate::cluster::postgres::error::Failed;
 use async_trait::async_trait;
 use dispatch::{Carrier, Job};
@@ -53,11 +55,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
 use unsettled::Unsettled;
-
-/// Calls waiting for the writers; beyond it callers wait before they are queued.
-const QUEUE: usize = 1024;
 
 /// What the store may take.
 #[derive(Debug, Clone)]
@@ -74,9 +72,9 @@ pub struct Settings {
     pub statement_timeout: Duration,
     /// After how long without an answer a session is given up. Default 10 s; above the statement timeout.
     pub silence: Duration,
-    /// Appends without the fence: the other side of a benchmark's comparison.
+    /// Always on, except in benchmarks.
     #[doc(hidden)]
-    pub unfenced: bool,
+    pub fencing: Fencing,
     /// Where tests hold appends.
     #[doc(hidden)]
     pub hold: Option<Gate>,
@@ -91,7 +89,7 @@ impl Default for Settings {
             lock_timeout: Duration::from_secs(2),
             statement_timeout: Duration::from_secs(5),
             silence: Duration::from_secs(10),
-            unfenced: false,
+            fencing: Fencing::On,
             hold: None,
         }
     }
@@ -108,7 +106,7 @@ pub(crate) struct Counters {
 
 /// A process's handle on the store. Dropping it answers what was sent, then ends.
 pub struct PostgresOplogStore {
-    jobs: mpsc::Sender<Job>,
+    jobs: Submitter<Job>,
     readers: Sessions,
     unsettled: Arc<Unsettled>,
     cluster: i32,
@@ -162,12 +160,12 @@ impl PostgresOplogStore {
         writers.add(first, backends.0);
         readers.add(second, backends.1);
         let counters = Arc::new(Counters::default());
-        let (jobs, queue) = mpsc::channel(QUEUE);
+        let (jobs, queue) = queue::channel(&server.place, schedule::BATCH);
         let (counted, ends) = (Arc::clone(&counters), Ends::default());
         let unsettled = Arc::new(Unsettled::default());
         let shared = Arc::clone(&unsettled);
         let carrier = Carrier { sessions: writers, cluster: number, counters: counted, ends, unsettled: shared };
-        tokio::spawn(dispatch::run(Arc::new(carrier), queue));
+        tokio::spawn(schedule::run(Arc::new(carrier), queue));
         Ok(Self { jobs, readers, unsettled, cluster: number, counters, warnings })
     }
 
@@ -201,11 +199,7 @@ impl PostgresOplogStore {
     }
 
     async fn call(&self, call: Call) -> Result<Claimed, Error> {
-        let (answer, answered) = oneshot::channel();
-        let stopped = || format!("{}: the writer of this process has stopped", self.place());
-        self.jobs.send(Job::new(call, answer)).await.map_err(|_| Error::Unavailable(stopped()))?;
-        let outcome = answered.await.unwrap_or_else(|_| Err(Error::Unknown(stopped())));
-        self.counted(outcome)
+        self.counted(self.jobs.submit(|answer| Job::new(call, answer)).await)
     }
 
     /// The rows of one statement, which writes nothing.

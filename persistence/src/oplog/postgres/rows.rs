@@ -1,6 +1,7 @@
 //! What is read, and how rows become values: every row is checked before it leaves this module.
 
 use super::error::{corrupt, of_driver};
+use crate::oplog::fence::{self, Record};
 use crate::oplog::{Append, Entry, EntryIndex, EntryKind, Error, NewEntry, Writer};
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use sqlx::postgres::{PgConnection, PgRow};
@@ -62,7 +63,7 @@ pub(super) const RECORDED: &str = "SELECT epoch, executor FROM records WHERE clu
 
 /// A record as it stands.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Standing {
+pub(super) struct RecordRow {
     pub oplog: i64,
     pub writer: Writer,
     pub deleted: bool,
@@ -89,7 +90,7 @@ pub(super) async fn standing(
     connection: &mut PgConnection,
     (cluster, place): (i32, &str),
     agents: &[&AgentId],
-) -> Result<Vec<Option<Standing>>, Broken> {
+) -> Result<Vec<Option<RecordRow>>, Broken> {
     let names: Vec<_> = agents.iter().map(|agent| agent.as_str()).collect();
     let rows = query(STANDING).bind(cluster).bind(names).fetch_all(connection).await?;
     let mut found = vec![None; agents.len()];
@@ -98,7 +99,7 @@ pub(super) async fn standing(
         let (Some(agent), Some(into)) = (agents.get(at), found.get_mut(at)) else { continue };
         let place = at_oplog(place, agent);
         let read = || {
-            Ok(Standing {
+            Ok(RecordRow {
                 oplog: get(&row, "id", &place)?,
                 writer: writer(&row, ("epoch", "executor"), &place)?,
                 deleted: state(&row, &place)? == DELETED,
@@ -168,15 +169,9 @@ pub(super) fn writer(row: &PgRow, (epoch, executor): (&str, &str), place: &str) 
 
 /// Checks the record of a fenced read. The rows are those of [`READ`] or [`FIND`].
 pub(super) fn admitted(rows: &[PgRow], offered: Writer, place: &str) -> Result<(), Error> {
-    let Some(row) = rows.first() else { return Err(Error::Fenced { recorded: None, offered }) };
-    let recorded = writer(row, ("held_epoch", "held_executor"), place)?;
-    if recorded != offered {
-        return Err(Error::Fenced { recorded: Some(recorded), offered });
-    }
-    if state(row, place)? == DELETED {
-        return Err(Error::Fenced { recorded: None, offered });
-    }
-    Ok(())
+    let row = rows.first().ok_or(fence::absent(offered))?;
+    let writer = writer(row, ("held_epoch", "held_executor"), place)?;
+    Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
 }
 
 /// The entry of a row of [`READ`] or [`FIND`]; `None` when the record stands alone.

@@ -8,7 +8,7 @@
 
 use crate::oplog::call::Call;
 use crate::oplog::layers::{Chunk, Content};
-use crate::oplog::{Append, Claimed, EntryIndex, EntryKind, NewEntry, signed};
+use crate::oplog::{Append, Claimed, EntryIndex, EntryKind, Fencing, NewEntry, signed};
 use leasehold_model::ShardId;
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::query::Query;
@@ -141,19 +141,21 @@ const APPEND: &str = append!(
 );
 
 /// The other side of a benchmark's comparison: the same rows, unconditionally.
+#[cfg(feature = "unfenced")]
 const UNFENCED: &str = append!("", "");
 
-/// Entries, each with all of its columns and the first index of its append, into oplogs whose numbers are known.
+/// Entries, each with all of its columns and the first index of its append, into oplogs whose numbers are known. The
+/// oplogs written come back in one row, which costs both sides less than a row for each.
 macro_rules! go_on {
     ($held:literal, $among:literal) => {
         concat!(
             $held,
-            "INSERT INTO entries (oplog, idx, epoch, executor, kind, key, body) \
+            ", written AS (INSERT INTO entries (oplog, idx, epoch, executor, kind, key, body) \
              SELECT e.oplog, e.idx, e.epoch, e.executor, e.kind, e.key, e.body \
              FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[], $5::smallint[], $6::text[], $7::bytea[], $8::bigint[]) \
              AS e (oplog, idx, epoch, executor, kind, key, body, first)",
             $among,
-            " RETURNING oplog"
+            " RETURNING oplog) SELECT ARRAY (SELECT oplog FROM written)"
         )
     };
 }
@@ -167,6 +169,7 @@ const GO_ON: &str = go_on!(
 );
 
 /// As [`UNFENCED`]: into oplogs that are there, whoever writes.
+#[cfg(feature = "unfenced")]
 const GO_ON_UNFENCED: &str = go_on!(
     "WITH held AS MATERIALIZED (SELECT id FROM records WHERE id = ANY ($1) AND state <> 2) ",
     " JOIN held h ON h.id = e.oplog"
@@ -300,14 +303,17 @@ impl<'a> Callers<'a> {
 pub(super) async fn write(
     connection: &mut PgConnection,
     cluster: i32,
-    (kind, fenced): (Kind, bool),
+    (kind, fencing): (Kind, Fencing),
     calls: &[&Call],
 ) -> Result<Vec<Option<Done>>, sqlx::Error> {
     let Callers { agents, epochs, executors } = Callers::of(calls.iter().copied());
     let sql = match kind {
         Kind::Claim => CLAIM,
-        Kind::Append if fenced => APPEND,
-        Kind::Append => UNFENCED,
+        Kind::Append => match fencing {
+            Fencing::On => APPEND,
+            #[cfg(feature = "unfenced")]
+            Fencing::Off => UNFENCED,
+        },
         Kind::Delete => DELETE,
         Kind::Suspend => SUSPEND,
         Kind::MoveOut => MOVE,
@@ -340,13 +346,18 @@ pub(super) async fn write(
 /// The same for appends, each to the oplog of that number, which is known to go on there.
 pub(super) async fn go_on(
     connection: &mut PgConnection,
-    fenced: bool,
+    fencing: Fencing,
     appends: &[(i64, &Append)],
 ) -> Result<Vec<Option<Done>>, sqlx::Error> {
     let entries =
         || appends.iter().flat_map(|(oplog, append)| append.entries.iter().map(move |entry| (*oplog, append, entry)));
     let indexes = appends.iter().flat_map(|(_, append)| (append.expected.0..append.end().0).map(signed));
-    let ask = query(if fenced { GO_ON } else { GO_ON_UNFENCED })
+    let sql = match fencing {
+        Fencing::On => GO_ON,
+        #[cfg(feature = "unfenced")]
+        Fencing::Off => GO_ON_UNFENCED,
+    };
+    let ask = query(sql)
         .bind(entries().map(|(oplog, ..)| oplog).collect::<Vec<_>>())
         .bind(indexes.collect::<Vec<_>>())
         .bind(entries().map(|(_, append, _)| signed(append.writer.epoch.get())).collect::<Vec<_>>())
@@ -356,7 +367,8 @@ pub(super) async fn go_on(
         .bind(entries().map(|(.., entry)| entry.body.as_slice()).collect::<Vec<_>>())
         .bind(entries().map(|(_, append, _)| signed(append.expected.0)).collect::<Vec<_>>());
     let rows = ask.fetch_all(connection).await?;
-    let written = rows.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<i64>, _>>()?;
+    let written = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get::<Vec<i64>, _>(0)?;
+    let written: HashSet<_> = written.into_iter().collect();
     let done = |(oplog, append): &(i64, &Append)| {
         let claimed = Claimed { next: append.end(), snapshot: None };
         written.contains(oplog).then_some(Done { claimed, oplog: *oplog, leftovers: false })

@@ -2,7 +2,7 @@
 //!
 //! Each connection has a task that takes its appends in the order in which they were begun. While one script is under way it collects those for
 //! the next; each is judged by itself. An append whose caller went away is carried out like any other. Other calls about an agent wait until
-//! the appends before them [are settled](Appends::settled), so that all calls about an agent keep their order.
+//! its earlier appends [are settled](Appends::settled), so that all calls about an agent keep their order.
 //!
 //! Without an answer in time, every append of the script has an unknown outcome. Once a script was silent for a quarter of
 //! [`Settings::silence`](super::Settings), the task waits for it only as long as all its callers do.
@@ -10,130 +10,109 @@
 use super::link::{Effect, Failure, Link, Place};
 use super::values::{Answer, accepted, encode, epoch};
 use super::{key_fields, newest_snapshot, scripts};
-use crate::oplog::{Append, Error};
+use crate::oplog::queue::{self, BatchLimits, Queue, Queued, Reply, Submitter};
+use crate::oplog::{Append, Error, Fencing};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use leasehold_model::AgentId;
 use redis::ScriptInvocation;
 use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::yield_now;
 use tokio::time::timeout;
 
-/// Appends in one script: it holds the server up for some 2 ms.
-const MAX_APPENDS: usize = 256;
-
-/// Bytes of entries in one script, once it has an append.
-const MAX_BYTES: usize = 1 << 20;
-
-/// Appends that wait for their script; the callers of more wait for room.
-const MAX_WAITING: usize = 1024;
-
-/// Looks for more appends before a script is sent: callers that were answered together come back together.
-const LOOKS: usize = 8;
+/// One script: it holds the server up for some 2 ms.
+const BATCH: BatchLimits = BatchLimits { calls: 256, bytes: 1 << 20, idle_yields: 8 };
 
 /// An append, and whom to answer.
 struct Job {
     /// The oplog's key.
     key: String,
     append: Append,
-    answer: oneshot::Sender<Result<(), Error>>,
+    answer: Reply<()>,
     /// Counted while this is not answered.
     _unsettled: Arc<()>,
 }
 
 enum Asked {
     Append(Job),
-    /// To be told when all before it is settled.
-    Settled(oneshot::Sender<()>),
+    /// Answered when the agent's earlier appends have their outcomes.
+    Settled(AgentId, Reply<()>),
+}
+
+impl Queued for Asked {
+    fn agent(&self) -> &AgentId {
+        match self {
+            Self::Append(job) => &job.append.agent,
+            Self::Settled(agent, _) => agent,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Append(job) => job.append.entries.iter().map(|entry| entry.body.len()).sum(),
+            Self::Settled(..) => 0,
+        }
+    }
 }
 
 /// The appends of one connection.
 pub(super) struct Appends {
-    queue: mpsc::Sender<Asked>,
+    queue: Submitter<Asked>,
     unsettled: Arc<()>,
 }
 
 impl Appends {
     /// Begins the task. It ends when this is gone and what was asked is answered.
     pub fn new(place: Arc<Place>, link: Arc<Link>) -> Self {
-        let (queue, asked) = mpsc::channel(MAX_WAITING);
+        let (queue, asked) = queue::channel(&place.name, BATCH);
         tokio::spawn(run(place, link, asked));
         Self { queue, unsettled: Arc::default() }
     }
 
     /// Appends to the oplog at `key`.
     pub async fn append(&self, key: String, append: Append) -> Result<(), Error> {
-        let (answer, told) = oneshot::channel();
-        let job = Job { key, append, answer, _unsettled: Arc::clone(&self.unsettled) };
-        if self.queue.send(Asked::Append(job)).await.is_err() {
-            return Err(Error::Unavailable("the runtime in which the store was opened has ended".into()));
-        }
-        told.await.unwrap_or_else(|_| Err(Error::Unknown("the runtime in which the store was opened has ended".into())))
+        let job = |answer| Asked::Append(Job { key, append, answer, _unsettled: Arc::clone(&self.unsettled) });
+        self.queue.submit(job).await
     }
 
-    /// Waits until every append that was begun before has its outcome, whether or not its caller still waits for it.
-    pub async fn settled(&self) {
+    /// Waits until every earlier append of `agent` has its outcome, whether or not its caller still waits for it.
+    pub async fn settled(&self, agent: &AgentId) {
         if Arc::strong_count(&self.unsettled) > 1 {
-            let (answer, told) = oneshot::channel();
-            if self.queue.send(Asked::Settled(answer)).await.is_ok() {
-                // An end without an answer is that of the task, and of all appends.
-                let _ = told.await;
-            }
+            // An error means that the task has ended, and all appends with it.
+            let _ = self.queue.submit(|answer| Asked::Settled(agent.clone(), answer)).await;
         }
     }
 }
 
-async fn run(place: Arc<Place>, link: Arc<Link>, mut asked: mpsc::Receiver<Asked>) {
-    while let Some(first) = asked.recv().await {
-        let mut batch = Batch::default();
-        batch.take(first);
-        batch.gather(&mut asked).await;
+async fn run(place: Arc<Place>, link: Arc<Link>, mut queue: Queue<Asked>) {
+    while let Some(calls) = queue.next_batch().await {
+        let mut batch = Batch { jobs: Vec::with_capacity(calls.len()) };
+        for call in calls {
+            match call {
+                Asked::Append(job) => batch.jobs.push(job),
+                // The agent's earlier appends were in earlier batches.
+                Asked::Settled(_, answer) => drop(answer.send(Ok(()))),
+            }
+        }
         if !batch.jobs.is_empty() {
             let told = batch.written(&place, &link).await;
             batch.answer(&place, told);
         }
-        for settled in batch.settled {
-            let _ = settled.send(());
-        }
     }
 }
 
-/// What one script does, and who waits for its end.
-#[derive(Default)]
+/// The appends of one script.
 struct Batch {
     jobs: Vec<Job>,
-    bytes: usize,
-    settled: Vec<oneshot::Sender<()>>,
 }
 
 impl Batch {
-    fn take(&mut self, asked: Asked) {
-        match asked {
-            Asked::Append(job) => {
-                self.bytes += job.append.entries.iter().map(|entry| entry.body.len()).sum::<usize>();
-                self.jobs.push(job);
-            }
-            Asked::Settled(answer) => self.settled.push(answer),
-        }
-    }
-
-    async fn gather(&mut self, asked: &mut mpsc::Receiver<Asked>) {
-        for _ in 0..LOOKS {
-            yield_now().await;
-            let before = self.jobs.len();
-            while self.jobs.len() < MAX_APPENDS && self.bytes < MAX_BYTES {
-                let Ok(more) = asked.try_recv() else { break };
-                self.take(more);
-            }
-            if self.jobs.len() == before {
-                return;
-            }
-        }
-    }
-
-    fn script(&self, fenced: bool) -> ScriptInvocation<'static> {
-        let script = if fenced { &scripts::APPENDING } else { &scripts::APPENDING_UNFENCED };
+    fn script(&self, fencing: Fencing) -> ScriptInvocation<'static> {
+        let script = match fencing {
+            Fencing::On => &scripts::APPENDING,
+            #[cfg(feature = "unfenced")]
+            Fencing::Off => &scripts::APPENDING_UNFENCED,
+        };
         let mut call = script.prepare_invoke();
         for Job { key, append, .. } in &self.jobs {
             call.key(key);
@@ -144,7 +123,7 @@ impl Batch {
 
     /// Has it written, and waits for the answers: one for each append.
     async fn written(&mut self, place: &Place, link: &Link) -> Result<Vec<Answer>, Failure> {
-        let script = self.script(!place.settings.unfenced);
+        let script = self.script(place.settings.fencing);
         let mut written = pin!(link.ask::<Vec<Answer>>(&script));
         let told = match timeout(place.settings.silence / 4, &mut written).await {
             Ok(told) => told?,

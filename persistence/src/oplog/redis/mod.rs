@@ -34,7 +34,9 @@ pub use audit::RedisAudit;
 pub(super) use trust::client;
 
 use super::layers::ChunkStore;
-use super::{Append, Claimed, Entry, EntryIndex, EntryKind, Error, Gate, OplogStore, Warning, Writer, check_writer};
+use super::{
+    Append, Claimed, Entry, EntryIndex, EntryKind, Error, Fencing, Gate, OplogStore, Warning, Writer, check_writer,
+};
 use appends::Appends;
 use async_trait::async_trait;
 use leasehold_model::secret::without_password;
@@ -65,9 +67,9 @@ pub struct Settings {
     pub silence: Duration,
     /// With `rediss://`: who signs the server's certificate, in PEM. Default: somebody whom the system trusts.
     pub ca_file: Option<PathBuf>,
-    /// Appends without the fence: the other side of a benchmark's comparison.
+    /// Always on, except in benchmarks.
     #[doc(hidden)]
-    pub unfenced: bool,
+    pub fencing: Fencing,
     /// Where tests hold appends.
     #[doc(hidden)]
     pub hold: Option<Gate>,
@@ -76,7 +78,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         let (connect_timeout, silence) = (Duration::from_secs(5), Duration::from_secs(10));
-        Self { connect_timeout, silence, ca_file: None, unfenced: false, hold: None }
+        Self { connect_timeout, silence, ca_file: None, fencing: Fencing::On, hold: None }
     }
 }
 
@@ -183,7 +185,7 @@ impl RedisOplogStore {
         expected: EntryIndex,
     ) -> Result<Vec<Vec<u8>>, Error> {
         let place = self.at_oplog(agent);
-        self.appends[at_link(agent)].settled().await;
+        self.appends[at_link(agent)].settled(agent).await;
         let answer = self.link(agent).call(effect, call, &place).await?;
         self.counted(accepted(answer, (writer, expected), &place))
     }

@@ -65,6 +65,7 @@ end
 
 /// The other side of a benchmark's comparison: the same without looking at the record and the index. Idempotency keys stay unique, as they do
 /// in a table without the fence.
+#[cfg(feature = "unfenced")]
 const UNFENCED: &str = "
 local function append(key, at)
     local set = at + 5 + ARGV[at + 3]
@@ -219,6 +220,7 @@ fn script(parts: &[&str]) -> Script {
 
 pub(super) static CLAIMING: LazyLock<Script> = LazyLock::new(|| script(&[CLAIM]));
 pub(super) static APPENDING: LazyLock<Script> = LazyLock::new(|| script(&[EACH, FENCE, ALIVE, APPEND, ALL]));
+#[cfg(feature = "unfenced")]
 pub(super) static APPENDING_UNFENCED: LazyLock<Script> = LazyLock::new(|| script(&[UNFENCED, ALL]));
 pub(super) static READING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, READ]));
 pub(super) static FINDING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, FIND]));

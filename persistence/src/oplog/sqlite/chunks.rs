@@ -3,13 +3,13 @@
 use super::SqliteOplogStore;
 use super::generation::classify;
 use super::reader::Question;
-use super::rows::{self, Addressed, Rows, Standing, arguments, corrupt, index, integer};
+use super::rows::{self, Addressed, Rows, WriterStatus, arguments, corrupt, index, integer};
 use crate::oplog::call::Call;
 use crate::oplog::layers::{
     Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move, chunk,
     moved_before,
 };
-use crate::oplog::{Append, EntryIndex, Error, Writer, signed};
+use crate::oplog::{Append, EntryIndex, Error, Fencing, Writer, signed};
 use async_trait::async_trait;
 use leasehold_model::AgentId;
 use sqlx::Row;
@@ -68,8 +68,8 @@ impl Rows<'_> {
         let values = arguments!(agent.as_str(), signed(offered.epoch.get()), writer, from, to);
         let Some(row) = self.optional(MOVE, values).await? else {
             return Err(match self.standing(agent, offered).await? {
-                Standing::Fenced(error) => error,
-                Standing::Open { next } => self.unmovable(agent, (*first, *last), next).await?,
+                WriterStatus::Fenced(error) => error,
+                WriterStatus::Open { next } => self.unmovable(agent, (*first, *last), next).await?,
             });
         };
         let oplog = integer(&row, "id", &rows::at_oplog(self.place, agent))?;
@@ -88,7 +88,7 @@ impl Rows<'_> {
         chunk: &Chunk,
     ) -> Result<EntryIndex, Error> {
         let addressed = [Addressed { append: stubs, oplog, writer }];
-        let appended = self.append(&addressed, true).await?;
+        let appended = self.append(&addressed, Fencing::On).await?;
         let next = appended.into_iter().next().unwrap_or_else(|| Err(self.senseless(&stubs.agent)))?;
         let moved = self.move_out(&stubs.agent, (stubs.writer, writer), chunk).await;
         if moved.is_err() {

@@ -52,7 +52,8 @@ pub use audit::SqliteAudit;
 
 use super::call::Call;
 use super::layers::ChunkStore;
-use super::{Append, Claimed, Entry, EntryIndex, Error, OplogStore, Writer, check_writer};
+use super::queue::{self, Submitter};
+use super::{Append, Claimed, Entry, EntryIndex, Error, Fencing, OplogStore, Writer, check_writer};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use generation::Directory;
@@ -69,7 +70,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use writer::{Job, WriterTask};
 
-/// Calls waiting for the writer, and for the reader; beyond it callers wait before they are queued.
+/// Calls waiting for the reader; beyond it callers wait before they are queued.
 const QUEUE: usize = 1024;
 
 /// Moments at which a test may stop a process.
@@ -101,9 +102,9 @@ pub struct Settings {
     pub give_up_after: Duration,
     /// The most pages of 2 KiB in the database; calls beyond are `Unavailable`. Default: what the disk holds.
     pub max_pages: Option<u32>,
-    /// Appends without the fence: the other side of a benchmark's comparison.
+    /// Always on, except in benchmarks.
     #[doc(hidden)]
-    pub unfenced: bool,
+    pub fencing: Fencing,
     #[doc(hidden)]
     pub probe: Option<Probe>,
 }
@@ -114,7 +115,7 @@ impl Default for Settings {
             step_around_after: Duration::from_secs(1),
             give_up_after: Duration::from_secs(10),
             max_pages: None,
-            unfenced: false,
+            fencing: Fencing::On,
             probe: None,
         }
     }
@@ -126,7 +127,6 @@ impl fmt::Debug for Settings {
             .field("step_around_after", &self.step_around_after)
             .field("give_up_after", &self.give_up_after)
             .field("max_pages", &self.max_pages)
-            .field("unfenced", &self.unfenced)
             .finish_non_exhaustive()
     }
 }
@@ -152,7 +152,7 @@ pub(crate) struct Counters {
 #[derive(Debug)]
 pub struct SqliteOplogStore {
     directory: Directory,
-    jobs: mpsc::Sender<Job>,
+    jobs: Submitter<Job>,
     asks: mpsc::Sender<Ask>,
     counters: Arc<Counters>,
 }
@@ -178,7 +178,7 @@ impl SqliteOplogStore {
         let counters = Arc::new(Counters::default());
         let mut writer = WriterTask::new(directory.clone(), Arc::clone(&counters));
         writer.open().await?;
-        let (jobs, queue) = mpsc::channel(QUEUE);
+        let (jobs, queue) = queue::channel(&directory.path.display().to_string(), writer::BATCH);
         tokio::spawn(writer.run(queue));
         let (asks, questions) = mpsc::channel(QUEUE);
         tokio::spawn(ReaderTask::new(directory.clone()).run(questions));
@@ -210,11 +210,7 @@ impl SqliteOplogStore {
     }
 
     async fn call(&self, call: Call) -> Result<Claimed, Error> {
-        let (answer, answered) = oneshot::channel();
-        let stopped = || format!("{}: the writer of this process has stopped", self.directory.path.display());
-        self.jobs.send(Job { call, answer }).await.map_err(|_| Error::Unavailable(stopped()))?;
-        let outcome = answered.await.unwrap_or_else(|_| Err(Error::Unknown(stopped())));
-        self.counted(outcome)
+        self.counted(self.jobs.submit(|answer| Job { call, answer }).await)
     }
 
     /// The rows of an answer, from what is the current generation after it was found.

@@ -1,7 +1,10 @@
 //! The SQL, and how rows become values: every row is checked before it leaves this module.
 
 use super::generation::{classify, is_refusal};
-use crate::oplog::{Append, Claimed, Entry, EntryIndex, EntryKind, Error, NewEntry, Writer, key_taken, signed};
+use crate::oplog::fence::{self, Record};
+use crate::oplog::{
+    Append, Claimed, Entry, EntryIndex, EntryKind, Error, Fencing, NewEntry, Writer, key_taken, signed,
+};
 use futures::TryStreamExt;
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
@@ -37,6 +40,7 @@ static FENCED: LazyLock<[String; 4]> = LazyLock::new(|| {
 });
 
 /// The other side of a benchmark's comparison: the same rows, unconditionally.
+#[cfg(feature = "unfenced")]
 static UNFENCED: LazyLock<[String; 4]> = LazyLock::new(|| BATCHES.map(insert));
 
 fn insert(length: usize) -> String {
@@ -93,7 +97,7 @@ pub(super) const FIND: &str = "SELECT r.epoch AS held_epoch, h.executor AS held_
     WHERE r.agent = ?1";
 
 pub(super) const RUNNING: &str =
-    "SELECT agent FROM records WHERE shard = ?1 AND state = 1 AND agent > ?2 ORDER BY agent LIMIT ?3";
+    "SELECT agent FROM records WHERE shard = ?1 AND state = 1 AND agent > ?2 ORDER BY agent LIMIT +?3";
 
 pub(super) const AGENTS: &str =
     "SELECT agent, state FROM records WHERE shard = ?1 AND state < 2 AND agent > ?2 ORDER BY agent LIMIT ?3";
@@ -106,7 +110,7 @@ pub(super) const RECORDED: &str =
     "SELECT r.epoch, w.executor FROM records r LEFT JOIN writers w ON w.id = r.writer WHERE r.agent = ?";
 
 /// Where a refused call stands.
-pub(super) enum Standing {
+pub(super) enum WriterStatus {
     /// The record is the writer's and its oplog lives.
     Open {
         next: EntryIndex,
@@ -202,8 +206,8 @@ impl Rows<'_> {
                 outcomes.push(match row {
                     Some(row) => self.claimed(claim, &row).await,
                     None => Err(match self.standing(claim.agent, claim.offered).await? {
-                        Standing::Fenced(error) => error,
-                        Standing::Open { .. } => self.senseless(claim.agent),
+                        WriterStatus::Fenced(error) => error,
+                        WriterStatus::Open { .. } => self.senseless(claim.agent),
                     }),
                 });
             }
@@ -253,7 +257,7 @@ impl Rows<'_> {
     pub(super) async fn append(
         &mut self,
         appends: &[Addressed<'_>],
-        fenced: bool,
+        fencing: Fencing,
     ) -> Result<Vec<Result<EntryIndex, Error>>, Error> {
         let mut entries = Vec::with_capacity(appends.len());
         for addressed in appends {
@@ -265,7 +269,7 @@ impl Rows<'_> {
         while let Some(which) = BATCHES.iter().position(|length| *length <= rest.len()) {
             let (batch, others) = rest.split_at(BATCHES[which]);
             rest = others;
-            self.insert(which, batch, fenced, &mut written).await?;
+            self.insert(which, batch, fencing, &mut written).await?;
         }
         let mut outcomes = Vec::with_capacity(appends.len());
         let mut at = 0;
@@ -284,10 +288,10 @@ impl Rows<'_> {
         &mut self,
         which: usize,
         batch: &[Placed<'_>],
-        fenced: bool,
+        fencing: Fencing,
         written: &mut Vec<bool>,
     ) -> Result<(), Error> {
-        let inserted = self.insert_all(which, batch, fenced).await?;
+        let inserted = self.insert_all(which, batch, fencing).await?;
         if inserted == batch.len() as u64 {
             written.resize(written.len() + batch.len(), true);
             return Ok(());
@@ -303,15 +307,20 @@ impl Rows<'_> {
             }
         }
         for entry in batch {
-            Box::pin(self.insert(ONE, std::slice::from_ref(entry), fenced, written)).await?;
+            Box::pin(self.insert(ONE, std::slice::from_ref(entry), fencing, written)).await?;
         }
         Ok(())
     }
 
     /// How many of the batch were inserted: none if any of them is fenced, not all if a key is taken.
-    async fn insert_all(&mut self, which: usize, batch: &[Placed<'_>], fenced: bool) -> Result<u64, Error> {
+    async fn insert_all(&mut self, which: usize, batch: &[Placed<'_>], fencing: Fencing) -> Result<u64, Error> {
         let mut values = SqliteArguments::default();
         values.reserve(batch.len() * 11, 0);
+        let (sql, fenced) = match fencing {
+            Fencing::On => (FENCED[which].as_str(), true),
+            #[cfg(feature = "unfenced")]
+            Fencing::Off => (UNFENCED[which].as_str(), false),
+        };
         if fenced {
             // An append's further entries in this batch continue from where its first one does.
             let (mut oplog, mut next) = (0, 0);
@@ -332,7 +341,6 @@ impl Rows<'_> {
             bind!(values, signed(*at), kind, entry.key.as_deref(), entry.body.as_slice());
             bind!(values, epoch, addressed.writer, addressed.oplog);
         }
-        let sql = if fenced { FENCED[which].as_str() } else { UNFENCED[which].as_str() };
         let mut results = self.link.fetch_many(sqlx::query_with(sql, values));
         let (mut ended, mut inserted) = (0, 0);
         loop {
@@ -359,8 +367,8 @@ impl Rows<'_> {
             self.take_back(addressed.oplog, at).await?;
         }
         let next = match self.standing(&append.agent, append.writer).await? {
-            Standing::Fenced(error) => return Ok(error),
-            Standing::Open { next } => next,
+            WriterStatus::Fenced(error) => return Ok(error),
+            WriterStatus::Open { next } => next,
         };
         if next != append.expected {
             return Ok(Error::IndexConflict { expected: append.expected, found: next });
@@ -406,9 +414,9 @@ impl Rows<'_> {
         match self.optional(DELETE, values).await? {
             Some(row) => integer(&row, "id", &at_oplog(self.place, agent)),
             None => Err(match self.standing(agent, offered).await? {
-                Standing::Fenced(error) => error,
-                Standing::Open { next } if next != expected => Error::IndexConflict { expected, found: next },
-                Standing::Open { .. } => self.senseless(agent),
+                WriterStatus::Fenced(error) => error,
+                WriterStatus::Open { next } if next != expected => Error::IndexConflict { expected, found: next },
+                WriterStatus::Open { .. } => self.senseless(agent),
             }),
         }
     }
@@ -418,8 +426,8 @@ impl Rows<'_> {
         match self.optional(SUSPEND, values).await? {
             Some(_) => Ok(()),
             None => Err(match self.standing(agent, offered).await? {
-                Standing::Fenced(error) => error,
-                Standing::Open { .. } => self.senseless(agent),
+                WriterStatus::Fenced(error) => error,
+                WriterStatus::Open { .. } => self.senseless(agent),
             }),
         }
     }
@@ -432,19 +440,17 @@ impl Rows<'_> {
         Ok(more || done.map_err(|e| classify(self.place, &e))?.rows_affected() == 64)
     }
 
-    pub(super) async fn standing(&mut self, agent: &AgentId, offered: Writer) -> Result<Standing, Error> {
+    pub(super) async fn standing(&mut self, agent: &AgentId, offered: Writer) -> Result<WriterStatus, Error> {
         let Some(row) = self.optional(STANDING, arguments!(agent.as_str())).await? else {
-            return Ok(Standing::Fenced(Error::Fenced { recorded: None, offered }));
+            return Ok(WriterStatus::Fenced(fence::absent(offered)));
         };
         let place = at_oplog(self.place, agent);
-        let recorded = writer(&row, ("epoch", "executor"), &place)?;
-        if recorded != offered {
-            return Ok(Standing::Fenced(Error::Fenced { recorded: Some(recorded), offered }));
+        let writer = writer(&row, ("epoch", "executor"), &place)?;
+        let record = Record { writer, deleted: state(&row, &place)? == DELETED };
+        if let Err(fenced) = record.admit(offered) {
+            return Ok(WriterStatus::Fenced(fenced));
         }
-        if state(&row, &place)? == DELETED {
-            return Ok(Standing::Fenced(Error::Fenced { recorded: None, offered }));
-        }
-        Ok(Standing::Open { next: index(integer(&row, "next", &place)?, &place)? })
+        Ok(WriterStatus::Open { next: index(integer(&row, "next", &place)?, &place)? })
     }
 
     /// The store refused what its own rows allow: somebody changed the schema or the rows under us.
@@ -485,23 +491,17 @@ pub(super) fn writer(row: &SqliteRow, (epoch, executor): (&str, &str), place: &s
     let number = integer(row, epoch, place)?;
     let epoch = u64::try_from(number).map_err(|_| corrupt(place, format!("epoch {number}: 1 and more make sense")))?;
     let epoch = ShardEpoch::owned(epoch).map_err(|e| corrupt(place, e))?;
-    let bytes: Option<Vec<u8>> = row.try_get(executor).map_err(|e| corrupt(place, e))?;
+    let bytes: Option<&[u8]> = row.try_get(executor).map_err(|e| corrupt(place, e))?;
     let bytes = bytes.ok_or_else(|| corrupt(place, "its writer is not among the writers"))?;
-    let executor = ExecutorId::from_slice("executor", &bytes).map_err(|e| corrupt(place, e))?;
+    let executor = ExecutorId::from_slice("executor", bytes).map_err(|e| corrupt(place, e))?;
     Ok(Writer { epoch, executor })
 }
 
 /// Checks the record of a fenced read. The rows are those of [`READ`] or [`FIND`].
 pub(super) fn admitted(rows: &[SqliteRow], offered: Writer, place: &str) -> Result<(), Error> {
-    let Some(row) = rows.first() else { return Err(Error::Fenced { recorded: None, offered }) };
-    let recorded = writer(row, ("held_epoch", "held_executor"), place)?;
-    if recorded != offered {
-        return Err(Error::Fenced { recorded: Some(recorded), offered });
-    }
-    if state(row, place)? == DELETED {
-        return Err(Error::Fenced { recorded: None, offered });
-    }
-    Ok(())
+    let row = rows.first().ok_or(fence::absent(offered))?;
+    let writer = writer(row, ("held_epoch", "held_executor"), place)?;
+    Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
 }
 
 /// The entry of a row of [`READ`] or [`FIND`]; `None` when the record stands alone.
@@ -512,15 +512,19 @@ pub(super) fn entry_if_any(row: &SqliteRow, place: &str) -> Result<Option<Entry>
 
 fn entry(row: &SqliteRow, place: &str) -> Result<Entry, Error> {
     let index = index(integer(row, "idx", place)?, place)?;
-    let place = format!("{place}, entry {}", index.0);
-    let kind = match integer(row, "kind", &place)? {
+    // The entry's place is spelled out only for an error: recovery reads many entries.
+    entry_at(index, row, place).or_else(|_| entry_at(index, row, &format!("{place}, entry {}", index.0)))
+}
+
+fn entry_at(index: EntryIndex, row: &SqliteRow, place: &str) -> Result<Entry, Error> {
+    let kind = match integer(row, "kind", place)? {
         1 => EntryKind::Invocation,
         2 => EntryKind::Snapshot,
-        other => return Err(corrupt(&place, format!("kind {other}: 1 or 2 make sense"))),
+        other => return Err(corrupt(place, format!("kind {other}: 1 or 2 make sense"))),
     };
-    let key = row.try_get("key").map_err(|e| corrupt(&place, e))?;
-    let body = row.try_get("body").map_err(|e| corrupt(&place, e))?;
-    let writer = writer(row, ("epoch", "executor"), &place)?;
+    let key = row.try_get("key").map_err(|e| corrupt(place, e))?;
+    let body = row.try_get("body").map_err(|e| corrupt(place, e))?;
+    let writer = writer(row, ("epoch", "executor"), place)?;
     Ok(Entry { index, writer, entry: NewEntry { kind, key, body } })
 }
 

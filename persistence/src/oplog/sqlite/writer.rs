@@ -1,6 +1,4 @@
 //! The one task of a process that writes: it collects calls of all agents and carries them in one transaction.
-//!
-//! A batch holds at most one call per agent, so its calls cannot depend on each other; an agent's calls keep their order.
 
 mod mark;
 
@@ -9,22 +7,19 @@ use super::rows::{Addressed, Claim, Rows};
 use super::{Counters, Point};
 use crate::oplog::call::Call;
 use crate::oplog::layers::Chunk;
-use crate::oplog::{Append, Claimed, EntryIndex, Error, Writer};
+use crate::oplog::queue::{BatchLimits, Queue, Queued, Reply};
+use crate::oplog::{Append, Claimed, EntryIndex, Error, Fencing, Writer};
 use leasehold_model::{AgentId, ExecutorId};
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{Connection, Row};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Calls in one transaction.
-const MAX_BATCH_CALLS: usize = 512;
-
-/// Bytes of entries in one transaction, once it has a call.
-const MAX_BATCH_BYTES: usize = 4 << 20;
+/// One transaction.
+pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 8 };
 
 /// A transaction that takes so long has a slow disk under it.
 const SLOW: Duration = Duration::from_millis(100);
@@ -35,9 +30,20 @@ const MAX_KNOWN: usize = 100_000;
 /// A success: claims say all of it, appends the next index, the others nothing.
 const DONE: Claimed = Claimed { next: EntryIndex(0), snapshot: None };
 
+#[derive(Debug)]
 pub(super) struct Job {
     pub call: Call,
-    pub answer: oneshot::Sender<Result<Claimed, Error>>,
+    pub answer: Reply<Claimed>,
+}
+
+impl Queued for Job {
+    fn agent(&self) -> &AgentId {
+        self.call.agent()
+    }
+
+    fn bytes(&self) -> usize {
+        self.call.bytes()
+    }
 }
 
 /// A job in a batch, with what became of it in the last transaction.
@@ -91,12 +97,11 @@ pub(super) struct WriterTask {
     directory: Directory,
     counters: Arc<Counters>,
     link: Option<Link>,
-    waiting: VecDeque<Job>,
 }
 
 impl WriterTask {
     pub(super) fn new(directory: Directory, counters: Arc<Counters>) -> Self {
-        Self { directory, counters, link: None, waiting: VecDeque::new() }
+        Self { directory, counters, link: None }
     }
 
     /// Opens the current generation, so that an unusable store is noticed when it is opened.
@@ -106,19 +111,9 @@ impl WriterTask {
     }
 
     /// Serves until every handle is gone and what they sent is answered.
-    pub(super) async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
-        loop {
-            if self.waiting.is_empty() {
-                let Some(job) = jobs.recv().await else { break };
-                self.waiting.push_back(job);
-                // Callers that were answered together come back together: let them all get in.
-                tokio::task::yield_now().await;
-            }
-            while self.waiting.len() < 2 * MAX_BATCH_CALLS {
-                let Ok(job) = jobs.try_recv() else { break };
-                self.waiting.push_back(job);
-            }
-            let batch = self.next_batch();
+    pub(super) async fn run(mut self, mut queue: Queue<Job>) {
+        while let Some(jobs) = queue.next_batch().await {
+            let batch = jobs.into_iter().map(|job| Pending { job, outcome: None, doubtful: false }).collect();
             let began = Instant::now();
             self.carry(batch).await;
             if began.elapsed() >= SLOW {
@@ -129,24 +124,6 @@ impl WriterTask {
         if let Some(link) = self.link.take() {
             drop(link.connection.close().await);
         }
-    }
-
-    fn next_batch(&mut self) -> Vec<Pending> {
-        let (mut batch, mut agents, mut bytes) = (Vec::new(), HashSet::new(), 0);
-        let mut later = VecDeque::new();
-        while let Some(job) = self.waiting.pop_front() {
-            let size = job.call.bytes();
-            let fits = batch.is_empty() || (batch.len() < MAX_BATCH_CALLS && bytes + size <= MAX_BATCH_BYTES);
-            // A call left for later still blocks those of its agent behind it.
-            if agents.insert(job.call.agent().clone()) && fits {
-                bytes += size;
-                batch.push(Pending { job, outcome: None, doubtful: false });
-            } else {
-                later.push_back(job);
-            }
-        }
-        self.waiting = later;
-        batch
     }
 
     /// One transaction for all; if that fails for a reason that may lie with one of them, one for each.
@@ -328,7 +305,7 @@ impl WriterTask {
 
     /// Every call's outcome under the running transaction; returns the oplogs that were deleted.
     async fn apply(&mut self, batch: &mut [Pending]) -> Result<Vec<i64>, Error> {
-        let fenced = !self.directory.settings.unfenced;
+        let fencing = self.directory.settings.fencing;
         let Some(link) = self.link.as_mut() else { return Ok(Vec::new()) };
         let mut deleted = Vec::new();
         let (mut claims, mut appends) = (Vec::new(), Vec::new());
@@ -371,7 +348,7 @@ impl WriterTask {
             pending.outcome = Some(individual(outcome)?);
         }
         link.claim_all(batch, claims).await?;
-        link.append_all(batch, appends, fenced).await?;
+        link.append_all(batch, appends, fencing).await?;
         Ok(deleted)
     }
 
@@ -503,13 +480,13 @@ impl Link {
         &mut self,
         batch: &mut [Pending],
         appends: Vec<(usize, i64, i64)>,
-        fenced: bool,
+        fencing: Fencing,
     ) -> Result<(), Error> {
         let addressed = appends.iter().filter_map(|(at, oplog, writer)| {
             let append = batch.get(*at)?.job.call.as_append()?;
             Some(Addressed { append, oplog: *oplog, writer: *writer })
         });
-        let outcomes = self.rows().append(&addressed.collect::<Vec<_>>(), fenced).await?;
+        let outcomes = self.rows().append(&addressed.collect::<Vec<_>>(), fencing).await?;
         for ((at, ..), outcome) in appends.into_iter().zip(outcomes) {
             if let Some(pending) = batch.get_mut(at) {
                 pending.outcome = Some(outcome.map(|next| Claimed { next, snapshot: None }));

@@ -1,0 +1,87 @@
+//! The task that gives batches to the writing sessions. A batch has calls of one kind.
+
+use super::dispatch::{Carrier, Job};
+use super::writes::Kind;
+use crate::oplog::queue::{BatchLimits, BusyAgents, Queue};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::{Instant, sleep_until};
+
+/// One statement.
+pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 50 };
+
+/// Waiting calls are split over free sessions only if each gets this many.
+const WORTH_A_SESSION: usize = 64;
+
+/// How long a few calls wait for a much larger batch to end, so that they can join its callers' next one. The server flushes
+/// commits one after the other, and a small one delays the others as much as a large one does.
+const JOIN_WITHIN: Duration = Duration::from_millis(10);
+
+/// The agents of a batch that has ended, and its calls that are to be tried again.
+type Ended = (BusyAgents, Vec<Job>);
+
+struct Scheduler {
+    carrier: Arc<Carrier>,
+    queue: Queue<Job>,
+    batches: JoinSet<Ended>,
+    last_start: Instant,
+}
+
+/// Serves until the store is dropped and every call is answered.
+pub(super) async fn run(carrier: Arc<Carrier>, queue: Queue<Job>) {
+    let mut scheduler = Scheduler { carrier, queue, batches: JoinSet::new(), last_start: Instant::now() };
+    let mut open = true;
+    loop {
+        scheduler.queue.gather().await;
+        while let Some(ended) = scheduler.batches.try_join_next() {
+            scheduler.finish(ended);
+        }
+        let wake = scheduler.start_batches();
+        let receiving = open && scheduler.free_sessions() > 0;
+        tokio::select! {
+            received = scheduler.queue.receive(), if receiving => open = received,
+            Some(ended) = scheduler.batches.join_next() => scheduler.finish(ended),
+            () = sleep_until(wake.unwrap_or(scheduler.last_start)), if wake.is_some() => {}
+            else => break,
+        }
+    }
+    scheduler.carrier.sessions.close().await;
+}
+
+impl Scheduler {
+    fn free_sessions(&self) -> usize {
+        self.carrier.settings().writers - self.batches.len()
+    }
+
+    /// Starts what can start. Returns when to look again, if calls wait for nothing but time.
+    fn start_batches(&mut self) -> Option<Instant> {
+        let now = Instant::now();
+        while self.free_sessions() > 0 && self.queue.waiting().len() > 0 {
+            let waiting = self.queue.waiting().len();
+            let join_until = self.last_start + JOIN_WITHIN;
+            if waiting < WORTH_A_SESSION && 2 * waiting < self.queue.under_way() && now < join_until {
+                return Some(join_until);
+            }
+            let sessions = (waiting / WORTH_A_SESSION).clamp(1, self.free_sessions());
+            let mut kind = None;
+            let (batch, agents) = self.queue.take(waiting.div_ceil(sessions), |job| {
+                let own = Kind::of(&job.call);
+                job.not_before.is_none_or(|at| at <= now) && *kind.get_or_insert(own) == own
+            });
+            if batch.is_empty() {
+                return self.queue.waiting().filter_map(|job| job.not_before).filter(|at| *at > now).min();
+            }
+            let carrier = Arc::clone(&self.carrier);
+            self.batches.spawn(async move { (agents, carrier.carry(batch).await) });
+            self.last_start = now;
+        }
+        None
+    }
+
+    fn finish(&mut self, ended: Result<Ended, JoinError>) {
+        // The agents of a batch that panicked stay busy: nothing is known of its writes.
+        let (agents, again) = ended.unwrap_or_default();
+        self.queue.finish(agents, again);
+    }
+}

@@ -1,0 +1,236 @@
+//! The group-commit queue of the oplog stores: it collects the calls of many agents into batches, each for one durable write.
+//!
+//! An agent has at most one call in the batches that are under way. So its calls keep their order, and the calls of a batch do
+//! not depend on each other. A call whose caller went away is carried out like any other.
+
+use super::Error;
+use leasehold_model::AgentId;
+use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Calls in the channel, and as many taken out of it. Further callers wait for room.
+const MAX_WAITING: usize = 1024;
+
+/// No batch waits longer for calls that keep arriving.
+const MAX_GATHERING: Duration = Duration::from_micros(500);
+
+/// Where the outcome of a call goes.
+pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
+
+/// What the queue must know of a call.
+pub(super) trait Queued {
+    fn agent(&self) -> &AgentId;
+    fn bytes(&self) -> usize;
+}
+
+/// How large a store wants its batches.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct BatchLimits {
+    pub calls: usize,
+    /// A single call may have more.
+    pub bytes: usize,
+    /// How often a batch yields in vain, for about 1 µs, while callers that were just answered have not come back.
+    pub idle_yields: usize,
+}
+
+/// A queue and its callers' side. `place` names the store in errors.
+pub(super) fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Queue<J>) {
+    let (jobs, incoming) = mpsc::channel(MAX_WAITING);
+    let submitter = Submitter { jobs, stopped: format!("{place}: the writer of this process has stopped") };
+    (submitter, Queue { incoming, limits, waiting: VecDeque::new(), busy: HashSet::new(), answered: 0 })
+}
+
+/// The callers' side of a [`Queue`].
+#[derive(Debug)]
+pub(super) struct Submitter<J> {
+    jobs: mpsc::Sender<J>,
+    stopped: String,
+}
+
+impl<J> Submitter<J> {
+    /// Queues a call and waits for its outcome, which is unknown if the call is dropped unanswered.
+    pub async fn submit<T>(&self, job: impl FnOnce(Reply<T>) -> J) -> Result<T, Error> {
+        let (reply, outcome) = oneshot::channel();
+        self.jobs.send(job(reply)).await.map_err(|_| Error::Unavailable(self.stopped.clone()))?;
+        outcome.await.unwrap_or_else(|_| Err(Error::Unknown(self.stopped.clone())))
+    }
+}
+
+/// A hash of an agent's id, to avoid copying ids. Two agents with the same hash merely take turns.
+type AgentKey = u64;
+
+/// The agents of a batch. Their next calls wait until this is given to [`Queue::finish`].
+#[derive(Debug, Default)]
+#[must_use]
+pub(super) struct BusyAgents(Vec<AgentKey>);
+
+/// The writer's side.
+pub(super) struct Queue<J> {
+    incoming: mpsc::Receiver<J>,
+    limits: BatchLimits,
+    waiting: VecDeque<(AgentKey, J)>,
+    busy: HashSet<AgentKey>,
+    /// Calls finished since the last [`Queue::gather`].
+    answered: usize,
+}
+
+fn keyed<J: Queued>(job: J) -> (AgentKey, J) {
+    (xxh3_64(job.agent().as_str().as_bytes()), job)
+}
+
+impl<J: Queued> Queue<J> {
+    /// For a writer that finishes each batch before it asks for the next. `None` once the [`Submitter`] is gone and nothing waits.
+    #[cfg(any(feature = "sqlite", feature = "redis"))]
+    pub async fn next_batch(&mut self) -> Option<Vec<J>> {
+        if self.waiting.is_empty() && !self.receive().await {
+            return None;
+        }
+        self.gather().await;
+        let (batch, agents) = self.take(self.limits.calls, |_| true);
+        self.finish(agents, Vec::new());
+        Some(batch)
+    }
+
+    /// Waits for one more call; `false` if none can come. Never ready while too many wait. Safe to cancel.
+    pub async fn receive(&mut self) -> bool {
+        if self.waiting.len() >= MAX_WAITING {
+            return std::future::pending().await;
+        }
+        let Some(job) = self.incoming.recv().await else { return false };
+        self.waiting.push_back(keyed(job));
+        true
+    }
+
+    /// Takes calls in for as long as they keep arriving. Callers that were answered together come back together, and each group
+    /// that is cut in two costs one more commit.
+    pub async fn gather(&mut self) {
+        let (expected, began) = (std::mem::take(&mut self.answered), Instant::now());
+        let mut idle_yields = 0;
+        while idle_yields < self.limits.idle_yields {
+            tokio::task::yield_now().await;
+            let before = self.waiting.len();
+            let arrived = std::iter::from_fn(|| self.incoming.try_recv().ok());
+            self.waiting.extend(arrived.take(MAX_WAITING.saturating_sub(before)).map(keyed));
+            let (idle, full) = (self.waiting.len() == before, self.waiting.len() >= self.limits.calls);
+            if full || (idle && before >= expected) || began.elapsed() >= MAX_GATHERING {
+                return;
+            }
+            idle_yields += usize::from(idle);
+        }
+    }
+
+    /// Takes up to `calls` waiting calls, oldest first. `accept` is asked only about calls that are taken if it agrees.
+    pub fn take(&mut self, calls: usize, mut accept: impl FnMut(&J) -> bool) -> (Vec<J>, BusyAgents) {
+        let calls = calls.min(self.limits.calls).min(self.waiting.len());
+        let (mut batch, mut agents, mut bytes) = (Vec::with_capacity(calls), Vec::with_capacity(calls), 0);
+        // A call that is left for later holds up the later calls of its agent.
+        let (mut left, mut held_up) = (Vec::new(), HashSet::new());
+        while batch.len() < calls
+            && let Some((agent, job)) = self.waiting.pop_front()
+        {
+            let fits = batch.is_empty() || bytes + job.bytes() <= self.limits.bytes;
+            if fits && !self.busy.contains(&agent) && !held_up.contains(&agent) && accept(&job) {
+                bytes += job.bytes();
+                self.busy.insert(agent);
+                agents.push(agent);
+                batch.push(job);
+            } else {
+                held_up.insert(agent);
+                left.push((agent, job));
+            }
+        }
+        left.into_iter().rev().for_each(|job| self.waiting.push_front(job));
+        (batch, BusyAgents(agents))
+    }
+
+    /// Ends a batch. Its calls in `again` go back to the front of the queue.
+    pub fn finish(&mut self, BusyAgents(agents): BusyAgents, again: Vec<J>) {
+        self.answered += agents.len();
+        for agent in agents {
+            self.busy.remove(&agent);
+        }
+        again.into_iter().rev().for_each(|job| self.waiting.push_front(keyed(job)));
+    }
+
+    /// The calls that wait for a batch.
+    #[cfg(feature = "postgres")]
+    pub fn waiting(&self) -> impl ExactSizeIterator<Item = &J> {
+        self.waiting.iter().map(|(_, job)| job)
+    }
+
+    /// How many calls are in unfinished batches.
+    #[cfg(feature = "postgres")]
+    pub fn under_way(&self) -> usize {
+        self.busy.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Tests tell calls apart by their sizes.
+    type Job = (AgentId, usize);
+
+    impl Queued for Job {
+        fn agent(&self) -> &AgentId {
+            &self.0
+        }
+
+        fn bytes(&self) -> usize {
+            self.1
+        }
+    }
+
+    const LIMITS: BatchLimits = BatchLimits { calls: 4, bytes: 100, idle_yields: 8 };
+
+    fn job(agent: impl std::fmt::Display, bytes: usize) -> Job {
+        (AgentId::new(format!("a/{agent}")).unwrap(), bytes)
+    }
+
+    fn holding(jobs: &[(char, usize)]) -> Queue<Job> {
+        let (_, mut queue) = channel("test", LIMITS);
+        queue.waiting.extend(jobs.iter().map(|(agent, bytes)| keyed(job(agent, *bytes))));
+        queue
+    }
+
+    fn sizes(batch: &[Job]) -> Vec<usize> {
+        batch.iter().map(Queued::bytes).collect()
+    }
+
+    #[test]
+    fn batches_keep_their_limits_and_each_agents_order() {
+        let mut queue = holding(&[('a', 1), ('b', 200), ('b', 2), ('a', 3), ('c', 4), ('d', 5), ('e', 6), ('f', 7)]);
+        for expected in [&[1, 4, 5, 6][..], &[200], &[2, 3, 7]] {
+            let (batch, agents) = queue.take(usize::MAX, |_| true);
+            assert_eq!(sizes(&batch), expected);
+            queue.finish(agents, Vec::new());
+        }
+    }
+
+    #[test]
+    fn a_call_that_is_under_way_or_tried_again_is_not_overtaken() {
+        let mut queue = holding(&[('a', 1), ('a', 2), ('b', 3)]);
+        let (first, agents) = queue.take(1, |_| true);
+        assert_eq!(sizes(&queue.take(4, |_| true).0), [3]);
+        queue.finish(agents, first);
+        assert!(queue.take(4, |job| job.bytes() != 1).0.is_empty());
+        assert_eq!(sizes(&queue.take(4, |_| true).0), [1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_keep_arriving_share_a_batch() {
+        let (submitter, mut queue) = channel("test", LIMITS);
+        let arrive = async {
+            for number in 1..=3 {
+                submitter.jobs.try_send(job(number, number)).unwrap();
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::join!(biased; queue.gather(), arrive);
+        assert_eq!(sizes(&queue.take(4, |_| true).0), [1, 2, 3]);
+    }
+}
