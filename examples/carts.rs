@@ -1,0 +1,106 @@
+//! Shopping carts: read from memory, written to PostgreSQL, fenced by the table `shard_epoch`.
+//!
+//! Usage: `carts MANAGERS ADDRESS DATABASE_URL`. Then `PUT /carts/alice/milk` and `GET /carts/alice`.
+
+use axum::extract::{Path, State};
+use axum::routing::{get, put};
+use axum::{Json, Router, http::StatusCode, response::Result};
+use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
+use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Mutex;
+
+const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
+    CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
+    CREATE TABLE IF NOT EXISTS cart_item (id bigserial, shard bigint, epoch bigint, writer text, cart text, item text,
+        PRIMARY KEY (shard, cart, item))";
+const CLAIM: &str = "INSERT INTO shard_epoch AS old VALUES ($1, $2, $3) ON CONFLICT (shard)
+    DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+const ADD: &str =
+    "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine FROM shard_epoch WHERE shard = $1 FOR SHARE),
+    added AS (INSERT INTO cart_item (shard, epoch, writer, cart, item)
+        SELECT $1, $2, $3, $4, $5 FROM owner WHERE mine ON CONFLICT DO NOTHING)
+    SELECT epoch, mine FROM owner";
+/// How long a call waits for a shard that is moving.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
+fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
+    sqlx::query(sql).bind(i64::from(lease.shard())).bind(lease.epoch().cast_signed()).bind(lease.writer().to_owned())
+}
+
+struct Carts(PgPool);
+
+impl Handler for Carts {
+    type State = Mutex<HashMap<String, BTreeSet<String>>>;
+
+    async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
+        // Claim before loading: from here on the database refuses every earlier owner.
+        if query(CLAIM, lease).execute(&self.0).await?.rows_affected() == 0 {
+            let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.0).await?;
+            return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
+        }
+        let mut carts = HashMap::<String, BTreeSet<String>>::new();
+        for row in query("SELECT cart, item FROM cart_item WHERE shard = $1", lease).fetch_all(&self.0).await? {
+            carts.entry(row.get("cart")).or_default().insert(row.get("item"));
+        }
+        println!("loaded {lease}");
+        Ok(Mutex::new(carts))
+    }
+
+    async fn on_revoked(&self, lease: &Lease, _: Self::State) {
+        println!("handed over {lease}");
+    }
+
+    async fn on_lost(&self, lease: &Lease, why: Lost) {
+        println!("lost {lease}: {why}");
+    }
+}
+
+async fn show(State(shards): State<Shards<Carts>>, Path(cart): Path<String>) -> Result<Json<BTreeSet<String>>> {
+    let carts = shards.enter_within(&cart, PATIENCE).await?; // 421 with the owner, or 503
+    Ok(Json(carts.lock().await.get(&cart).cloned().unwrap_or_default()))
+}
+
+/// Adding twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
+async fn add(State(shards): State<Shards<Carts>>, Path((cart, item)): Path<(String, String)>) -> Result<String> {
+    let carts = shards.enter_within(&cart, PATIENCE).await?; // a hand-over waits until this is dropped
+    let lease = carts.lease();
+    let write = query(ADD, lease).bind(&cart).bind(&item).fetch_one(&shards.handler().0);
+    let owner = lease.write(write).await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    if !owner.get::<bool, _>("mine") {
+        lease.fenced(owner.get::<i64, _>("epoch").cast_unsigned());
+        return Err((StatusCode::SERVICE_UNAVAILABLE, "the cart has a new owner; try again\n").into());
+    }
+    carts.lock().await.entry(cart).or_default().insert(item);
+    Ok(format!("stored in {lease}\n"))
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, managers, address, database] = &arguments[..] else {
+        return Err("usage: carts MANAGERS ADDRESS DATABASE_URL".into());
+    };
+    let pool = PgPool::connect(database).await?;
+    sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+    let listener = tokio::net::TcpListener::bind(address).await?;
+    let identity = std::env::temp_dir().join(format!("carts-{address}.identity"));
+    let shards = leasehold_shards::join(managers).address(address).identity_file(identity).start(Carts(pool)).await?;
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let stop = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
+    };
+    let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
+    let (close, closed) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, routes.with_state(shards.clone()));
+    let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
+
+    shards.run_until(stop).await?; // hands every shard over while the server still answers
+    tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
+    drop(close);
+    Ok(tokio::time::timeout(PATIENCE, server).await???)
+}

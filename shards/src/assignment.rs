@@ -1,0 +1,135 @@
+//! The life of one assignment: load, serve, then hand over or lose.
+//!
+//! `serve` runs the service's code on the service's runtime. `supervise` runs on the lease thread and keeps the time.
+
+use crate::host::Host;
+use crate::{Handler, Lease, Lost, Over, Refusal, isolate};
+use futures::future::{AbortHandle, abortable, join, maybe_done};
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tracing::Instrument;
+
+/// The least time that `on_lost` gets before the shard is released, even when the grace is used up.
+const LOST_NOTICE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Assignment {
+    pub(crate) lease: Lease,
+    /// Whether `on_assigned` was called. The call and a loss race to set it, so `on_lost` never comes alone.
+    begun: OnceLock<bool>,
+    /// Set when the shard may be released.
+    pub(crate) finished: SetOnce<Finish>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Finish {
+    /// Every call and callback has ended.
+    Clean,
+    /// A call or a callback may still run, and write under this epoch.
+    Overran,
+}
+
+impl Assignment {
+    pub(crate) fn new(lease: Lease) -> Self {
+        Self { lease, begun: OnceLock::new(), finished: SetOnce::new() }
+    }
+
+    /// Runs the assignment to its end (E1, E2).
+    pub(crate) async fn supervise<H: Handler>(self: Arc<Self>, host: Arc<Host<H>>) {
+        let lease = &self.lease;
+        let (serving, abort) = self.spawn_serving(&host);
+        let mut serving = pin!(maybe_done(serving));
+        tokio::select! {
+            biased;
+            () = &mut serving => {}
+            _ = lease.over() => {}
+            () = async { sleep_until(*lease.0.revoked.wait().await).await } => {
+                lease.end(Over::Lost(Lost::GraceOver));
+            }
+        }
+        let over = lease.over().await;
+        let grace_over = over == Over::Lost(Lost::GraceOver);
+        if grace_over {
+            tracing::warn!("a call or a callback outlasted the grace; the shard is released anyway");
+            abort.abort();
+        }
+        let now = Instant::now();
+        let until = lease.0.revoked.get().map_or(now + host.grace, |until| *until).max(now + LOST_NOTICE);
+        let ended = timeout_at(until, join(serving, self.announce(&host, over))).await.is_ok();
+        abort.abort();
+        self.finished.set(if ended && !grace_over { Finish::Clean } else { Finish::Overran }).ok();
+    }
+
+    /// Starts `serve`. When the returned future is ready, the lease is over.
+    fn spawn_serving<H: Handler>(self: &Arc<Self>, host: &Arc<Host<H>>) -> (impl Future<Output = ()>, AbortHandle) {
+        let (serving, abort) = abortable(Arc::clone(self).serve(Arc::clone(host)).in_current_span());
+        let serving = isolate::spawn(&host.runtime, serving);
+        let lease = &self.lease;
+        let ended = async move {
+            let over = match serving.await {
+                Ok(Ok(Ok(()))) => Over::HandedOver,
+                Ok(Ok(Err(over))) => over,
+                Err(error) if error.is_panic() => {
+                    tracing::error!(%error, "a callback panicked");
+                    if lease.admits() {
+                        let refusal = Refusal::elsewhere(format_args!("on_assigned failed: {error}"));
+                        host.member.refuse(lease.0.shard, lease.0.epoch, refusal);
+                    }
+                    Over::Lost(Lost::Panicked)
+                }
+                // Aborted after the lease was over, or the service's runtime has shut down.
+                Ok(Err(_)) | Err(_) => Over::Lost(Lost::LeaseEnded),
+            };
+            lease.end(over);
+        };
+        (ended, abort)
+    }
+
+    /// Loads the state, lends it to callers, and hands it to `on_revoked`. Returns only after the last call has ended.
+    async fn serve<H: Handler>(self: Arc<Self>, host: Arc<Host<H>>) -> Result<(), Over> {
+        let lease = &self.lease;
+        let load = async {
+            if !*self.begun.get_or_init(|| true) {
+                return Err(lease.over().await);
+            }
+            host.handler.on_assigned(lease).await.map_err(Over::Refused)
+        };
+        let state = tokio::select! {
+            biased;
+            _ = lease.0.revoked.wait() => return Err(Over::Lost(Lost::MovedWhileLoading)),
+            loaded = lease.guard(load) => loaded??,
+        };
+        let count = host.member.fence.shard_count().expect("the shard count is known before a shard is assigned");
+        let (loan, returned) = host.slots.lend(count, lease, state);
+        host.member.accept(lease.0.shard, lease.0.epoch);
+        tokio::select! {
+            _ = lease.0.revoked.wait() => {}
+            _ = lease.over() => {}
+        }
+        drop(loan);
+        let state = returned.await.expect("the last entry returns the state");
+        // What is lost is not flushed, and a flush that outlasted the lease is no hand-over.
+        lease.guard(async {}).await?;
+        host.handler.on_revoked(lease, state).await;
+        lease.guard(async {}).await
+    }
+
+    /// Tells the manager of a refusal, or the service of a loss.
+    async fn announce<H: Handler>(&self, host: &Arc<Host<H>>, over: Over) {
+        let lease = self.lease.clone();
+        match over {
+            Over::Refused(refusal) => host.member.refuse(lease.0.shard, lease.0.epoch, refusal),
+            Over::Lost(why) if *self.begun.get_or_init(|| false) => {
+                tracing::debug!(%why, "shard lost");
+                let service = Arc::clone(host);
+                let on_lost = async move { service.handler.on_lost(&lease, why).await };
+                if let Err(error) = isolate::spawn(&host.runtime, on_lost.in_current_span()).await {
+                    tracing::error!(%error, "on_lost did not finish");
+                }
+            }
+            Over::HandedOver | Over::Lost(_) => {}
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The options for joining a cluster.
+
+use crate::holder::LeaseThread;
+use crate::host::Host;
+use crate::identity_file::IdentityFile;
+use crate::member::Member;
+use crate::{Error, Handler, Shards};
+use leasehold_actors::clock::{HolderClock, SharedClock};
+use leasehold_model::fence::FenceKeeper;
+use leasehold_model::holder::{Identity, Settings};
+use leasehold_model::lease::Allowance;
+use leasehold_model::message::Weight;
+use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ShardCount};
+use leasehold_rpc::channel::Dialer;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+
+/// Begins to join the cluster of `managers`: their gRPC addresses as `host:port`, separated by commas.
+pub fn join(managers: impl Display) -> Builder {
+    Builder {
+        managers: managers.to_string(),
+        address: None,
+        name: None,
+        cluster: "leasehold".to_owned(),
+        zone: None,
+        weight: Weight::default().get(),
+        shard_count: None,
+        grace: DEFAULT_GRACE,
+        join_timeout: Duration::from_secs(60),
+        call_timeout: Duration::from_secs(1),
+        allowance_ppm: Allowance::default().as_ppm(),
+        identity_file: None,
+    }
+}
+
+/// The options of [`join`]. Set at least [`address`](Self::address) or [`name`](Self::name).
+///
+/// [`start`](Self::start) checks the values. The manager sets the length of the lease.
+#[derive(Debug, Clone)]
+#[must_use = "nothing happens until `start` is awaited"]
+pub struct Builder {
+    managers: String,
+    address: Option<String>,
+    name: Option<String>,
+    cluster: String,
+    zone: Option<String>,
+    weight: u32,
+    shard_count: Option<u32>,
+    grace: Duration,
+    join_timeout: Duration,
+    call_timeout: Duration,
+    allowance_ppm: u32,
+    identity_file: Option<PathBuf>,
+}
+
+impl Builder {
+    /// The `host:port` at which callers reach this process. The library opens no port, and managers never dial it.
+    ///
+    /// A process without callers may leave it out, and is then listed at `NAME.invalid:1`.
+    pub fn address(self, address: impl Display) -> Self {
+        Self { address: Some(address.to_string()), ..self }
+    }
+
+    /// A name that is unique in the cluster and survives restarts: 1 to 128 letters, digits, `.`, `_` or `-`.
+    /// Default: the address, as in `10.0.0.7-8080`.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// The manager's `cluster.name`. Default: `leasehold`.
+    pub fn cluster(self, cluster: impl Into<String>) -> Self {
+        Self { cluster: cluster.into(), ..self }
+    }
+
+    /// This process's failure domain. Default: none.
+    pub fn zone(self, zone: impl Into<String>) -> Self {
+        Self { zone: Some(zone.into()), ..self }
+    }
+
+    /// This process's share of the shards relative to the others, 1 to 1000. Default: 100.
+    pub fn weight(self, weight: u32) -> Self {
+        Self { weight, ..self }
+    }
+
+    /// Refuses to join a cluster with another number of shards. Set it if your data is stored by shard. Default: any.
+    pub fn shard_count(self, count: u32) -> Self {
+        Self { shard_count: Some(count), ..self }
+    }
+
+    /// How long a hand-over waits for running calls and `on_revoked` together, 1 ms to 1 h. Default: 10 s.
+    pub fn grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
+
+    /// How long [`start`](Self::start) tries to reach a manager, 1 ms to 1 h. Default: 60 s.
+    pub fn join_timeout(self, join_timeout: Duration) -> Self {
+        Self { join_timeout, ..self }
+    }
+
+    /// How long one call to a manager may take, 1 ms to 1 h. A renewal gets at least a sixth of the lease. Default: 1 s.
+    pub fn call_timeout(self, call_timeout: Duration) -> Self {
+        Self { call_timeout, ..self }
+    }
+
+    /// How much slower than the manager's this machine's clock may run, 0 to 100,000 parts per million. Default: 1000.
+    pub fn clock_allowance_ppm(self, allowance_ppm: u32) -> Self {
+        Self { allowance_ppm, ..self }
+    }
+
+    /// A file on a local disk that the process creates and locks. After a crash, the next process on this machine
+    /// uses it to free the shards at once. Default: none, so the shards wait for the old lease to end.
+    pub fn identity_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { identity_file: Some(path.into()), ..self }
+    }
+
+    /// Registers with a manager and returns once the lease is live. Shards arrive in the background.
+    ///
+    /// # Errors
+    /// An option is wrong, the identity file cannot be used, the manager refuses, or none answers in time.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with timers.
+    pub async fn start<H: Handler>(self, handler: H) -> Result<Shards<H>, Error> {
+        let thread = self.prepare(handler, Dialer::tcp(), Arc::new(HolderClock)).await?;
+        let host = Arc::clone(&thread.host);
+        thread.spawn()?;
+        Shards::joined(host).await
+    }
+
+    pub(crate) async fn prepare<H: Handler>(
+        self,
+        handler: H,
+        dialer: Dialer,
+        clock: SharedClock,
+    ) -> Result<LeaseThread<H>, Error> {
+        let managers = self.manager_addresses().map_err(Error::invalid)?;
+        let identity = self.identity().map_err(Error::invalid)?;
+        let settings = self.settings().map_err(Error::invalid)?;
+        let identity_file = match &self.identity_file {
+            Some(path) => Some(Arc::new(IdentityFile::lock(path).await?)),
+            None => None,
+        };
+        let keeper = FenceKeeper::new();
+        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock), self.grace);
+        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
+    }
+
+    fn manager_addresses(&self) -> Result<Vec<Address>, InvalidValue> {
+        let invalid = |text| InvalidValue::new("managers", text, "host:port without a scheme, separated by commas");
+        self.managers.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
+    }
+
+    pub(crate) fn identity(&self) -> Result<Identity, InvalidValue> {
+        let name = self.name.as_deref().map(ExecutorName::new).transpose()?;
+        let address = match (&self.address, &name) {
+            (Some(address), _) if address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified()) => {
+                return Err(InvalidValue::new("address", address, "a host:port that callers can dial"));
+            }
+            (Some(address), _) => Address::new(address)?,
+            (None, Some(name)) => Address::new(format!("{name}.invalid:1"))?,
+            (None, None) => {
+                return Err(InvalidValue::new("address", "", "host:port, or a name if there are no callers"));
+            }
+        };
+        let from_address = || ExecutorName::new(address.as_str().replace(['[', ']'], "").replace(':', "-"));
+        Ok(Identity {
+            cluster: ClusterName::new(&self.cluster)?,
+            name: name.map_or_else(from_address, Ok)?,
+            address,
+            zone: self.zone.clone(),
+            weight: Weight::new(self.weight)?,
+            shard_count: self.shard_count.map(ShardCount::new).transpose()?,
+            oplog_store: None,
+        })
+    }
+
+    fn settings(&self) -> Result<Settings, InvalidValue> {
+        let bounded = |field, span: Duration| {
+            let accepted = (Duration::from_millis(1)..=Duration::from_secs(3600)).contains(&span);
+            if accepted { Ok(span) } else { Err(InvalidValue::new(field, format!("{span:?}"), "1 ms to 1 h")) }
+        };
+        Ok(Settings {
+            handoff_grace: bounded("grace", self.grace)?,
+            call_deadline_floor: bounded("call_timeout", self.call_timeout)?,
+            registration_patience: bounded("join_timeout", self.join_timeout)?,
+            allowance: Allowance::from_ppm(self.allowance_ppm)
+                .map_err(|error| InvalidValue { field: "clock_allowance_ppm".to_owned(), ..error })?,
+            managers: self.managers.clone(),
+        })
+    }
+}

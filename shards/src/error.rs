@@ -1,0 +1,47 @@
+//! Why a process could not join, or could not stay.
+
+use leasehold_model::InvalidValue;
+use leasehold_model::holder::Exit;
+use std::path::PathBuf;
+
+/// Why a process could not join the cluster, or could not stay in it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// An option of the [`Builder`](crate::Builder) is wrong. The text names it.
+    #[error("{0}")]
+    InvalidOption(String),
+    /// The identity file cannot be used.
+    #[error("identity_file {}: {why}", path.display())]
+    IdentityFile {
+        /// The file.
+        path: PathBuf,
+        /// What went wrong.
+        why: String,
+    },
+    /// No manager accepted the registration in time. Trying again may help.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The manager refused for good: another cluster, a wrong token, or a newer process with the same name.
+    #[error("{0}")]
+    Rejected(String),
+    /// The lease thread could not start, or stopped without handing over.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Error {
+    pub(crate) fn invalid(value: InvalidValue) -> Self {
+        Self::InvalidOption(value.to_string())
+    }
+
+    /// Translates the exit code that an executor process would end with.
+    pub(crate) fn check(Exit { code, why }: Exit) -> Result<(), Self> {
+        match code {
+            0 => Ok(()),
+            69 => Err(Self::Unreachable(why)),
+            77 | 78 => Err(Self::Rejected(why)),
+            _ => Err(Self::Failed(why)),
+        }
+    }
+}

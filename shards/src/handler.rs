@@ -1,0 +1,110 @@
+//! The callbacks that a service implements.
+
+use crate::Lease;
+use std::fmt;
+
+/// What your service does when a shard comes or goes. Implement the callbacks as `async fn`.
+///
+/// Each assignment starts with [`on_assigned`](Self::on_assigned). Unless you refuse the shard, it ends either when
+/// [`on_revoked`](Self::on_revoked) returns or with one call of [`on_lost`](Self::on_lost).
+///
+/// Callbacks of different shards run concurrently. They are polled on the blocking pool of the runtime that called
+/// [`start`](crate::Builder::start), so one that blocks, hangs or panics affects only its own shard.
+pub trait Handler: Send + Sync + 'static {
+    /// What you keep in memory for one shard. A later assignment never sees it.
+    type State: Send + Sync + 'static;
+
+    /// The shard is yours: record the epoch in your storage, then load the state. Calls are admitted once this returns.
+    ///
+    /// It may take longer than a lease. The future is dropped if the shard moves or is lost meanwhile.
+    ///
+    /// # Errors
+    /// A [`Refusal`] gives the shard back. `?` turns any error into one.
+    fn on_assigned(&self, lease: &Lease) -> impl Future<Output = Result<Self::State, Refusal>> + Send;
+
+    /// The shard is about to move: flush the state. The shard is still yours and no call is running.
+    ///
+    /// The next owner starts when this returns. The future is dropped when the [grace](crate::Builder::grace) ends.
+    fn on_revoked(&self, lease: &Lease, state: Self::State) -> impl Future<Output = ()> + Send {
+        let _ = lease;
+        async move { drop(state) }
+    }
+
+    /// The shard is gone and may have another owner already: stop its work, and do not flush.
+    ///
+    /// It is called at once, even while calls or the other two callbacks are still running.
+    fn on_lost(&self, lease: &Lease, why: Lost) -> impl Future<Output = ()> + Send;
+
+    /// How many things (tenants, rooms, devices) a shard has in memory. Sampled every second.
+    ///
+    /// `shard-manager status` shows the sum for each process as its agents. Placement does not use it.
+    fn load(&self, state: &Self::State) -> u32 {
+        let _ = state;
+        0
+    }
+}
+
+/// Why a shard went without an orderly hand-over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lost {
+    /// The lease was not renewed in time, or the manager ended it.
+    #[error("the lease ended")]
+    LeaseEnded,
+    /// Running calls and `on_revoked` together took longer than the grace.
+    #[error("the hand-over took longer than the grace")]
+    GraceOver,
+    /// The shard moved before `on_assigned` returned.
+    #[error("the shard moved while it was loading")]
+    MovedWhileLoading,
+    /// The manager assigned the shard again under another epoch.
+    #[error("the shard has a new epoch")]
+    EpochChanged,
+    /// You called [`Lease::fenced`].
+    #[error("storage has recorded another owner")]
+    Fenced,
+    /// `on_assigned` or `on_revoked` panicked.
+    #[error("a callback panicked")]
+    Panicked,
+}
+
+/// Why [`Handler::on_assigned`] does not take a shard. Any error converts into [`Refusal::elsewhere`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal(pub(crate) Objection);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Objection {
+    Elsewhere(String),
+    Fenced(u64),
+}
+
+impl Refusal {
+    /// This process cannot serve the shard. The manager offers it to others, and `shard-manager explain` quotes `why`.
+    #[must_use]
+    pub fn elsewhere(why: impl fmt::Display) -> Self {
+        Self(Objection::Elsewhere(why.to_string()))
+    }
+
+    /// Storage has recorded the epoch `recorded` for another writer. The manager assigns the shard again above it.
+    ///
+    /// This is how a cluster recovers after the manager's store was wiped or restored from a backup.
+    #[must_use]
+    pub const fn fenced(recorded: u64) -> Self {
+        Self(Objection::Fenced(recorded))
+    }
+}
+
+impl<E: std::error::Error> From<E> for Refusal {
+    fn from(error: E) -> Self {
+        Self::elsewhere(error)
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Objection::Elsewhere(why) => f.write_str(why),
+            Objection::Fenced(recorded) => write!(f, "storage has recorded epoch {recorded} for another writer"),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The lease thread: it runs the `LeaseHolder` actor and connects it to the service's [`Host`].
+
+use crate::assignment::Finish;
+use crate::handler::Objection;
+use crate::host::Host;
+use crate::identity_file::IdentityFile;
+use crate::member::Member;
+use crate::{Error, Handler, Lost, Refusal, isolate, lock, routing};
+use actix::Addr;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use leasehold_actors::backoff::Backoff;
+use leasehold_actors::holder::host::{HostWork, ShardHost};
+use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Shutdown};
+use leasehold_actors::holder::lease_metrics::LeaseMetrics;
+use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Sweep};
+use leasehold_actors::lease_key::fresh_follower;
+use leasehold_model::fence::FenceKeeper;
+use leasehold_model::holder::{HostEvent, Loss, Settings};
+use leasehold_model::message::{Condition, Deregistration};
+use leasehold_model::refusal::Class;
+use leasehold_model::{Address, CallError, ShardEpoch, ShardId, Tick};
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::managers::Managers;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep, timeout};
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// The most shards that one message reports as released.
+const CLEARED_BATCH: usize = 1024;
+
+/// Everything that the lease thread owns.
+pub(crate) struct LeaseThread<H: Handler> {
+    pub(crate) host: Arc<Host<H>>,
+    pub(crate) keeper: FenceKeeper,
+    pub(crate) settings: Settings,
+    pub(crate) dialer: Dialer,
+    pub(crate) managers: Vec<Address>,
+    pub(crate) identity_file: Option<Arc<IdentityFile>>,
+}
+
+impl<H: Handler> LeaseThread<H> {
+    pub(crate) fn spawn(self) -> Result<(), Error> {
+        let failed = |error| Error::Failed(format!("cannot start the lease thread: {error}"));
+        let thread = std::thread::Builder::new().name("lease-holder".to_owned()).spawn(move || {
+            match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => LocalSet::new().block_on(&runtime, self.run()),
+                Err(error) => drop(self.host.member.left.set(Err(failed(error)))),
+            }
+        });
+        thread.map(drop).map_err(failed)
+    }
+
+    /// Holds the lease until the process leaves, and follows the routing table until the last handle is dropped.
+    pub(crate) async fn run(self) {
+        let stopped = Stopped(Arc::clone(&self.host));
+        let (member, managers) = (&stopped.0.member, self.dial());
+        let membership = async {
+            member.left.set(self.hold().await).ok();
+            member.dropped.wait().await;
+        };
+        tokio::select! {
+            () = membership => {}
+            never = routing::follow(member, managers) => match never {},
+        }
+    }
+
+    fn dial(&self) -> Managers {
+        Managers::dial(self.dialer.clone(), &self.managers)
+    }
+
+    async fn hold(self) -> Result<(), Error> {
+        if let Some(predecessor) = self.identity_file.as_ref().and_then(|file| file.predecessor.as_ref()) {
+            tokio::select! {
+                result = self.deregister(predecessor) => result?,
+                _ = self.host.member.leaving.wait() => return Ok(()),
+            }
+        }
+        let managers = Arc::new(self.dial().without_deadline());
+        // The file stays locked until this function returns, after the last callback.
+        let Self { host, keeper, settings, identity_file, .. } = self;
+        let (member, address, file) =
+            (&host.member, Arc::new(OnceLock::new()), identity_file.as_ref().map(Arc::downgrade));
+        let mint = move || {
+            let life = fresh_follower();
+            if let Some(file) = file.as_ref().and_then(std::sync::Weak::upgrade) {
+                file.record(&life);
+            }
+            life
+        };
+        let parts = HolderParts {
+            settings,
+            identity: member.identity.clone(),
+            mint: Box::new(mint),
+            seed: rand::random(),
+            keeper,
+            clock: Arc::clone(&member.clock),
+            current: member.life.clone(),
+            host: Box::new(Link { host: Arc::clone(&host), holder: Arc::clone(&address) }),
+            metrics: LeaseMetrics::register(
+                &mut lock(&member.metrics),
+                member.fence.clone(),
+                Arc::clone(&member.clock),
+            ),
+        };
+        let (holder, mut exit) = LeaseHolder::new(parts, managers);
+        let holder = address.get_or_init(|| holder.launch());
+        let stop = async {
+            tokio::select! {
+                _ = member.leaving.wait() => {}
+                // Sampling ends early only if the service's runtime has shut down. Then no callback can run.
+                _ = isolate::spawn(&host.runtime, sample(Arc::clone(&host))) => {}
+            }
+            holder.do_send(Shutdown);
+        };
+        let exit = tokio::select! {
+            exit = exit.ended() => exit,
+            (never, ()) = futures::future::join(forward(member, holder), stop) => match never {},
+        };
+        host.lose_all();
+        host.finish_all().await;
+        Error::check(exit)
+    }
+
+    /// Gives back what the process before this one held.
+    async fn deregister(&self, predecessor: &Deregistration) -> Result<(), Error> {
+        let Settings { registration_patience: patience, call_deadline_floor, managers: tried, .. } = &self.settings;
+        let (managers, began) = (self.dial().deadline(*call_deadline_floor), Instant::now());
+        let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+        loop {
+            match managers.deregister(predecessor.clone()).await {
+                Ok(()) => return Ok(()),
+                // Usually it is gone already. If the refusal concerns this process too, the registration will say so.
+                Err(CallError::Refused(refusal)) if refusal.class() != Class::Retry => {
+                    tracing::debug!(executor = %predecessor.executor, %refusal, "the predecessor was not deregistered");
+                    return Ok(());
+                }
+                Err(error) if began.elapsed() >= *patience => {
+                    return Err(Error::Unreachable(format!(
+                        "no manager at {tried} answered within {patience:?}: {error}"
+                    )));
+                }
+                Err(_) => sleep(backoff.next(rand::random())).await,
+            }
+        }
+    }
+}
+
+/// Ends every lease and wakes `run_until` if the thread stops in any unplanned way.
+struct Stopped<H: Handler>(Arc<Host<H>>);
+
+impl<H: Handler> Drop for Stopped<H> {
+    fn drop(&mut self) {
+        self.0.lose_all();
+        self.0.member.left.set(Err(Error::Failed("the lease thread stopped; every shard is lost".to_owned()))).ok();
+    }
+}
+
+async fn sample<H: Handler>(host: Arc<Host<H>>) {
+    while timeout(SAMPLE_EVERY, host.member.left.wait()).await.is_err() {
+        host.sample();
+    }
+}
+
+/// Passes what the service says on to the lease holder. `do_send` loses a message only if the holder has ended.
+async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
+    let mut unfit = member.unfit.subscribe();
+    loop {
+        tokio::select! {
+            Ok(()) = unfit.changed() => {
+                holder.do_send(FromHost(unfit.borrow_and_update().clone().map_or(HostEvent::Fit, HostEvent::Unfit)));
+            }
+            answers = member.answers() => {
+                for ((shard, epoch), answer) in answers {
+                    send_answer(holder, shard, epoch, answer);
+                }
+            }
+        }
+    }
+}
+
+fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, answer: Result<(), Refusal>) {
+    match answer {
+        Ok(()) => holder.do_send(FromHost(HostEvent::Accepted { shard, epoch })),
+        Err(Refusal(Objection::Fenced(recorded))) if recorded <= ShardEpoch::GREATEST_FLOOR.get() => {
+            let recorded = ShardEpoch::new(recorded.max(epoch.get())).ok();
+            holder.do_send(Fenced { shard, held: epoch, recorded });
+        }
+        // This includes an epoch too high for the manager to exceed, so that an operator sees it.
+        Err(refusal) => holder.do_send(FromHost(HostEvent::Refused { shard, epoch, reason: refusal.to_string() })),
+    }
+}
+
+/// The service as the lease holder sees it.
+struct Link<H: Handler> {
+    host: Arc<Host<H>>,
+    holder: Arc<OnceLock<Addr<LeaseHolder>>>,
+}
+
+impl<H: Handler> ShardHost for Link<H> {
+    fn recover(&self, Recover { shards }: Recover) -> HostWork {
+        for (shard, epoch) in shards {
+            self.host.assign(shard, epoch);
+        }
+        Box::pin(async { Ok(()) })
+    }
+
+    fn lost(&self, shards: &[(ShardId, ShardEpoch)], why: Loss) {
+        let why = if why == Loss::EpochChanged { Lost::EpochChanged } else { Lost::LeaseEnded };
+        for (shard, _) in shards {
+            self.host.lose(*shard, why);
+        }
+    }
+
+    /// The sweep's own grace is not used: calls cannot be stopped from here, so a lost shard waits for them too (E8).
+    fn sweep(&self, Sweep { id, shards, cleared, .. }: Sweep) -> HostWork {
+        let revoke = |(shard, epoch)| self.host.revoke(shard).map(move |finish| (shard, epoch, finish));
+        let mut finished = shards.into_iter().map(revoke).collect::<FuturesUnordered<_>>().ready_chunks(CLEARED_BATCH);
+        let holder = self.holder.get().expect("the holder was launched").clone();
+        Box::pin(async move {
+            while let Some(batch) = finished.next().await {
+                for &(shard, epoch, _) in batch.iter().filter(|(_, _, finish)| *finish == Finish::Overran) {
+                    holder.do_send(FromHost(HostEvent::Abandoned { shard, epoch }));
+                }
+                // Awaited, so that the end of the sweep cannot overtake the messages above.
+                let shards = batch.into_iter().map(|(shard, _, _)| shard).collect();
+                if cleared.send(Cleared { id, shards }).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn condition(&self, now: Tick) -> Condition {
+        self.host.member.condition(now)
+    }
+
+    fn is_alive(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,105 @@
+//! The assignments of one process. The lease holder drives them, or the testkit does.
+
+use crate::assignment::{Assignment, Finish};
+use crate::member::Member;
+use crate::slots::Slots;
+use crate::{Entry, Handler, Lease, Lost, Over, lock};
+use leasehold_model::{ShardCount, ShardEpoch, ShardId};
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+pub(crate) struct Host<H: Handler> {
+    pub(crate) handler: H,
+    pub(crate) member: Arc<Member>,
+    pub(crate) slots: Slots<H::State>,
+    /// The service's runtime.
+    pub(crate) runtime: Handle,
+    pub(crate) grace: Duration,
+    /// The latest assignment of each shard, finished or not.
+    assignments: Mutex<BTreeMap<ShardId, Arc<Assignment>>>,
+}
+
+impl<H: Handler> Host<H> {
+    /// A host whose callbacks run on the current runtime.
+    pub(crate) fn new(handler: H, member: Member, grace: Duration) -> Arc<Self> {
+        let (member, runtime) = (Arc::new(member), Handle::current());
+        Arc::new(Self { handler, member, slots: Slots::new(), runtime, grace, assignments: Mutex::default() })
+    }
+
+    pub(crate) fn assignment(&self, shard: ShardId) -> Option<Arc<Assignment>> {
+        lock(&self.assignments).get(&shard).cloned()
+    }
+
+    /// Starts an assignment. The shard's previous one must have finished.
+    pub(crate) fn assign(self: &Arc<Self>, shard: ShardId, epoch: ShardEpoch) {
+        let assignment = Arc::new(Assignment::new(Lease::new(Arc::clone(&self.member), shard, epoch)));
+        lock(&self.assignments).insert(shard, Arc::clone(&assignment));
+        let span = tracing::warn_span!("assignment", executor = %self.member.identity.name, shard = shard.0, epoch = epoch.get());
+        tokio::spawn(assignment.supervise(Arc::clone(self)).instrument(span));
+    }
+
+    /// Begins a hand-over at once, unless the shard is lost. The future is ready when the shard may be released.
+    pub(crate) fn revoke(&self, shard: ShardId) -> impl Future<Output = Finish> + use<H> {
+        let assignment = self.assignment(shard);
+        if let Some(assignment) = &assignment {
+            // Asking again does not extend the grace.
+            assignment.lease.0.revoked.set(Instant::now() + self.grace).ok();
+        }
+        async move {
+            match assignment {
+                Some(assignment) => *assignment.finished.wait().await,
+                None => Finish::Clean,
+            }
+        }
+    }
+
+    pub(crate) fn lose(&self, shard: ShardId, why: Lost) {
+        if let Some(assignment) = self.assignment(shard) {
+            assignment.lease.end(Over::Lost(why));
+        }
+    }
+
+    /// The process's lease has ended: every shard is lost, including those being handed over.
+    pub(crate) fn lose_all(&self) {
+        for assignment in lock(&self.assignments).values() {
+            assignment.lease.end(Over::Lost(Lost::LeaseEnded));
+        }
+    }
+
+    /// Hands over whatever is not lost, and waits until every assignment has finished.
+    pub(crate) async fn finish_all(&self) {
+        let shards: Vec<_> = lock(&self.assignments).keys().copied().collect();
+        futures::future::join_all(shards.into_iter().map(|shard| self.revoke(shard))).await;
+    }
+
+    /// An entry, if the lease is live and the shard is loaded.
+    pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<H::State>> {
+        let admitted = self.member.fence.admit(self.member.clock.now(), shard).ok()?;
+        self.slots.enter(shard).filter(|entry| entry.lease().0.epoch == admitted.epoch)
+    }
+
+    /// An entry of each loaded shard, one at a time.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<H::State>> {
+        self.member.fence.shard_count().into_iter().flat_map(ShardCount::shards).filter_map(|shard| self.enter(shard))
+    }
+
+    /// Counts load and running calls for the next renewal. Runs the service's code.
+    pub(crate) fn sample(&self) {
+        let (mut load, mut calls) = (0_u32, 0);
+        for entry in self.entries() {
+            calls += Entry::others(&entry);
+            match catch_unwind(AssertUnwindSafe(|| self.handler.load(&entry))) {
+                Ok(more) => load = load.saturating_add(more),
+                Err(_) => tracing::error!(shard = entry.lease().shard(), "Handler::load panicked"),
+            }
+        }
+        self.member.load.store(load, Ordering::Relaxed);
+        self.member.calls.store(u32::try_from(calls).unwrap_or(u32::MAX), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs the service's code where it can delay neither the lease nor other shards (E7).
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::task::{JoinError, spawn_blocking};
+
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+/// Spawns `work` on `runtime`, with each poll on the blocking pool. It takes a thread only while it is being polled.
+///
+/// The result is an error if `work` panicked or the runtime shut down. Dropping the returned future does not stop `work`.
+pub(crate) fn spawn<F>(runtime: &Handle, work: F) -> impl Future<Output = Result<F::Output, JoinError>> + use<F>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let mut work = Box::pin(work);
+    let task = runtime.spawn(async move {
+        let woken = Arc::new(Woken(Notify::new()));
+        loop {
+            let waker = Waker::from(Arc::clone(&woken));
+            let polled = spawn_blocking(move || match work.as_mut().poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(output) => ControlFlow::Break(output),
+                Poll::Pending => ControlFlow::Continue(work),
+            });
+            match polled.await? {
+                ControlFlow::Break(output) => return Ok(output),
+                ControlFlow::Continue(pending) => work = pending,
+            }
+            woken.0.notified().await;
+        }
+    });
+    async { task.await? }
+}

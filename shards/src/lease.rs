@@ -1,0 +1,170 @@
+//! One assignment of one shard, as the service sees it.
+
+use crate::member::Member;
+use crate::{Lost, Refusal};
+use leasehold_model::{ShardEpoch, ShardId};
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, sleep};
+
+/// How often a guard looks again at a deadline that has passed before the lease thread noticed.
+const RECHECK: Duration = Duration::from_millis(5);
+
+/// The right to serve one shard under one epoch. Once it is over, it stays over.
+///
+/// Clone it into background tasks. A clone does not delay a hand-over; an [`Entry`](crate::Entry) does.
+#[derive(Clone)]
+pub struct Lease(pub(crate) Arc<Terms>);
+
+pub(crate) struct Terms {
+    pub(crate) shard: ShardId,
+    pub(crate) epoch: ShardEpoch,
+    writer: String,
+    member: Arc<Member>,
+    /// When the grace ends. Set when a hand-over begins.
+    pub(crate) revoked: SetOnce<Instant>,
+    pub(crate) over: SetOnce<Over>,
+}
+
+/// How a [`Lease`] ended.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Over {
+    /// `on_revoked` returned in time.
+    #[error("the shard was handed over")]
+    HandedOver,
+    /// `on_assigned` refused the shard.
+    #[error("the shard was refused: {0}")]
+    Refused(Refusal),
+    /// The shard was lost.
+    #[error("the shard was lost: {0}")]
+    Lost(Lost),
+}
+
+/// Why [`Lease::write`] did not succeed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WriteError<E> {
+    /// The lease ended first. A write that had begun may or may not have been applied.
+    #[error(transparent)]
+    Over(Over),
+    /// The write returned this error.
+    #[error(transparent)]
+    Failed(E),
+}
+
+impl Lease {
+    pub(crate) fn new(member: Arc<Member>, shard: ShardId, epoch: ShardEpoch) -> Self {
+        let writer = member.life.read().to_string();
+        Self(Arc::new(Terms { shard, epoch, writer, member, revoked: SetOnce::new(), over: SetOnce::new() }))
+    }
+
+    /// The shard's number, below the cluster's shard count (at most 65,536).
+    #[must_use]
+    pub fn shard(&self) -> u32 {
+        self.0.shard.0
+    }
+
+    /// The fencing token: every new owner gets a higher one. It is in `1..=i64::MAX`, so it fits a signed column.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch.get()
+    }
+
+    /// The UUID of this process's registration. Store it with the epoch: a manager that lost its data repeats epochs.
+    #[must_use]
+    pub fn writer(&self) -> &str {
+        &self.0.writer
+    }
+
+    /// How long the shard stays yours without another renewal. During a hand-over, at most the rest of the grace.
+    #[must_use]
+    pub fn valid_for(&self) -> Duration {
+        // The deadline is read first: one that belongs to a later lease is set only after this one is marked as over.
+        let left = self.0.member.lease_left();
+        if self.0.over.initialized() {
+            return Duration::ZERO;
+        }
+        self.0.revoked.get().map_or(left, |until| left.min(until.saturating_duration_since(Instant::now())))
+    }
+
+    /// Waits until the lease is over.
+    pub async fn over(&self) -> Over {
+        self.0.over.wait().await.clone()
+    }
+
+    /// Runs `work` while the lease is valid. The clock is read before each poll, so work does not resume after a pause
+    /// that outlasted the lease.
+    ///
+    /// # Errors
+    /// The lease ended first, and `work` was dropped.
+    pub async fn guard<T>(&self, work: impl Future<Output = T>) -> Result<T, Over> {
+        let mut work = pin!(work);
+        let guarded = async {
+            loop {
+                let valid = poll_fn(|cx| {
+                    if self.valid_for().is_zero() { Poll::Ready(None) } else { work.as_mut().poll(cx).map(Some) }
+                });
+                match valid.await {
+                    Some(output) => return output,
+                    // The lease thread decides: it either ends the lease or is just applying a renewal.
+                    None => sleep(RECHECK).await,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            over = self.over() => Err(over),
+            output = guarded => Ok(output),
+        }
+    }
+
+    /// Like [`guard`](Self::guard), for a write to your storage. After three failed writes in a row,
+    /// `shard-manager status` names this process, until a write succeeds or none has failed for a minute.
+    ///
+    /// # Errors
+    /// The write failed, or the lease ended first.
+    pub async fn write<T, E>(&self, write: impl Future<Output = Result<T, E>>) -> Result<T, WriteError<E>> {
+        let result = self.guard(write).await.map_err(WriteError::Over)?;
+        self.0.member.count_write(result.is_ok());
+        result.map_err(WriteError::Failed)
+    }
+
+    /// Reports that storage refused a write because it has recorded the epoch `recorded`. The shard is lost at once.
+    /// If the manager still counts this process as the owner, it assigns the shard again above that epoch.
+    pub fn fenced(&self, recorded: u64) {
+        if self.end(Over::Lost(Lost::Fenced)) {
+            self.0.member.refuse(self.0.shard, self.0.epoch, Refusal::fenced(recorded));
+        }
+    }
+
+    /// Ends the lease. Returns `false` if it was over already: the first cause counts.
+    pub(crate) fn end(&self, over: Over) -> bool {
+        self.0.over.set(over).is_ok()
+    }
+
+    /// Whether new calls may start, as far as this assignment knows.
+    pub(crate) fn admits(&self) -> bool {
+        !self.0.revoked.initialized() && !self.0.over.initialized()
+    }
+}
+
+impl fmt::Display for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "shard {} at epoch {}", self.shard(), self.epoch())
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease")
+            .field("shard", &self.shard())
+            .field("epoch", &self.epoch())
+            .field("over", &self.0.over.get())
+            .finish_non_exhaustive()
+    }
+}

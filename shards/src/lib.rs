@@ -1,0 +1,75 @@
+//! Hold shards in your own Rust service.
+//!
+//! A `shard-manager` decides which process owns which shard. This crate joins its cluster, keeps the lease on a thread
+//! of its own, and calls your [`Handler`] when a shard comes or goes. It runs in any tokio program on Linux.
+//!
+//! ```no_run
+//! use leasehold_shards::{Handler, Lease, Lost, Refusal};
+//! use std::sync::atomic::{AtomicU64, Ordering};
+//!
+//! struct Visits;
+//!
+//! impl Handler for Visits {
+//!     type State = AtomicU64;
+//!
+//!     async fn on_assigned(&self, _: &Lease) -> Result<AtomicU64, Refusal> {
+//!         Ok(AtomicU64::new(0))
+//!     }
+//!
+//!     async fn on_lost(&self, lease: &Lease, why: Lost) {
+//!         eprintln!("lost {lease}: {why}");
+//!     }
+//! }
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let shards = leasehold_shards::join("m1:7470,m2:7470").address("10.0.0.7:8080").start(Visits).await?;
+//! match shards.enter("tenant-42") {
+//!     Ok(visits) => println!("{} earlier visits", visits.fetch_add(1, Ordering::Relaxed)),
+//!     Err(not_mine) => println!("ask {:?}", not_mine.owner()),
+//! }
+//! shards.run_until(tokio::signal::ctrl_c()).await?;
+//! # Ok(()) }
+//! ```
+//!
+//! | To | Use |
+//! | --- | --- |
+//! | join a cluster | [`join`], [`Builder`] |
+//! | load, flush and drop a shard's state | [`Handler`] |
+//! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
+//! | fence writes, stop background work | [`Lease`] |
+//! | test a handler without a manager | [`testkit`] |
+//!
+//! A process can be paused between any check and its write. Only your storage can refuse that write: make it check
+//! [`Lease::epoch`], as `docs/fencing-recipes.md` shows.
+
+mod assignment;
+mod builder;
+mod error;
+mod handler;
+mod holder;
+mod host;
+mod identity_file;
+mod isolate;
+mod lease;
+mod member;
+mod not_mine;
+mod routing;
+mod shards;
+mod slots;
+pub mod testkit;
+
+#[cfg(test)]
+mod tests;
+
+pub use builder::{Builder, join};
+pub use error::Error;
+pub use handler::{Handler, Lost, Refusal};
+pub use lease::{Lease, Over, WriteError};
+pub use not_mine::{NotMine, Owner};
+pub use shards::Shards;
+pub use slots::Entry;
+
+/// Locks a mutex whose value stays valid when a thread panics.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,0 +1,143 @@
+//! What the service's threads and the lease thread share. None of it runs the service's code.
+
+use crate::{Error, Refusal, lock};
+use leasehold_actors::clock::SharedClock;
+use leasehold_actors::holder::message::CurrentLife;
+use leasehold_model::fence::Fence;
+use leasehold_model::holder::Identity;
+use leasehold_model::message::{Condition, RoutingTable};
+use leasehold_model::{ExecutorId, ShardEpoch, ShardId, Tick};
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, SetOnce, watch};
+
+/// This many failed writes in a row are reported to the manager.
+const FAILURES_REPORTED: u32 = 3;
+/// Failed writes are forgotten after this long without another.
+const FAILURES_KEPT: Duration = Duration::from_secs(60);
+
+/// This process as a member of the cluster.
+pub(crate) struct Member {
+    pub(crate) identity: Identity,
+    pub(crate) life: CurrentLife,
+    pub(crate) fence: Fence,
+    pub(crate) clock: SharedClock,
+    pub(crate) table: Mutex<Option<Arc<RoutingTable>>>,
+    /// Wakes waiting callers when a shard has loaded or the table has changed.
+    pub(crate) changed: Notify,
+    pub(crate) unfit: watch::Sender<Option<String>>,
+    /// Set when the service asks to leave.
+    pub(crate) leaving: SetOnce<()>,
+    /// Set when the process has left and its callbacks have ended.
+    pub(crate) left: SetOnce<Result<(), Error>>,
+    /// Set when the last `Shards` handle is dropped.
+    pub(crate) dropped: SetOnce<()>,
+    /// The last sum of `Handler::load`.
+    pub(crate) load: AtomicU32,
+    /// The last count of entries.
+    pub(crate) calls: AtomicU32,
+    pub(crate) metrics: Mutex<Registry>,
+    /// Answers that the lease thread has not picked up yet.
+    answers: Mutex<Answers>,
+    answered: Notify,
+    failures: Mutex<Option<Failures>>,
+}
+
+/// Whether the service accepted or refused each assignment.
+type Answers = BTreeMap<(ShardId, ShardEpoch), Result<(), Refusal>>;
+
+/// Writes that failed in a row.
+#[derive(Clone, Copy)]
+struct Failures {
+    first: Tick,
+    last: Tick,
+    count: u32,
+}
+
+impl Failures {
+    fn are_recent(&self, now: Tick) -> bool {
+        now.since(self.last) < FAILURES_KEPT
+    }
+}
+
+impl Member {
+    pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock) -> Self {
+        Self {
+            identity,
+            // The lease holder sets the real id before it assigns anything.
+            life: CurrentLife::new(ExecutorId::from_u128(0)),
+            fence,
+            clock,
+            table: Mutex::default(),
+            changed: Notify::new(),
+            unfit: watch::Sender::new(None),
+            leaving: SetOnce::new(),
+            left: SetOnce::new(),
+            dropped: SetOnce::new(),
+            load: AtomicU32::new(0),
+            calls: AtomicU32::new(0),
+            metrics: Mutex::default(),
+            answers: Mutex::default(),
+            answered: Notify::new(),
+            failures: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn lease_left(&self) -> Duration {
+        self.fence.deadline().since(self.clock.now())
+    }
+
+    pub(crate) fn table(&self) -> Option<Arc<RoutingTable>> {
+        lock(&self.table).clone()
+    }
+
+    pub(crate) fn set_table(&self, table: Arc<RoutingTable>) {
+        *lock(&self.table) = Some(table);
+        self.changed.notify_waiters();
+    }
+
+    /// Announces that a shard has loaded.
+    pub(crate) fn accept(&self, shard: ShardId, epoch: ShardEpoch) {
+        lock(&self.answers).entry((shard, epoch)).or_insert(Ok(()));
+        self.answered.notify_one();
+        self.changed.notify_waiters();
+    }
+
+    /// Queues a refusal for the manager.
+    pub(crate) fn refuse(&self, shard: ShardId, epoch: ShardEpoch, refusal: Refusal) {
+        lock(&self.answers).insert((shard, epoch), Err(refusal));
+        self.answered.notify_one();
+    }
+
+    /// Waits for answers and takes them. Cancel safe.
+    pub(crate) async fn answers(&self) -> Answers {
+        self.answered.notified().await;
+        std::mem::take(&mut lock(&self.answers))
+    }
+
+    pub(crate) fn count_write(&self, succeeded: bool) {
+        let mut failures = lock(&self.failures);
+        *failures = (!succeeded).then(|| {
+            let now = self.clock.now();
+            match failures.filter(|failures| failures.are_recent(now)) {
+                Some(earlier) => Failures { last: now, count: earlier.count.saturating_add(1), ..earlier },
+                None => Failures { first: now, last: now, count: 1 },
+            }
+        });
+    }
+
+    /// What a renewal reports.
+    pub(crate) fn condition(&self, now: Tick) -> Condition {
+        let failing = lock(&self.failures).filter(|it| it.count >= FAILURES_REPORTED && it.are_recent(now));
+        let failing_ms = failing.map_or(0, |failures| now.since(failures.first).as_millis().max(1));
+        Condition {
+            agents: self.load.load(Ordering::Relaxed),
+            running: self.calls.load(Ordering::Relaxed),
+            oplog_failing_ms: u64::try_from(failing_ms).unwrap_or(u64::MAX),
+            ..Condition::default()
+        }
+    }
+}

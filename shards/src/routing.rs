@@ -1,0 +1,41 @@
+//! Keeps a copy of the routing table, for redirects. A stale table costs time and never correctness.
+
+use crate::member::Member;
+use futures::StreamExt;
+use leasehold_actors::backoff::Backoff;
+use leasehold_model::CallError;
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::managers::Managers;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Watches the leader's table. A watch ends with the leadership or the connection, and is then opened again.
+pub(crate) async fn follow(member: &Member, managers: Managers) -> Infallible {
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+    let mut warned = false;
+    loop {
+        let watch = async {
+            let mut tables = managers.watch_routing_table().await?;
+            while let Some(table) = tables.next().await.transpose()? {
+                if table.cluster != member.identity.cluster {
+                    managers.pass_over();
+                    return Err(CallError::Unreachable(format!("a manager of cluster {} answered", table.cluster)));
+                }
+                member.set_table(table);
+                backoff.reset();
+                warned = false;
+            }
+            Ok(())
+        };
+        if let Err(error) = watch.await
+            && !std::mem::replace(&mut warned, true)
+        {
+            tracing::warn!(%error, "cannot watch the routing table; redirects use the last one");
+        }
+        sleep(backoff.next(rand::random())).await;
+    }
+}

@@ -1,0 +1,181 @@
+//! The service's handle to its shards.
+
+use crate::host::Host;
+use crate::member::Member;
+use crate::{Entry, Error, Handler, Lease, NotMine, Owner, lock};
+use leasehold_model::routing::shard_of_key;
+use leasehold_model::{ShardCount, ShardId};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How often `start` looks for the first lease.
+const JOIN_POLL: Duration = Duration::from_millis(2);
+
+/// The shards of this process. Cheap to clone; use it as your web framework's state.
+///
+/// Dropping the last clone starts a hand-over of everything. To wait for it, use [`run_until`](Self::run_until).
+pub struct Shards<H: Handler> {
+    pub(crate) host: Arc<Host<H>>,
+    count: ShardCount,
+    membership: Arc<Membership>,
+}
+
+/// Leaves the cluster when dropped.
+struct Membership(Arc<Member>);
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.0.leaving.set(()).ok();
+        self.0.dropped.set(()).ok();
+    }
+}
+
+impl<H: Handler> Shards<H> {
+    pub(crate) fn new(host: Arc<Host<H>>, count: ShardCount) -> Self {
+        Self { membership: Arc::new(Membership(Arc::clone(&host.member))), host, count }
+    }
+
+    /// Waits for the first lease. The process leaves the cluster if this is cancelled.
+    pub(crate) async fn joined(host: Arc<Host<H>>) -> Result<Self, Error> {
+        let membership = Arc::new(Membership(Arc::clone(&host.member)));
+        loop {
+            if let Some(Err(error)) = host.member.left.get() {
+                return Err(error.clone());
+            }
+            match host.member.fence.shard_count() {
+                Some(count) if !host.member.lease_left().is_zero() => return Ok(Self { host, count, membership }),
+                Some(_) | None => sleep(JOIN_POLL).await,
+            }
+        }
+    }
+
+    /// Admits one call for `key`. It never waits and does no I/O.
+    ///
+    /// # Errors
+    /// The key's shard is not served here now. Return the error to the caller: it names the owner, if there is one.
+    pub fn enter(&self, key: &str) -> Result<Entry<H::State>, NotMine> {
+        self.enter_shard(self.shard_of(key))
+    }
+
+    /// Like [`enter`](Self::enter), but waits up to `patience` while the shard is loading, moving or without an owner.
+    ///
+    /// # Errors
+    /// Another process owns the shard, or the time ran out.
+    pub async fn enter_within(&self, key: &str, patience: Duration) -> Result<Entry<H::State>, NotMine> {
+        let settled = async {
+            loop {
+                let changed = self.host.member.changed.notified();
+                match self.enter(key) {
+                    Err(not_mine) if not_mine.owner().is_none() => changed.await,
+                    settled => return settled,
+                }
+            }
+        };
+        timeout(patience, settled).await.unwrap_or_else(|_| self.enter(key))
+    }
+
+    /// Like [`enter`](Self::enter), by shard number: for work on a whole shard.
+    ///
+    /// # Errors
+    /// The shard is not served here now, or does not exist.
+    pub fn enter_shard(&self, shard: u32) -> Result<Entry<H::State>, NotMine> {
+        self.host.enter(ShardId(shard)).ok_or_else(|| NotMine::new(&self.host.member, ShardId(shard), self.count))
+    }
+
+    /// The leases of the shards that admit calls now, in shard order.
+    #[must_use]
+    pub fn held(&self) -> Vec<Lease> {
+        self.host.entries().map(|entry| entry.lease().clone()).collect()
+    }
+
+    /// The shard of `key`: `xxh3_64(key) % shard_count`. It never changes.
+    #[must_use]
+    pub fn shard_of(&self, key: &str) -> u32 {
+        shard_of_key(key, self.count).0
+    }
+
+    /// How many shards the cluster has.
+    #[must_use]
+    pub const fn shard_count(&self) -> u32 {
+        self.count.get()
+    }
+
+    /// The owner of `key` in this process's copy of the routing table, which may be stale. It may be this process.
+    /// `None` while the shard is moving or has no owner, and until the first table arrives.
+    #[must_use]
+    pub fn owner_of(&self, key: &str) -> Option<Owner> {
+        self.host.member.table()?.owner(ShardId(self.shard_of(key))).map(Owner::new)
+    }
+
+    /// Says that this process cannot serve. Its shards are handed over in order, and it gets none until [`fit`](Self::fit).
+    pub fn unfit(&self, why: impl fmt::Display) {
+        self.set_unfit(Some(why.to_string()));
+    }
+
+    /// Takes back [`unfit`](Self::unfit). A health check may call either as often as it likes.
+    pub fn fit(&self) {
+        self.set_unfit(None);
+    }
+
+    fn set_unfit(&self, why: Option<String>) {
+        self.host.member.unfit.send_if_modified(|current| std::mem::replace(current, why) != *current);
+    }
+
+    /// For a readiness probe: the lease is live, and the process is neither unfit nor leaving.
+    #[must_use]
+    pub fn ready(&self) -> bool {
+        let member = &self.host.member;
+        !member.lease_left().is_zero() && member.unfit.borrow().is_none() && !member.leaving.initialized()
+    }
+
+    /// Your handler.
+    #[must_use]
+    pub fn handler(&self) -> &H {
+        &self.host.handler
+    }
+
+    /// The lease's metrics in the OpenMetrics text format, under the names that `shard-executor` uses.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &lock(&self.host.member.metrics))
+            .expect("writing to a string cannot fail");
+        text
+    }
+
+    /// Waits for `signal`, then [leaves](Self::leave). Stop your server after this returns, so that it can redirect.
+    ///
+    /// # Errors
+    /// Returns early if the process cannot stay in the cluster. An unreachable manager is no such case.
+    pub async fn run_until(&self, signal: impl Future) -> Result<(), Error> {
+        tokio::select! {
+            _ = signal => {}
+            _ = self.host.member.left.wait() => {}
+        }
+        self.leave().await
+    }
+
+    /// Hands every shard over and leaves the cluster. Afterwards [`enter`](Self::enter) names the new owners.
+    ///
+    /// # Errors
+    /// The process had to leave earlier, or could not hand over.
+    pub async fn leave(&self) -> Result<(), Error> {
+        self.host.member.leaving.set(()).ok();
+        self.host.member.left.wait().await.clone()
+    }
+}
+
+impl<H: Handler> Clone for Shards<H> {
+    fn clone(&self) -> Self {
+        Self { host: Arc::clone(&self.host), count: self.count, membership: Arc::clone(&self.membership) }
+    }
+}
+
+impl<H: Handler> fmt::Debug for Shards<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.host.member.identity.name.as_str();
+        f.debug_struct("Shards").field("name", &name).field("ready", &self.ready()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,103 @@
+//! The loaded state of each shard, and the entries that borrow it.
+
+use crate::Lease;
+use leasehold_model::{ShardCount, ShardId};
+use std::fmt;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use tokio::sync::oneshot;
+
+/// One call's access to a shard. It dereferences to the shard's [`State`](crate::Handler::State).
+///
+/// A hand-over waits until every entry is dropped, for at most the grace. A loss does not wait. Entries of one shard
+/// exist side by side, so put a lock in the state where calls must take turns.
+pub struct Entry<S>(Arc<Loaded<S>>);
+
+struct Loaded<S> {
+    lease: Lease,
+    /// The state, and where it goes when the last entry is dropped.
+    state: Option<(S, oneshot::Sender<S>)>,
+}
+
+impl<S> Drop for Loaded<S> {
+    fn drop(&mut self) {
+        if let Some((state, owner)) = self.state.take() {
+            // After the grace nobody waits for the state, and it is dropped here.
+            drop(owner.send(state));
+        }
+    }
+}
+
+impl<S> Entry<S> {
+    /// The lease that this call was admitted under.
+    #[must_use]
+    pub fn lease(&self) -> &Lease {
+        &self.0.lease
+    }
+
+    /// How many entries of the shard exist besides `entry` and the one in the slot.
+    pub(crate) fn others(entry: &Self) -> usize {
+        Arc::strong_count(&entry.0).saturating_sub(2)
+    }
+}
+
+impl<S> Deref for Entry<S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        &self.0.state.as_ref().expect("the state is taken only when the last entry is dropped").0
+    }
+}
+
+impl<S> fmt::Debug for Entry<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Entry").field(self.lease()).finish()
+    }
+}
+
+type Slot<S> = RwLock<Option<Entry<S>>>;
+
+/// One slot per shard. No code of the service, not even a destructor, runs while a slot is locked.
+pub(crate) struct Slots<S>(OnceLock<Box<[Slot<S>]>>);
+
+impl<S> Slots<S> {
+    pub(crate) const fn new() -> Self {
+        Self(OnceLock::new())
+    }
+
+    /// An entry, if the shard is loaded and neither revoked nor lost.
+    pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<S>> {
+        let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
+        slot.as_ref().filter(|entry| entry.lease().admits()).map(|entry| Entry(Arc::clone(&entry.0)))
+    }
+
+    /// Lends `state` to callers until the loan is dropped. The receiver gets it back after the last call.
+    pub(crate) fn lend(&self, count: ShardCount, lease: &Lease, state: S) -> (Loan<'_, S>, oneshot::Receiver<S>) {
+        let slots = self.0.get_or_init(|| count.shards().map(|_| RwLock::new(None)).collect());
+        let slot = &slots[lease.0.shard.index()];
+        let (owner, returned) = oneshot::channel();
+        let mut entry = Some(Entry(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) })));
+        let mut current = slot.write().unwrap_or_else(PoisonError::into_inner);
+        // A load that returns late must not replace the state of a later assignment.
+        if lease.admits() {
+            std::mem::swap(&mut *current, &mut entry);
+        }
+        drop(current);
+        (Loan { slot, lease: lease.clone() }, returned)
+    }
+}
+
+/// Empties the slot when dropped, unless a later assignment has filled it.
+pub(crate) struct Loan<'a, S> {
+    slot: &'a Slot<S>,
+    lease: Lease,
+}
+
+impl<S> Drop for Loan<'_, S> {
+    fn drop(&mut self) {
+        let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
+        let entry = slot.take_if(|entry| Arc::ptr_eq(&entry.lease().0, &self.lease.0));
+        drop(slot);
+        drop(entry);
+    }
+}

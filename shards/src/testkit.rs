@@ -1,0 +1,207 @@
+//! Test a [`Handler`] without a manager or a network. The test plays the manager; the rest is the production code.
+//!
+//! It works on paused time (`#[tokio::test(start_paused = true)]`). Use `tokio::join!` to overlap two steps.
+//!
+//! ```
+//! use leasehold_shards::testkit::TestShards;
+//! # use leasehold_shards::{Handler, Lease, Lost, Over, Refusal};
+//! # struct Carts;
+//! # impl Handler for Carts {
+//! #     type State = ();
+//! #     async fn on_assigned(&self, _: &Lease) -> Result<(), Refusal> { Ok(()) }
+//! #     async fn on_lost(&self, _: &Lease, _: Lost) {}
+//! # }
+//! # #[tokio::main(flavor = "current_thread")] async fn main() {
+//! let test = TestShards::new(Carts, 16);
+//! let shards = test.shards();
+//! let shard = shards.shard_of("tenant-42");
+//!
+//! test.assign(shard).await.unwrap();
+//! assert!(shards.enter("tenant-42").is_ok());
+//!
+//! assert_eq!(test.revoke(shard).await, Over::HandedOver);
+//! assert_eq!(shards.enter("tenant-42").unwrap_err().status(), 421);
+//! # }
+//! ```
+
+use crate::assignment::Assignment;
+use crate::builder::DEFAULT_GRACE;
+use crate::host::Host;
+use crate::member::Member;
+use crate::{Handler, Lease, Lost, Over, Shards, join, lock};
+use leasehold_actors::clock::Clock;
+use leasehold_actors::lease_key;
+use leasehold_model::fence::FenceKeeper;
+use leasehold_model::holder::Identity;
+use leasehold_model::message::{Owner, Route, RoutingTable};
+use leasehold_model::{ManagerId, Revision, ShardCount, ShardEpoch, ShardId, Tick};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What [`Lease::valid_for`] returns outside a hand-over.
+const LEASE: Duration = Duration::from_secs(60);
+/// Indexes into the routing table's owners.
+const HERE: u32 = 0;
+const OTHER: u32 = 1;
+
+/// A clock that stands still, so that the lease needs no renewals.
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn now(&self) -> Tick {
+        Tick::ZERO
+    }
+}
+
+/// A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
+///
+/// The methods panic when a step makes no sense, such as revoking a shard that was never assigned.
+#[derive(Debug)]
+pub struct TestShards<H: Handler> {
+    shards: Shards<H>,
+    keeper: FenceKeeper,
+}
+
+impl<H: Handler> TestShards<H> {
+    /// A cluster of `shard_count` unassigned shards, with the default grace of 10 s.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime, or if `shard_count` is not in `1..=65536`.
+    #[must_use]
+    pub fn new(handler: H, shard_count: u32) -> Self {
+        Self::with_grace(handler, shard_count, DEFAULT_GRACE)
+    }
+
+    /// Like [`new`](Self::new), with another grace.
+    #[must_use]
+    pub fn with_grace(handler: H, shard_count: u32, grace: Duration) -> Self {
+        let count = ShardCount::new(shard_count).unwrap_or_else(|error| panic!("{error}"));
+        let keeper = FenceKeeper::new();
+        assert!(keeper.size(count), "a new fence takes any count");
+        keeper.arm(Tick::ZERO.plus(LEASE));
+        let identity = |name: &str| join("").name(name).identity().expect("the name is valid");
+        let owner = |Identity { name, address, .. }| Owner { executor: lease_key::fresh().0, name, address };
+        let owners = vec![owner(identity("test")), owner(identity("other"))];
+        let member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock));
+        member.life.begin(owners[0].executor);
+        member.set_table(Arc::new(RoutingTable {
+            cluster: member.identity.cluster.clone(),
+            manager: ManagerId::from_u128(1),
+            revision: Revision(1),
+            owners,
+            routes: count.shards().map(|_| Route::Unassigned).collect(),
+        }));
+        let host = Host::new(handler, member, grace);
+        let shards = Shards::new(Arc::clone(&host), count);
+        tokio::spawn(async move {
+            host.member.leaving.wait().await;
+            host.finish_all().await;
+            host.member.left.set(Ok(())).ok();
+        });
+        Self { shards, keeper }
+    }
+
+    /// The handle to give to the code under test.
+    #[must_use]
+    pub fn shards(&self) -> Shards<H> {
+        self.shards.clone()
+    }
+
+    /// Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
+    ///
+    /// # Errors
+    /// The handler refused the shard, or lost it while loading.
+    pub async fn assign(&self, shard: u32) -> Result<Lease, Over> {
+        let (host, id, count) = (&self.shards.host, ShardId(shard), self.shards.shard_count());
+        assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
+        let mut epoch = next(ShardEpoch::NEVER_OWNED);
+        if let Some(previous) = host.assignment(id) {
+            assert!(!previous.lease.admits(), "shard {shard} is assigned already");
+            previous.finished.wait().await;
+            epoch = next(next(previous.lease.0.epoch));
+        }
+        self.keeper.open(id, epoch);
+        self.route(id, Route::Owned(HERE, epoch));
+        host.assign(id, epoch);
+        let assignment = self.assignment(shard);
+        loop {
+            let changed = host.member.changed.notified();
+            if host.slots.enter(id).is_some() {
+                return Ok(assignment.lease.clone());
+            }
+            tokio::select! {
+                () = changed => {}
+                _ = assignment.finished.wait() => return Err(self.release(&assignment).await),
+            }
+        }
+    }
+
+    /// Moves `shard` away in order, and waits until it is released. Returns how its lease ended.
+    pub async fn revoke(&self, shard: u32) -> Over {
+        let assignment = self.assignment(shard);
+        self.keeper.close(ShardId(shard));
+        self.route(ShardId(shard), Route::Releasing(HERE));
+        self.shards.host.revoke(ShardId(shard)).await;
+        self.release(&assignment).await
+    }
+
+    /// Takes `shard` away without warning. Waits for `on_lost` and running calls, for at most the grace.
+    pub async fn lose(&self, shard: u32) {
+        self.shards.host.lose(ShardId(shard), Lost::LeaseEnded);
+        self.revoke(shard).await;
+    }
+
+    /// Acts as if the process had just woken from a pause longer than its lease: nothing is admitted, but no callback
+    /// has run yet. Write through an earlier [`Entry`](crate::Entry) to check that your storage refuses it.
+    pub fn freeze(&self) {
+        self.keeper.close_all();
+    }
+
+    /// Ends a [`freeze`](Self::freeze): every shard is lost, and the process registers again as a new writer.
+    pub async fn thaw(&self) {
+        self.shards.host.lose_all();
+        for (shard, _) in self.keeper.fence().held().iter() {
+            self.revoke(shard.0).await;
+        }
+        self.shards.host.member.life.begin(lease_key::fresh().0);
+        self.keeper.arm(Tick::ZERO.plus(LEASE));
+    }
+
+    /// What the code under test gave to [`Shards::unfit`], while it is unfit. The testkit moves no shard because of it.
+    #[must_use]
+    pub fn unfit_reason(&self) -> Option<String> {
+        self.shards.host.member.unfit.borrow().clone()
+    }
+
+    fn assignment(&self, shard: u32) -> Arc<Assignment> {
+        self.shards.host.assignment(ShardId(shard)).unwrap_or_else(|| panic!("shard {shard} was never assigned"))
+    }
+
+    /// Gives the shard of a finished assignment to `other`, unless it has been assigned again.
+    async fn release(&self, assignment: &Arc<Assignment>) -> Over {
+        let lease = &assignment.lease;
+        if Arc::ptr_eq(assignment, &self.assignment(lease.shard())) {
+            self.keeper.close(lease.0.shard);
+            self.route(lease.0.shard, Route::Owned(OTHER, next(lease.0.epoch)));
+        }
+        lease.over().await
+    }
+
+    fn route(&self, shard: ShardId, route: Route) {
+        let member = &self.shards.host.member;
+        if let Some(table) = lock(&member.table).as_mut() {
+            Arc::make_mut(table).routes[shard.index()] = route;
+        }
+        member.changed.notify_waiters();
+    }
+}
+
+impl<H: Handler> Drop for TestShards<H> {
+    fn drop(&mut self) {
+        self.shards.host.lose_all();
+    }
+}
+
+fn next(epoch: ShardEpoch) -> ShardEpoch {
+    epoch.next().expect("a test cannot use up the epochs")
+}
