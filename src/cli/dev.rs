@@ -16,6 +16,9 @@ pub struct DevOptions {
     /// How many executors
     #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16))]
     executors: u8,
+    /// Start no executors: your own service holds the shards (docs/library.md)
+    #[arg(long, conflicts_with = "executors")]
+    bare: bool,
     /// How many shards
     #[arg(long, default_value_t = 64, value_parser = number::<u32>(1, 65_536))]
     shards: u32,
@@ -107,7 +110,8 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let folder = options.keep.unwrap_or_else(|| temporary.path().to_path_buf());
     std::fs::create_dir_all(&folder)
         .map_err(|error| Failure::new(Exit::Failed, format!("--keep {}: {error}", folder.display())))?;
-    let plan = Plan { executors: options.executors.into(), shards: options.shards, folder };
+    let executors = if options.bare { 0 } else { options.executors.into() };
+    let plan = Plan { executors, shards: options.shards, folder };
     let mut signals = Signals::listen()?;
     let cluster = tokio::select! {
         cluster = Cluster::start(&plan) => cluster?,
@@ -135,12 +139,26 @@ fn banner(plan: &Plan, cluster: &Cluster, began: Instant) -> String {
     let me = invoked_as();
     // Each names its cluster: others may run beside it, or be started later.
     let at = format!("--manager {}", manager.grpc);
+    let url = format!("http://{}", gateway.http);
+    let (running, to_try) = if *executors == 0 {
+        (
+            format!("a manager and a gateway wait for your service to hold {shards} shards"),
+            format!("cargo run --example visits -- {} 127.0.0.1:8081\n  curl {url}/v1/where/alice", manager.grpc),
+        )
+    } else {
+        (
+            format!("a manager, {executors} executors and a gateway serve {shards} shards"),
+            format!(
+                "curl -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}\
+                 \n  {me} dev kill executor-2 {at}"
+            ),
+        )
+    };
     format!(
-        "a manager, {executors} executors and a gateway serve {shards} shards (ready in {:.1} s)\n\
+        "{running} (ready in {:.1} s)\n\
          \n  manager  gRPC {}, HTTP http://{}\n  gateway  gRPC {}, HTTP http://{}\n  data     {}\n\
          \nTry, in another terminal:\n\
-         \n  curl -X POST http://{}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}\
-         \n  {me} dev kill executor-2 {at}\n  {me} status {at}\n\
+         \n  {to_try}\n  {me} status {at}\n\
          \nCtrl-C ends everything.",
         began.elapsed().as_secs_f64(),
         manager.grpc,
@@ -148,7 +166,6 @@ fn banner(plan: &Plan, cluster: &Cluster, began: Instant) -> String {
         gateway.grpc,
         gateway.http,
         folder.display(),
-        gateway.http,
     )
 }
 

@@ -27,7 +27,7 @@ const START_WITHIN: Duration = Duration::from_secs(30);
 /// What to run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// How many executors, 1 to 16.
+    /// How many executors, 0 to 16. With none, the shards wait for a service that joins through the library.
     pub executors: usize,
     /// How many shards.
     pub shards: u32,
@@ -96,7 +96,9 @@ impl Cluster {
         for number in 1..=plan.executors {
             cluster.add(number, plan)?;
         }
-        cluster.wait_until_served(plan.executors).await?;
+        if plan.executors > 0 {
+            cluster.wait_until_served(plan.executors).await?;
+        }
         Ok(cluster)
     }
 
@@ -156,6 +158,12 @@ impl Cluster {
     }
 
     fn slot(&mut self, name: &ExecutorName) -> Result<&mut Slot, Failure> {
+        if self.executors.is_empty() {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("dev --bare runs no executors; start or kill {name} yourself"),
+            ));
+        }
         let known: Vec<String> = self.executors.keys().map(ToString::to_string).collect();
         let unknown = || Failure::new(Exit::Usage, format!("no executor {name}; there are {}", known.join(", ")));
         self.executors.get_mut(name).ok_or_else(unknown)
@@ -166,6 +174,7 @@ impl Cluster {
     /// # Errors
     /// An unknown name, one that does not run, or no other executor to take over (the name is in the message).
     pub async fn kill(&mut self, name: &ExecutorName) -> Result<Killed, Failure> {
+        self.slot(name)?;
         if self.executors.values().filter(|slot| slot.running.is_some()).count() < 2 {
             return Err(Failure::new(Exit::Failed, format!("{name} is the last executor; nobody could take over")));
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 
-struct Dev {
+pub struct Dev {
     child: Child,
     said: Vec<String>,
     complaints: PathBuf,
@@ -23,7 +23,7 @@ impl Drop for Dev {
 
 impl Dev {
     /// Starts one and waits until it is ready.
-    fn start(runtime: &Path, logs: &Path, args: &[&str]) -> Self {
+    pub fn start(runtime: &Path, logs: &Path, args: &[&str]) -> Self {
         let complaints = logs.join(format!("{}.log", fs::read_dir(logs).unwrap().count()));
         let mut child = Command::new(manager_binary())
             .arg("dev")
@@ -46,11 +46,11 @@ impl Dev {
     }
 
     /// What it prints to try, by a word of it.
-    fn to_try(&self, word: &str) -> String {
+    pub fn to_try(&self, word: &str) -> String {
         self.said.iter().find(|line| line.contains(word)).expect("something to try").trim().to_owned()
     }
 
-    fn manager(&self) -> String {
+    pub fn manager(&self) -> String {
         let line = self.said.iter().find(|line| line.contains("manager  gRPC")).expect("where the manager is");
         line.trim().strip_prefix("manager  gRPC ").unwrap().split(',').next().unwrap().to_owned()
     }

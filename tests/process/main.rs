@@ -10,6 +10,7 @@ mod distributed_refusals;
 mod first_steps;
 mod full_disk;
 mod http_edges;
+mod library;
 mod lifecycle;
 mod logging;
 mod lookup;
