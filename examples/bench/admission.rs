@@ -30,7 +30,7 @@ fn open() -> Result<(FenceKeeper, SharedClock)> {
 }
 
 /// Nanoseconds of this thread's processor time for one call.
-fn cost(mut call: impl FnMut(u32)) -> f64 {
+pub fn cost(mut call: impl FnMut(u32)) -> f64 {
     let now = || {
         let at = clock_gettime(ClockId::ThreadCPUTime);
         at.tv_sec as f64 * 1e9 + at.tv_nsec as f64

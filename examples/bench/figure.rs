@@ -1,6 +1,8 @@
 //! What is measured, in which unit, and what it must be.
 
-use crate::{admission, etcd, failover, memory, oplogs, placement, processes, pushes, recovery, renewals, requests};
+use crate::{
+    admission, etcd, failover, library, memory, oplogs, placement, processes, pushes, recovery, renewals, requests,
+};
 use futures::future::LocalBoxFuture;
 use leasehold::cli::table;
 
@@ -66,6 +68,8 @@ pub const FIGURES: &[Figure] = &[
     figure!("plan_excess_moves", "moves", Bound::AtMost(0.0), placement::excess_moves),
     figure!("admission_ns", "ns", Bound::AtMost(100.0), admission::alone),
     figure!("admission_two_threads", "ns", Bound::RatioAtMost(1.3), admission::on_two_threads),
+    figure!("enter_ns", "ns", Bound::AtMost(150.0), library::enter),
+    figure!("handover_ms", "ms", Bound::AtMost(50.0), library::handover),
     figure!("register_per_s", "registrations/s", Bound::RatioAtLeast(0.3), requests::registrations),
     figure!("routing_table_per_s", "tables/s", Bound::RatioAtLeast(0.6), requests::routing_tables),
     figure!("port_open_ms", "ms", Bound::AtMost(50.0), processes::port_open),

@@ -9,6 +9,7 @@ mod cluster;
 mod etcd;
 mod failover;
 mod figure;
+mod library;
 mod load;
 mod memory;
 mod oplogs;
