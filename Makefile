@@ -24,6 +24,15 @@ demo: protoc ## real processes killed, frozen and restarted under load; every wo
 demo-ha: tools ## three managers on three etcd members, killed and restarted under load; every word counted exactly
 	scripts/demo.sh demo_ha
 
+.PHONY: demo-library library-outside
+demo-library: tools ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
+	$(CARGO) build --locked --bins --example carts
+	python3 -B scripts/demo_library.py $(if $(SHORT),--short)
+
+library-outside: tools ## build that service in an empty project against the last commit, as a user would, and run the short demo with it
+	$(CARGO) build --locked --bins
+	scripts/library_outside.sh
+
 faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes)
 	scripts/demo.sh faults --write
 

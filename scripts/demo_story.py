@@ -129,16 +129,26 @@ def listed(counts):
     return ", ".join(f"{reason.upper()} {count}" for reason, count in sorted(counts.items())) or "nothing"
 
 
-def main(story, cluster, description):
-    """Runs the demo; its exit code."""
+def arguments(description):
+    """A parser with the options that every demo has."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).parent.parent / "target")
     parser.add_argument("--bin", default=Path(target) / "debug", help="where the binaries stand")
+    return parser
+
+
+def main(story, cluster, description):
+    """Runs a demo that counts words; its exit code."""
+    parser = arguments(description)
     parser.add_argument("--text", default="/usr/share/common-licenses/GPL-3", help="the text whose words are counted")
     parser.add_argument("--shards", type=int, default=24, help="how many shards the cluster has, and probes")
     parser.add_argument("--concurrency", type=int, default=32, help="how many calls the load has under way at once")
     parser.add_argument("--invocations", type=int, default=50_000, help="how many invocations at least")
-    options = parser.parse_args()
+    return perform(story, cluster, parser.parse_args())
+
+
+def perform(story, cluster, options):
+    """Runs a demo in a temporary folder and ends its processes; its exit code."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     folder = tempfile.mkdtemp(prefix="leasehold-demo-")
