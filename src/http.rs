@@ -1,11 +1,13 @@
 //! What every HTTP listener has: health and metrics here, the handling of connections in [`server`].
 
+mod access;
 mod exchange;
 mod server;
 mod socket;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use access::Guarded;
 pub(crate) use server::{Closing, bind, serve, serve_with};
 
 use crate::log_queue;

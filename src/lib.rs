@@ -10,12 +10,14 @@
 //! | [`agents`] | agent types: the trait, and the ones that the binary ships |
 //! | [`bridge`] | agents whose behaviour is an application in any language |
 //! | [`serve`] | running a manager or an executor inside another process |
+//! | [`certificates`] | making certificates for TLS |
 //! | [`dev`] | a whole cluster in one process |
 //! | `testkit` | testing a backend of your own (feature `testkit`) |
 //! | [`cli`], [`runtime`] | what the two binaries share |
 //!
 //! The protocol itself is `leasehold_model`; `docs/architecture.md` has the picture.
 
+pub mod certificates;
 pub mod cli;
 pub mod dev;
 mod http;

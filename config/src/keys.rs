@@ -2,6 +2,7 @@
 
 use crate::key::{Default, Key};
 use crate::kind::Kind;
+use crate::security;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);
@@ -22,6 +23,7 @@ macro_rules! key {
         };
     };
 }
+pub(crate) use key;
 
 key!(
     CLUSTER_NAME,
@@ -468,6 +470,7 @@ key!(
 pub(crate) static MANAGER: &[&Key] = &[
     &CLUSTER_NAME,
     &SHARD_COUNT,
+    &security::JOIN_TOKEN_FILE,
     &PROFILE,
     &LEASE_DURATION,
     &CALL_DEADLINE_FLOOR,
@@ -487,6 +490,13 @@ pub(crate) static MANAGER: &[&Key] = &[
     &LEADERSHIP_ADDRESS,
     &MANAGER_GRPC,
     &MANAGER_HTTP,
+    &security::ADMIN_TOKEN_FILE,
+    &security::CERT_FILE,
+    &security::KEY_FILE,
+    &security::CA_FILE,
+    &security::CLIENT_AUTH,
+    &security::SERVER_NAME,
+    &security::TRANSITION,
     &CONNECTIONS,
     &CALLS,
     &LOG_FORMAT,
@@ -497,6 +507,7 @@ pub(crate) static MANAGER: &[&Key] = &[
 pub(crate) static EXECUTOR: &[&Key] = &[
     &CLUSTER_NAME,
     &EXPECTED_SHARD_COUNT,
+    &security::JOIN_TOKEN_FILE,
     &EXECUTOR_NAME,
     &EXECUTOR_ADDRESS,
     &EXECUTOR_MANAGERS,
@@ -532,6 +543,12 @@ pub(crate) static EXECUTOR: &[&Key] = &[
     &ARCHIVE_CA_FILE,
     &ARCHIVE_ALLOW_HTTP,
     &ARCHIVE_REQUEST_TIMEOUT,
+    &security::CERT_FILE,
+    &security::KEY_FILE,
+    &security::CA_FILE,
+    &security::CLIENT_AUTH,
+    &security::SERVER_NAME,
+    &security::TRANSITION,
     &CONNECTIONS,
     &CALLS,
     &LOG_FORMAT,
@@ -541,10 +558,18 @@ pub(crate) static EXECUTOR: &[&Key] = &[
 /// Keys of `shard-executor route`, in the order of its sample file.
 pub(crate) static GATEWAY: &[&Key] = &[
     &CALLED_CLUSTER,
+    &security::JOIN_TOKEN_FILE,
     &ROUTE_MANAGERS,
     &ROUTE_DEADLINE,
+    &security::CALLER_TOKEN_FILE,
     &GATEWAY_GRPC,
     &GATEWAY_HTTP,
+    &security::CERT_FILE,
+    &security::KEY_FILE,
+    &security::CA_FILE,
+    &security::CLIENT_AUTH,
+    &security::SERVER_NAME,
+    &security::TRANSITION,
     &CONNECTIONS,
     &CALLS,
     &LOG_FORMAT,

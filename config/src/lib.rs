@@ -35,6 +35,7 @@ mod manager;
 mod reader;
 mod render;
 mod sections;
+mod security;
 mod show;
 mod source;
 pub mod text;
@@ -50,10 +51,12 @@ pub use leadership::{EtcdAccess, Leadership, StandbyGrpc};
 pub use manager::{ManagerConfig, Rebalance};
 pub use render::{render_default, render_reference};
 pub use sections::{Lease, Limits, Listen, Log, LogFormat, LogLevel};
+pub use security::find_security;
 pub use show::ShownValue;
 pub use source::{ENV_PREFIX, Source, Sources};
 
 use layers::Layers;
+use leasehold_model::security::SecuritySettings;
 use reader::Reader;
 
 /// A configuration that can be loaded: [`ManagerConfig`], [`ExecutorConfig`], [`GatewayConfig`]. Only this
@@ -79,6 +82,8 @@ pub trait Configuration: Sized {
 pub struct Loaded<T> {
     /// The values.
     pub config: T,
+    /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
+    pub security: SecuritySettings,
     /// What is allowed and probably not meant; to be logged at start.
     pub warnings: Vec<String>,
     shown: Vec<ShownValue>,
@@ -95,14 +100,25 @@ impl<T> Loaded<T> {
 /// Loads `T` from `sources`.
 ///
 /// # Errors
-/// Everything that is wrong with the sources, the keys, the values and what they come to together.
+/// Everything that is wrong with the sources, the keys, the values and what they come to together. Also any setting for TLS
+/// or tokens: `T` does not hold those, so they would be ignored.
 pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
+    let loaded = load_with_security(sources)?;
+    if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
+}
+
+/// As [`load`], for a caller that applies [`Loaded::security`].
+///
+/// # Errors
+/// Everything that is wrong with the sources, the keys, the values and what they come to together.
+pub fn load_with_security<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
     finish(Layers::read(T::BINARY, T::keys(), sources))
 }
 
 fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
+    let security = security::read(&mut reader, T::keys());
     let Reader { mut problems, warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
@@ -113,7 +129,7 @@ fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     }
     shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
     shown.extend(config.derived());
-    Ok(Loaded { config, warnings, shown })
+    Ok(Loaded { config, security, warnings, shown })
 }
 
 #[cfg(test)]

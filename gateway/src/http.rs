@@ -19,6 +19,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, InvalidValue};
+use leasehold_rpc::security::Denied;
 use serde::de::IgnoredAny;
 use std::time::Duration;
 use uuid::Uuid;
@@ -56,6 +57,13 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
             );
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", detail)
         })
+}
+
+/// The answer to a request whose credentials are refused.
+#[must_use]
+pub fn unauthorized(denied: Denied) -> Response {
+    let problem = Problem::new(StatusCode::UNAUTHORIZED, denied.reason(), denied.to_string());
+    ([(header::WWW_AUTHENTICATE, "Bearer")], problem).into_response()
 }
 
 async fn invoke(

@@ -23,6 +23,7 @@
 //! | [`election`] | one manager process standing for leadership |
 //! | [`archive`] | where archived entries are, as an operator writes it |
 //! | [`secret`] | what of a URL may be shown |
+//! | [`security`] | where certificates and tokens are |
 //! | [`fence`] | admission on the executor |
 //! | [`oplog`] | who may write an oplog |
 //! | [`oplog_store`] | which oplog store a cluster uses |
@@ -52,6 +53,7 @@ pub mod report;
 pub mod routing;
 pub mod rows;
 pub mod secret;
+pub mod security;
 pub mod set;
 pub mod state;
 pub mod time;

@@ -186,7 +186,7 @@ impl std::fmt::Display for Mismatch {
 /// Which credential was wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Credential {
-    /// Presented to register.
+    /// What admits a client at all: the join token, its certificate, or at a gateway its caller token.
     JoinToken,
     /// Presented with every call of an executor.
     LeaseKey,
@@ -197,7 +197,7 @@ pub enum Credential {
 impl std::fmt::Display for Credential {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::JoinToken => "join token",
+            Self::JoinToken => "join token or client certificate",
             Self::LeaseKey => "lease key",
             Self::AdminToken => "admin token",
         })

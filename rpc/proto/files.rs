@@ -4,4 +4,5 @@
     "leasehold/v1/manager.proto",
     "leasehold/v1/executor.proto",
     "leasehold/v1/agent.proto",
+    "leasehold/v1/security.proto",
 ]

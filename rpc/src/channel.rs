@@ -1,8 +1,11 @@
 //! Dialling. A channel connects when it is first used and again whenever its connection is gone.
 
 use crate::guard::guarded;
+use crate::security::Security;
+use crate::security::client::Identity;
 use futures::future::{BoxFuture, MapOk};
 use futures::{FutureExt, TryFutureExt};
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use leasehold_model::Address;
 use std::future::Future;
@@ -16,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tonic::codegen::{Bytes, http};
 use tonic::transport::{Endpoint, Uri};
-use tower::Service;
+use tower::{Service, ServiceExt};
 
 /// How channels behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,10 +48,10 @@ impl Default for ChannelSettings {
 }
 
 /// What a connector yields.
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-type Connected = BoxFuture<'static, io::Result<TokioIo<Box<dyn Io>>>>;
+pub(crate) type Connected = BoxFuture<'static, io::Result<Box<dyn Io>>>;
 type Connector = Arc<dyn Fn(Uri) -> Connected + Send + Sync>;
 
 /// Makes channels. Cheap to clone.
@@ -56,6 +59,7 @@ type Connector = Arc<dyn Fn(Uri) -> Connected + Send + Sync>;
 pub struct Dialer {
     settings: ChannelSettings,
     connector: Option<Connector>,
+    identity: Identity,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -68,7 +72,7 @@ impl Dialer {
     /// Dials over TCP, with TCP_NODELAY.
     #[must_use]
     pub fn tcp() -> Self {
-        Self { settings: ChannelSettings::default(), connector: None }
+        Self { settings: ChannelSettings::default(), connector: None, identity: Identity::default() }
     }
 
     /// Dials with `connect`, for example into a simulated network. The connect timeout still applies.
@@ -84,11 +88,11 @@ impl Dialer {
             let connected = address.map(&connect);
             async move {
                 let connected = connected.ok_or_else(|| io::Error::other(format!("{uri} names no host and port")))?;
-                Ok(TokioIo::new(Box::new(connected.await?) as Box<dyn Io>))
+                Ok(Box::new(connected.await?) as Box<dyn Io>)
             }
             .boxed()
         });
-        Self { settings: ChannelSettings::default(), connector: Some(connector) }
+        Self { connector: Some(connector), ..Self::tcp() }
     }
 
     /// The same dialer with other settings.
@@ -102,6 +106,33 @@ impl Dialer {
     #[must_use]
     pub const fn deadline(mut self, deadline: Duration) -> Self {
         self.settings.deadline = deadline;
+        self
+    }
+
+    /// The same dialer with TLS and tokens, as far as `security` has them.
+    #[must_use]
+    pub fn secured(mut self, security: &Security) -> Self {
+        self.identity.security = security.clone();
+        self
+    }
+
+    /// Its credentials.
+    #[must_use]
+    pub const fn security(&self) -> &Security {
+        &self.identity.security
+    }
+
+    /// The same dialer for a gateway: calls of agents carry the caller token instead of the join token.
+    #[must_use]
+    pub const fn via_gateway(mut self) -> Self {
+        self.identity.via_gateway = true;
+        self
+    }
+
+    /// The same dialer with a user and a reason for the manager's audit line of each change.
+    #[must_use]
+    pub fn audited(mut self, user: Option<&str>, reason: Option<&str>) -> Self {
+        self.identity.set_audit(user, reason);
         self
     }
 
@@ -120,14 +151,29 @@ impl Dialer {
             .http2_keep_alive_interval(settings.keepalive_interval)
             .keep_alive_timeout(settings.keepalive_timeout)
             .keep_alive_while_idle(true);
-        let channel = match &self.connector {
-            None => endpoint.connect_lazy(),
-            Some(connector) => {
-                let connector = Arc::clone(connector);
-                endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| connector(uri)))
-            }
+        let channel = if self.connector.is_none() && self.security().settings().ca_file.is_none() {
+            endpoint.connect_lazy()
+        } else {
+            let dialer = self.clone();
+            endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| dialer.clone().connect(uri).boxed()))
         };
-        Channel { inner: Tracked(channel), deadline: settings.deadline }
+        Channel { inner: Tracked(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
+    }
+
+    async fn connect(self, uri: Uri) -> io::Result<TokioIo<Box<dyn Io>>> {
+        let host = uri.host().unwrap_or_default();
+        self.security().connect(host, || self.connect_plain(uri.clone())).await.map(TokioIo::new)
+    }
+
+    fn connect_plain(&self, uri: Uri) -> Connected {
+        if let Some(connector) = &self.connector {
+            return connector(uri);
+        }
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        // It divides the time among the addresses of a name.
+        tcp.set_connect_timeout(Some(self.settings.connect_timeout));
+        tcp.oneshot(uri).map_ok(|io| Box::new(io.into_inner()) as Box<dyn Io>).map_err(io::Error::other).boxed()
     }
 }
 
@@ -150,9 +196,9 @@ impl Sent {
     }
 }
 
-/// A channel that notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
+/// A channel that presents tokens, notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
 #[derive(Debug, Clone)]
-pub(crate) struct Tracked(tonic::transport::Channel);
+pub(crate) struct Tracked(tonic::transport::Channel, Arc<Identity>);
 
 impl Service<http::Request<Body>> for Tracked {
     type Response = http::Response<Body>;
@@ -164,6 +210,7 @@ impl Service<http::Request<Body>> for Tracked {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
+        self.1.present(&mut request);
         let request = match request.extensions_mut().remove::<Sent>() {
             Some(sent) => request.map(|inner| Body::new(Message { inner, sent })),
             None => request,

@@ -27,7 +27,11 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
 /// Sends one request by `call` and waits for at most `within`.
-async fn send<Q, A, F>(message: Q, within: Duration, call: impl FnOnce(Request<Q>) -> F) -> Result<A, CallError>
+pub(crate) async fn send<Q, A, F>(
+    message: Q,
+    within: Duration,
+    call: impl FnOnce(Request<Q>) -> F,
+) -> Result<A, CallError>
 where
     Q: prost::Message,
     F: Future<Output = Result<Response<A>, Status>>,

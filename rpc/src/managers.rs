@@ -154,6 +154,13 @@ impl Managers {
         self.configured.len()
     }
 
+    /// The one that would be asked next. After an answer, that is the leader.
+    #[must_use]
+    pub fn preferred(&self) -> Address {
+        let state = self.state();
+        state.hint.clone().unwrap_or_else(|| self.configured[state.at].clone())
+    }
+
     /// The one that would be asked next is not to be trusted: the next call asks another, over another connection.
     pub fn pass_over(&self) {
         let mut state = self.state();

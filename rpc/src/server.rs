@@ -4,6 +4,7 @@
 //! stream of connections) until `shutdown` resolves. Then it stops accepting, ends its watches, lets calls finish for at
 //! most [`Limits::grace`] and cuts what is left. Dropping the serving future cuts everything at once.
 
+mod access;
 mod admission;
 mod agent;
 mod connections;
@@ -14,6 +15,7 @@ mod reflection;
 mod run;
 mod undecodable;
 
+pub use access::{Accepted, Access, Peer};
 pub use agent::AgentServer;
 pub use executor::ExecutorServer;
 pub use health::Health;

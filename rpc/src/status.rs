@@ -9,6 +9,7 @@ mod http;
 pub use details::details;
 pub use http::{http_status, http_status_of, retry_after_secs};
 
+use crate::security::Denied;
 use leasehold_model::refusal::Credential;
 pub use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{CallError, InvalidValue, Refusal};
@@ -82,6 +83,11 @@ pub(crate) fn refused(refusal: &Refusal) -> Status {
     Status::with_error_details(code(refusal), details::cut(&text, MAX_TEXT), info)
 }
 
+pub(crate) fn denied(denied: Denied) -> Status {
+    let info = ErrorDetails::with_error_info(denied.reason(), DOMAIN, []);
+    Status::with_error_details(Code::Unauthenticated, denied.to_string(), info)
+}
+
 pub(crate) fn invalid(invalid: InvalidValue) -> Status {
     refused(&Refusal::InvalidField(invalid))
 }
@@ -103,6 +109,9 @@ fn plain(code: Code, reason: &str, why: &str, after: Option<Duration>) -> Status
 #[must_use]
 pub fn call_error(status: &Status, sent: bool) -> CallError {
     if let Some(info) = status.get_details_error_info().filter(|info| info.domain == DOMAIN) {
+        if let Some(denied) = Denied::ALL.into_iter().find(|denied| denied.reason() == info.reason) {
+            return denied.into();
+        }
         let why = || info.metadata.get("why").cloned().unwrap_or_default();
         return match info.reason.as_str() {
             OUTCOME_UNKNOWN => CallError::Unknown(why()),

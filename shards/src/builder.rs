@@ -12,6 +12,7 @@ use leasehold_model::lease::Allowance;
 use leasehold_model::message::Weight;
 use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ShardCount};
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::security::{Security, SecuritySettings};
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ pub fn join(managers: impl Display) -> Builder {
         call_timeout: Duration::from_secs(1),
         allowance_ppm: Allowance::default().as_ppm(),
         identity_file: None,
+        security: SecuritySettings::default(),
     }
 }
 
@@ -56,6 +58,7 @@ pub struct Builder {
     call_timeout: Duration,
     allowance_ppm: u32,
     identity_file: Option<PathBuf>,
+    security: SecuritySettings,
 }
 
 impl Builder {
@@ -118,6 +121,31 @@ impl Builder {
         Self { identity_file: Some(path.into()), ..self }
     }
 
+    /// A file whose first line is the cluster's join token. It is read again when it changes. Default: no token.
+    pub fn join_token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.security.join_token_file = Some(path.into());
+        self
+    }
+
+    /// Reaches the managers over TLS, trusting the authorities in this PEM file. Default: no TLS.
+    pub fn tls_ca_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.security.ca_file = Some(path.into());
+        self
+    }
+
+    /// This process's certificate and key in PEM, for mutual TLS. Needs [`tls_ca_file`](Self::tls_ca_file). All three
+    /// files are read again when they change. Default: no certificate.
+    pub fn tls_certificate(mut self, cert_file: impl Into<PathBuf>, key_file: impl Into<PathBuf>) -> Self {
+        (self.security.cert_file, self.security.key_file) = (Some(cert_file.into()), Some(key_file.into()));
+        self
+    }
+
+    /// The name that the managers' certificates must have. Default: the dialled host.
+    pub fn tls_server_name(mut self, name: impl Into<String>) -> Self {
+        self.security.server_name = Some(name.into());
+        self
+    }
+
     /// Registers with a manager and returns once the lease is live. Shards arrive in the background.
     ///
     /// # Errors
@@ -126,7 +154,8 @@ impl Builder {
     /// # Panics
     /// Outside a tokio runtime with timers.
     pub async fn start<H: Handler>(self, handler: H) -> Result<Shards<H>, Error> {
-        let thread = self.prepare(handler, Dialer::tcp(), Arc::new(HolderClock)).await?;
+        let dialer = Dialer::tcp().secured(&self.load_security()?);
+        let thread = self.prepare(handler, dialer, Arc::new(HolderClock)).await?;
         let host = Arc::clone(&thread.host);
         thread.spawn()?;
         Shards::joined(host).await
@@ -148,6 +177,17 @@ impl Builder {
         let keeper = FenceKeeper::new();
         let host = Host::new(handler, Member::new(identity, keeper.fence(), clock), self.grace);
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
+    }
+
+    fn load_security(&self) -> Result<Security, Error> {
+        if self.security.cert_file.is_some() && self.security.ca_file.is_none() {
+            return Err(Error::InvalidOption("tls_ca_file is not set, but tls_certificate needs it".to_owned()));
+        }
+        let security = Security::load(&self.security).map_err(|error| Error::InvalidOption(error.to_string()))?;
+        for warning in security.warnings() {
+            tracing::warn!("{warning}");
+        }
+        Ok(security)
     }
 
     fn manager_addresses(&self) -> Result<Vec<Address>, InvalidValue> {

@@ -100,7 +100,7 @@ pub(super) async fn agents(args: AgentsArgs, options: &ConfigOptions) -> Result<
     let json = args.json;
     let managers = args.managers.find(ExecutorConfig::BINARY, options)?;
     let within = args.timeout;
-    let list = patiently(Lister::new(args, &managers).list(), within).await?;
+    let list = patiently(Lister::new(args, options.dialer(ExecutorConfig::BINARY)?, &managers).list(), within).await?;
     show(&list, json, || {
         let mut table = table(&["agent", "shard", "executor", "standing"]);
         for Listed { agent, shard, executor, standing } in &list.agents {
@@ -122,8 +122,8 @@ struct Lister {
 }
 
 impl Lister {
-    fn new(args: AgentsArgs, managers: &[Address]) -> Self {
-        let (dialer, asked) = (Dialer::tcp(), named(managers));
+    fn new(args: AgentsArgs, dialer: Dialer, managers: &[Address]) -> Self {
+        let asked = named(managers);
         let managers = Managers::dial(dialer.clone(), managers);
         let deadline = Instant::now() + args.timeout;
         Self { args, asked, dialer, managers, deadline }

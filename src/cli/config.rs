@@ -2,9 +2,14 @@
 
 use super::{Exit, Failure, say, show, table};
 use clap::Args;
-use leasehold_config::{Configuration, Loaded, ShownValue, Sources, find_managers, load, render_default};
+use leasehold_config::{
+    Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default,
+};
 use leasehold_model::Address;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::security::{Security, SecuritySettings};
 use serde::Serialize;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Sources of configuration besides the environment.
@@ -41,6 +46,14 @@ impl ConfigOptions {
         Ok(find_managers(binary, &self.sources(Vec::new()))?)
     }
 
+    /// A dialer with the TLS settings and tokens of the configuration, which may be that of any process.
+    ///
+    /// # Errors
+    /// Exit code 78, naming the key.
+    pub(super) fn dialer(&self, binary: &'static str) -> Result<Dialer, Failure> {
+        Ok(Dialer::tcp().secured(&load_security(&find_security(binary, &self.sources(Vec::new()))?)?))
+    }
+
     /// For a command that knows whom to ask: nothing wrong in what the command line gives is passed over for that.
     ///
     /// # Errors
@@ -54,7 +67,7 @@ impl ConfigOptions {
     /// # Errors
     /// Exit code 78 with everything that is wrong.
     pub fn load<T: Configuration>(&self, also: Vec<String>) -> Result<Loaded<T>, Failure> {
-        Ok(load::<T>(&self.sources(also))?)
+        Ok(load_with_security::<T>(&self.sources(also))?)
     }
 
     fn sources(&self, also: Vec<String>) -> Sources {
@@ -62,6 +75,38 @@ impl ConfigOptions {
         let overrides = self.set.iter().cloned().chain(also).collect();
         Sources::of_process(self.config.clone().or_else(of_environment), overrides)
     }
+}
+
+/// Moves every `--set` to the front of a command line. If they stand on both sides of a subcommand, clap keeps only the
+/// later ones, and a dropped security key would leave a listener open.
+pub(super) fn gather_sets(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let (mut front, mut rest) = (Vec::from_iter(args.next()), Vec::new());
+    while let Some(arg) = args.next() {
+        if arg == "--" {
+            rest.extend(std::iter::once(arg).chain(&mut args));
+        } else if arg.as_encoded_bytes().starts_with(b"--set=") {
+            front.push(arg);
+        } else if arg == "--set"
+            && let Some(value) = args.next()
+        {
+            front.extend([arg, value]);
+        } else {
+            rest.push(arg);
+        }
+    }
+    [front, rest].concat()
+}
+
+/// Reads certificates and tokens, and logs what is unsafe about their files.
+///
+/// # Errors
+/// Exit code 78, naming the key.
+pub(super) fn load_security(settings: &SecuritySettings) -> Result<Security, Failure> {
+    let security = Security::load(settings)?;
+    for warning in security.warnings() {
+        tracing::warn!("{warning}");
+    }
+    Ok(security)
 }
 
 /// What to do with the configuration.
@@ -97,7 +142,7 @@ pub fn run<T: Configuration>(options: &ConfigOptions, command: &ConfigCommand) -
         ConfigCommand::Default => say(render_default::<T>().trim_end())?,
         ConfigCommand::Check => {
             let loaded = options.load::<T>(Vec::new())?;
-            for warning in &loaded.warnings {
+            for warning in loaded.warnings.iter().chain(&Security::load(&loaded.security)?.warnings()) {
                 say(&format!("warning: {warning}"))?;
             }
             say("the configuration is fine")?;

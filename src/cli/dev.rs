@@ -1,6 +1,7 @@
 //! `shard-manager dev`: the first minute.
 
 use super::config::ConfigOptions;
+use super::dev_tls::Transport;
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, number, say, show};
 use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
 use leasehold_model::{Address, ExecutorName};
@@ -25,6 +26,9 @@ pub struct DevOptions {
     /// Keep the data here [default: a temporary folder, removed at the end]
     #[arg(long, value_name = "FOLDER")]
     keep: Option<PathBuf>,
+    /// Use mutual TLS everywhere, with new certificates in the data folder
+    #[arg(long, conflicts_with = "bare")]
+    tls: bool,
     #[command(subcommand)]
     ask: Option<Ask>,
 }
@@ -113,11 +117,12 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let executors = if options.bare { 0 } else { options.executors.into() };
     let plan = Plan { executors, shards: options.shards, folder };
     let mut signals = Signals::listen()?;
+    let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
     let cluster = tokio::select! {
-        cluster = Cluster::start(&plan) => cluster?,
+        cluster = Cluster::start_secured(&plan, &transport.security) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
-    let (banner, manager) = (banner(&plan, &cluster, began), cluster.manager.grpc);
+    let (banner, manager) = (banner(&plan, &cluster, &transport, began), cluster.manager.grpc);
     let cluster = Arc::new(Mutex::new(Some(cluster)));
     let _control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await?;
     say(&banner)?;
@@ -133,13 +138,14 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     said.map(|()| Exit::Fine)
 }
 
-fn banner(plan: &Plan, cluster: &Cluster, began: Instant) -> String {
+fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
+    let Transport { scheme, curl, config, .. } = transport;
     let Plan { executors, shards, folder } = plan;
     let (manager, gateway) = (&cluster.manager, &cluster.gateway);
     let me = invoked_as();
     // Each names its cluster: others may run beside it, or be started later.
     let at = format!("--manager {}", manager.grpc);
-    let url = format!("http://{}", gateway.http);
+    let url = format!("{scheme}://{}", gateway.http);
     let (running, to_try) = if *executors == 0 {
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),
@@ -149,16 +155,16 @@ fn banner(plan: &Plan, cluster: &Cluster, began: Instant) -> String {
         (
             format!("a manager, {executors} executors and a gateway serve {shards} shards"),
             format!(
-                "curl -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}\
+                "{curl} -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}{config}\
                  \n  {me} dev kill executor-2 {at}"
             ),
         )
     };
     format!(
         "{running} (ready in {:.1} s)\n\
-         \n  manager  gRPC {}, HTTP http://{}\n  gateway  gRPC {}, HTTP http://{}\n  data     {}\n\
+         \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}\n  data     {}\n\
          \nTry, in another terminal:\n\
-         \n  {to_try}\n  {me} status {at}\n\
+         \n  {to_try}\n  {me} status {at}{config}\n\
          \nCtrl-C ends everything.",
         began.elapsed().as_secs_f64(),
         manager.grpc,

@@ -1,7 +1,7 @@
 //! The command line of `shard-executor`.
 
 use super::agents::{AgentsArgs, DeleteArgs, agents, delete};
-use super::config::{self, ConfigCommand, ConfigOptions};
+use super::config::{self, ConfigCommand, ConfigOptions, load_security};
 use super::load::{Counting, LoadArgs, counts, load};
 use super::oplog::{self, OplogArgs};
 use super::target::{TargetArgs, until_signal};
@@ -144,11 +144,16 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
-    let gateway = GatewayProcess::start(&loaded.config).await?;
+    let gateway = GatewayProcess::start_secured(&loaded.config, &security).await?;
     tracing::info!(grpc = %gateway.grpc, http = %gateway.http, "routing");
     let signal = tokio::select! {
         signal = signals.recv() => signal,
+        failure = gateway.rejected() => {
+            gateway.stop().await;
+            return Err(failure);
+        }
         why = gateway.ended() => {
             gateway.stop().await;
             return Err(Failure::new(Exit::Failed, why));

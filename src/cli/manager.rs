@@ -1,6 +1,8 @@
 //! The command line of `shard-manager`.
 
-use super::config::{self, ConfigCommand, ConfigOptions};
+use super::config::{self, ConfigCommand, ConfigOptions, load_security};
+use super::credentials::{self, TlsCommand, TokenArgs};
+use super::security_status::{self, Finding};
 use super::status::{explain_silence, render_executors, render_status};
 use super::target::{ManagerArgs, named};
 use super::wrong_port::{self, Wanted};
@@ -13,11 +15,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
 use leasehold_config::{Configuration as _, ManagerConfig};
 use leasehold_model::message::{ExecutorStatus, NOBODY_TAKES, Route, RoutingTable, ShardExplanation};
+use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::shard_of;
 use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::security::Security;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -40,7 +44,13 @@ enum Command {
     /// Run a whole cluster in this terminal, and kill parts of it
     Dev(super::dev::DevOptions),
     /// The cluster at a glance; exit code 1 if something is wrong with it
-    Status(Ask),
+    Status {
+        /// Also ask this gateway (gRPC) what is unprotected there; may be given several times
+        #[arg(long = "gateway", value_name = "HOST:PORT", value_delimiter = ',')]
+        gateways: Vec<Address>,
+        #[command(flatten)]
+        ask: Ask,
+    },
     /// Every shard with its owner and epoch
     Shards(Ask),
     /// Every executor with its shards and its lease
@@ -62,22 +72,27 @@ enum Command {
         #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
         wait: Option<Duration>,
         #[command(flatten)]
-        ask: Ask,
+        ask: Change,
     },
     /// Let a draining executor stay
     Undrain {
         /// Its name
         executor: ExecutorName,
         #[command(flatten)]
-        ask: Ask,
+        ask: Change,
     },
     /// Move the cluster to another oplog store; copies nothing, and all executors must be stopped
     SetOplogStore {
         /// The new store's mark, as a refused executor prints it
         mark: StoreMark,
         #[command(flatten)]
-        ask: Ask,
+        ask: Change,
     },
+    /// Make certificates for TLS
+    #[command(subcommand)]
+    Tls(TlsCommand),
+    /// Write a new random token to a file
+    Token(TokenArgs),
     /// The configuration
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -96,8 +111,29 @@ struct Ask {
     json: bool,
 }
 
+/// An [`Ask`] that changes the cluster.
+#[derive(Debug, Clone, clap::Args)]
+struct Change {
+    /// Why, for the manager's audit line; at most 256 characters
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    ask: Ask,
+}
+
+impl Change {
+    fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
+        if self.reason.as_ref().is_some_and(|reason| reason.chars().count() > 256) {
+            return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
+        }
+        let (asked, user) = (self.ask.find(options)?, std::env::var("USER").ok());
+        Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
+    }
+}
+
 /// An [`Ask`] that knows whom.
 struct Asked {
+    dialer: Dialer,
     managers: Vec<Address>,
     timeout: Duration,
     json: bool,
@@ -106,13 +142,13 @@ struct Asked {
 impl Ask {
     fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
         let managers = self.managers.find(ManagerConfig::BINARY, options)?;
-        Ok(Asked { managers, timeout: self.timeout, json: self.json })
+        Ok(Asked { dialer: options.dialer(ManagerConfig::BINARY)?, managers, timeout: self.timeout, json: self.json })
     }
 }
 
 impl Asked {
     fn manager(&self) -> Managers {
-        Managers::dial(Dialer::tcp(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
+        Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
     }
 
     /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
@@ -147,13 +183,15 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     init_logging(&cli.log, QUIET)?;
     match cli.command {
         Command::Serve | Command::Dev(_) => unreachable!("handled above"),
-        Command::Status(ask) => status(&ask.find(&cli.config)?, &cli.config).await,
+        Command::Status { gateways, ask } => status(&ask.find(&cli.config)?, &gateways, &cli.config).await,
         Command::Shards(ask) => shards(&ask.find(&cli.config)?).await,
         Command::Executors(ask) => executors(&ask.find(&cli.config)?).await,
         Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config)?).await,
         Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
         Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
+        Command::Tls(command) => credentials::tls(command),
+        Command::Token(args) => credentials::token(&args),
         Command::Config(command) => {
             if let ConfigCommand::Check = command {
                 check(&cli.config)?;
@@ -178,13 +216,14 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
     match &loaded.config.leadership {
-        None => serve_alone(&loaded.config, &mut signals).await,
+        None => serve_alone(&loaded.config, &security, &mut signals).await,
         Some(leadership) => {
             // etcd may not answer for a while.
             let replica = tokio::select! {
-                replica = ReplicaProcess::start(&loaded.config, leadership) => replica?,
+                replica = ReplicaProcess::start_secured(&loaded.config, leadership, &security) => replica?,
                 signal = signals.recv() => {
                     tracing::info!(%signal, "stopped before it stood for leadership");
                     return Ok(Exit::Fine);
@@ -203,10 +242,10 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
 }
 
 /// Local mode.
-async fn serve_alone(config: &ManagerConfig, signals: &mut Signals) -> Result<Exit, Failure> {
+async fn serve_alone(config: &ManagerConfig, security: &Security, signals: &mut Signals) -> Result<Exit, Failure> {
     // Its store may not answer for a while.
     let manager = tokio::select! {
-        manager = ManagerProcess::start(config) => manager?,
+        manager = ManagerProcess::start_secured(config, security) => manager?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it led");
             return Ok(Exit::Fine);
@@ -232,12 +271,23 @@ async fn stop_at(signal: Signal, stopped: impl Future<Output = ()>, signals: &mu
     Ok(Exit::Fine)
 }
 
-async fn status(ask: &Asked, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let report = match ask.answer(ask.manager().report()).await {
+/// What `status --json` prints.
+#[derive(Serialize)]
+struct Status<'a> {
+    #[serde(flatten)]
+    report: &'a ClusterReport,
+    security: &'a [Finding],
+}
+
+async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> Result<Exit, Failure> {
+    let manager = ask.manager();
+    let report = match ask.answer(manager.report()).await {
         Ok(report) => report,
         Err(failure) => return Err(explain_silence(failure, options).await),
     };
-    show(&report, ask.json, || render_status(&report))?;
+    let security = security_status::gather(&ask.dialer, &manager.preferred(), &report, gateways).await;
+    let text = || render_status(&report) + &security_status::render(&security);
+    show(&Status { report: &report, security: &security }, ask.json, text)?;
     let well = report.status.troubles.is_empty() && report.status.totals.unassigned == 0;
     Ok(if well { Exit::Fine } else { Exit::Failed })
 }

@@ -7,7 +7,9 @@
 mod agents;
 pub mod checkpoint;
 pub mod config;
+mod credentials;
 mod dev;
+mod dev_tls;
 mod drain_wait;
 pub mod executor;
 pub mod load;
@@ -15,6 +17,7 @@ pub mod manager;
 mod oplog;
 mod output;
 mod process;
+mod security_status;
 mod serve;
 mod signals;
 mod status;
@@ -131,6 +134,12 @@ impl From<leasehold_config::ConfigError> for Failure {
     }
 }
 
+impl From<leasehold_rpc::security::Error> for Failure {
+    fn from(error: leasehold_rpc::security::Error) -> Self {
+        Self::new(Exit::BadConfiguration, error.to_string())
+    }
+}
+
 /// The exit code of a refusal.
 #[must_use]
 pub fn exit_of(refusal: &Refusal) -> Exit {
@@ -159,7 +168,7 @@ where
 /// # Errors
 /// The exit code to end with at once; what there was to say has been said.
 pub fn parse<P: clap::Parser>() -> Result<P, ExitCode> {
-    P::try_parse().map_err(|error| {
+    P::try_parse_from(config::gather_sets(std::env::args_os())).map_err(|error| {
         // Nothing can be done about a standard error that is closed.
         drop(error.print());
         ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })

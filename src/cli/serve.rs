@@ -1,6 +1,6 @@
 //! `shard-executor serve`: runs an executor until it is told to stop, or ends by itself.
 
-use super::config::ConfigOptions;
+use super::config::{ConfigOptions, load_security};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
 use crate::serve::executor::{ExecutorProcess, configured};
@@ -19,10 +19,11 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
     // Its stores may not answer for a while.
     let executor = tokio::select! {
-        executor = ExecutorProcess::start(&loaded.config, AgentTypes::new(shipped())) => executor?,
+        executor = ExecutorProcess::start_secured(&loaded.config, AgentTypes::new(shipped()), &security) => executor?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it registered");
             return Ok(Exit::Fine);

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use leasehold_config::{Configuration as _, ExecutorConfig};
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{Address, AgentId, CallError};
+use leasehold_model::{Address, AgentId, CallError, Refusal};
 use leasehold_rpc::api::InvokeApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::AgentClient;
@@ -103,20 +103,20 @@ impl TargetArgs {
     /// # Errors
     /// As [`ManagerArgs::find`].
     pub(super) fn target(self, options: &ConfigOptions) -> Result<Target, Failure> {
+        let dialer = options.dialer(ExecutorConfig::BINARY)?;
         Ok(match self.gateway {
             Some(gateway) => {
                 options.check_given(ExecutorConfig::BINARY)?;
-                let client = AgentClient::new(Dialer::tcp().dial(&gateway));
+                let client = AgentClient::new(dialer.via_gateway().dial(&gateway));
                 Target::Gateway(Arc::new(Through::new(client, At(gateway))))
             }
-            None => Target::direct(self.managers.find(ExecutorConfig::BINARY, options)?),
+            None => Target::direct_with(dialer, self.managers.find(ExecutorConfig::BINARY, options)?),
         })
     }
 }
 
 /// A router over the network.
-pub(crate) fn router(managers: &[Address], settings: RouterSettings) -> Router {
-    let dialer = Dialer::tcp();
+pub(crate) fn router(dialer: Dialer, managers: &[Address], settings: RouterSettings) -> Router {
     Router::new(Managers::dial(dialer.clone(), managers), Arc::new(TcpExecutors(dialer)), settings)
 }
 
@@ -132,9 +132,13 @@ impl Target {
     /// Calls the owners that `managers` name. All calls may wait for one owner: there is nobody else whom they keep out.
     #[must_use]
     pub fn direct(managers: Vec<Address>) -> Self {
+        Self::direct_with(Dialer::tcp(), managers)
+    }
+
+    fn direct_with(dialer: Dialer, managers: Vec<Address>) -> Self {
         let settings = RouterSettings::default();
         let settings = RouterSettings { waiting_most: settings.calls_most, ..settings };
-        Self::Direct(router(&managers, settings), managers)
+        Self::Direct(router(dialer, &managers, settings), managers)
     }
 
     /// Runs `invocation` within `within`.
@@ -344,6 +348,10 @@ impl Through {
 
     async fn failed(&self, error: CallError, deadline: Instant, reached: bool) -> CallFailure {
         let reason = error.reason();
+        if let CallError::Refused(Refusal::BadCredential(_)) = error {
+            let why = "credentials were refused; check route.token_file and tls.cert_file here, and the gateway's log";
+            return CallFailure { reason, failure: Failure::new(Exit::NotPermitted, why) };
+        }
         // At the deadline nothing odd was answered, but nothing at all.
         let odd = matches!(error, CallError::Unknown(_)) && Instant::now() < deadline;
         let there = if odd { self.address.look().await } else { None };

@@ -4,6 +4,7 @@ use crate::agents::{AgentTypes, shipped};
 use crate::cli::{Exit, Failure};
 use crate::serve::executor::ExecutorProcess;
 use leasehold_config::ExecutorConfig;
+use leasehold_rpc::security::Security;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -30,16 +31,16 @@ pub(super) struct ExecutorThread {
 
 impl ExecutorThread {
     /// Starts an executor with the shipped agent types; returns once it serves.
-    pub(super) fn start(config: &ExecutorConfig) -> Result<Self, Failure> {
+    pub(super) fn start(config: &ExecutorConfig, security: &Security) -> Result<Self, Failure> {
         let failed = |what: &str, error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed("cannot start a runtime", error))?;
         let (end, ending) = oneshot::channel();
         let (started, start) = mpsc::sync_channel(1);
-        let config = config.clone();
+        let (config, security) = (config.clone(), security.clone());
         let body = move || {
             LocalSet::new().block_on(&runtime, async move {
-                match ExecutorProcess::start(&config, AgentTypes::new(shipped())).await {
+                match ExecutorProcess::start_secured(&config, AgentTypes::new(shipped()), &security).await {
                     Ok(executor) => {
                         // The receiver waits, unless it has given up: then the end has been asked for by dropping.
                         drop(started.send(Ok(())));

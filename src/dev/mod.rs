@@ -15,6 +15,7 @@ use executor::ExecutorThread;
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, ManagerConfig, Sources, load};
 use leasehold_model::ExecutorName;
 use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::security::Security;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -46,6 +47,7 @@ pub struct Cluster {
 
 struct Slot {
     config: ExecutorConfig,
+    security: Security,
     running: Option<ExecutorThread>,
 }
 
@@ -83,18 +85,26 @@ impl Cluster {
     /// # Errors
     /// Whatever part could not start, by name.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
+        Self::start_secured(plan, &Security::default()).await
+    }
+
+    /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
         // A port that was free a moment ago may be another dev's by now: then any will do.
-        let manager = match Self::manager(plan, port(7470), port(7471)).await {
-            Err(_) => Self::manager(plan, ANY_PORT, ANY_PORT).await?,
+        let manager = match Self::manager(plan, security, port(7470), port(7471)).await {
+            Err(_) => Self::manager(plan, security, ANY_PORT, ANY_PORT).await?,
             Ok(manager) => manager,
         };
-        let gateway = match Self::gateway(&manager, port(7490), port(7491)).await {
-            Err(_) => Self::gateway(&manager, ANY_PORT, ANY_PORT).await?,
+        let gateway = match Self::gateway(&manager, security, port(7490), port(7491)).await {
+            Err(_) => Self::gateway(&manager, security, ANY_PORT, ANY_PORT).await?,
             Ok(gateway) => gateway,
         };
         let mut cluster = Self { manager, gateway, executors: BTreeMap::new() };
         for number in 1..=plan.executors {
-            cluster.add(number, plan)?;
+            cluster.add(number, plan, security)?;
         }
         if plan.executors > 0 {
             cluster.wait_until_served(plan.executors).await?;
@@ -102,7 +112,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn manager(plan: &Plan, grpc: SocketAddr, http: SocketAddr) -> Result<ManagerProcess, Failure> {
+    async fn manager(
+        plan: &Plan,
+        security: &Security,
+        grpc: SocketAddr,
+        http: SocketAddr,
+    ) -> Result<ManagerProcess, Failure> {
         let config = configure::<ManagerConfig>(&[
             "lease.profile=fast".to_owned(),
             "rebalance.settle=300ms".to_owned(),
@@ -111,19 +126,24 @@ impl Cluster {
             format!("listen.grpc={grpc}"),
             format!("listen.http={http}"),
         ])?;
-        ManagerProcess::start(&config).await
+        ManagerProcess::start_secured(&config, security).await
     }
 
-    async fn gateway(manager: &ManagerProcess, grpc: SocketAddr, http: SocketAddr) -> Result<GatewayProcess, Failure> {
+    async fn gateway(
+        manager: &ManagerProcess,
+        security: &Security,
+        grpc: SocketAddr,
+        http: SocketAddr,
+    ) -> Result<GatewayProcess, Failure> {
         let config = configure::<GatewayConfig>(&[
             format!("route.managers={}", manager.grpc),
             format!("listen.grpc={grpc}"),
             format!("listen.http={http}"),
         ])?;
-        GatewayProcess::start(&config).await
+        GatewayProcess::start_secured(&config, security).await
     }
 
-    fn add(&mut self, number: usize, plan: &Plan) -> Result<(), Failure> {
+    fn add(&mut self, number: usize, plan: &Plan, security: &Security) -> Result<(), Failure> {
         let name = format!("executor-{number}");
         let config = configure::<ExecutorConfig>(&[
             "lease.profile=fast".to_owned(),
@@ -133,9 +153,9 @@ impl Cluster {
             "listen.grpc=127.0.0.1:0".to_owned(),
             "listen.http=127.0.0.1:0".to_owned(),
         ])?;
-        let running = Some(ExecutorThread::start(&config)?);
+        let running = Some(ExecutorThread::start(&config, security)?);
         let name = ExecutorName::new(name).expect("a word and a number");
-        self.executors.insert(name, Slot { config, running });
+        self.executors.insert(name, Slot { config, security: security.clone(), running });
         Ok(())
     }
 
@@ -220,7 +240,7 @@ impl Cluster {
         if slot.running.is_some() {
             return Err(Failure::new(Exit::Failed, format!("{name} runs already")));
         }
-        slot.running = Some(ExecutorThread::start(&slot.config)?);
+        slot.running = Some(ExecutorThread::start(&slot.config, &slot.security)?);
         Ok(())
     }
 

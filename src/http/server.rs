@@ -6,10 +6,9 @@
 //! | no connection is open, or [`Closing::linger`] has passed | the port closes, and so do connections without a request |
 //! | [`Closing::grace`] has passed | the remaining requests are cut off |
 
-use super::exchange;
 use super::socket::Socket;
+use super::{Guarded, exchange};
 use crate::open_files;
-use axum::Router;
 use axum::body::Body;
 use axum::http::Request;
 use axum::serve::Listener;
@@ -86,7 +85,7 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListe
 /// Serves `routes` until `shutdown`. At most `connections` are open at once; further ones wait to be accepted.
 pub(crate) async fn serve(
     listener: TcpListener,
-    routes: Router,
+    routes: Guarded,
     connections: usize,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), Infallible> {
@@ -96,7 +95,7 @@ pub(crate) async fn serve(
 /// As [`serve`], with other times for the end.
 pub(crate) async fn serve_with(
     mut listener: TcpListener,
-    routes: Router,
+    routes: Guarded,
     connections: usize,
     shutdown: impl Future<Output = ()> + Send + 'static,
     closing: Closing,
@@ -104,9 +103,7 @@ pub(crate) async fn serve_with(
     open_files::warn_if_too_few(connections);
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, linger: closing.linger };
-    // `with_state` builds the handlers once, instead of for each request.
-    let mut open =
-        Connections { routes: routes.with_state(()), stop, limit: connections.max(1), tasks: JoinSet::new() };
+    let mut open = Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new() };
     tokio::select! {
         () = async { loop { open.accept_or_reap(&mut listener).await } } => {}
         () = shutdown => {}
@@ -132,7 +129,7 @@ pub(crate) async fn serve_with(
 
 /// The open connections of one listener. Dropping it cuts them.
 struct Connections {
-    routes: Router,
+    routes: Guarded,
     stop: Stop,
     limit: usize,
     tasks: JoinSet<()>,
@@ -164,12 +161,13 @@ impl Connections {
     fn start(&mut self, stream: TcpStream) {
         // Without it a lone client waits for its delayed acknowledgement (44 ms). A socket that refuses still works.
         drop(stream.set_nodelay(true));
-        self.tasks.spawn(serve_connection(stream, self.routes.clone(), self.stop.clone()));
+        let from = stream.peer_addr().ok();
+        self.tasks.spawn(serve_connection(stream, from, self.routes.clone(), self.stop.clone()));
     }
 }
 
 /// Serves one connection to its end. Its errors are the client's to report.
-pub(super) async fn serve_connection<T>(stream: T, routes: Router, mut stop: Stop)
+pub(super) async fn serve_connection<T>(stream: T, from: Option<SocketAddr>, routes: Guarded, mut stop: Stop)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -177,9 +175,13 @@ where
     server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     let (had_request, close_at_once) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+    let Guarded { routes, access } = routes;
+    let stream = access.accept(stream, from);
+    let peer = stream.peer();
     let service = service_fn({
         let (had_request, stop) = (Arc::clone(&had_request), stop.clone());
-        move |request: Request<Incoming>| {
+        move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(peer.clone());
             had_request.store(true, Ordering::Relaxed);
             exchange::answer(routes.clone(), request.map(Body::new), stop.clone())
         }

@@ -16,6 +16,10 @@ use tower::ServiceExt;
 const LINGER: Duration = Closing::PATIENT.linger;
 const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: a\r\n\r\n";
 
+fn open(routes: Router) -> super::Guarded {
+    super::Guarded::new(routes, &leasehold_rpc::server::Access::default())
+}
+
 fn ready() -> Router {
     operations(Operations { not_ready: Box::new(|| None), registry: Registry::default() })
 }
@@ -35,7 +39,7 @@ async fn silent_clients_give_their_places_to_others_in_the_end() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let read = Router::new().route("/read", axum::routing::post(|body: axum::body::Bytes| async move { body }));
-    let serving = tokio::spawn(serve(listener, ready().merge(read), 3, std::future::pending()));
+    let serving = tokio::spawn(serve(listener, open(ready().merge(read)), 3, std::future::pending()));
     let mut silent = Vec::new();
     for said in ["", "GET /livez HTTP/1.1\r\nhost", "POST /read HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf"] {
         let mut client = TcpStream::connect(address).await.unwrap();
@@ -58,7 +62,7 @@ async fn silent_clients_give_their_places_to_others_in_the_end() {
 async fn a_client_that_fell_silent_before_its_version_of_http_was_told_gives_its_place_up_too() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = tokio::spawn(serve(listener, ready(), 2, std::future::pending()));
+    let serving = tokio::spawn(serve(listener, open(ready()), 2, std::future::pending()));
     let mut silent = Vec::new();
     for said in ["P", "PRI * HTTP/2.0\r\n\r\n"] {
         let mut client = TcpStream::connect(address).await.unwrap();
@@ -95,7 +99,7 @@ impl Client {
         let (stop, begun) = watch::channel(false);
         let routes =
             ready().route("/echo", post(|body: Bytes| async { body })).route("/slow", get(|| sleep(3 * LINGER)));
-        let server = tokio::spawn(serve_connection(theirs, routes, Stop { begun, linger: LINGER }));
+        let server = tokio::spawn(serve_connection(theirs, None, open(routes), Stop { begun, linger: LINGER }));
         stream.write_all(text.as_bytes()).await.unwrap();
         sleep(Duration::from_millis(1)).await;
         Self { stream, stop, server }
@@ -164,7 +168,7 @@ async fn half_a_request_delays_the_end_no_longer_than_an_idle_connection() {
 async fn a_server_without_connections_ends_at_once() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let began = Instant::now();
-    serve(listener, ready(), 8, async {}).await.unwrap();
+    serve(listener, open(ready()), 8, async {}).await.unwrap();
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 

@@ -8,7 +8,7 @@
 use super::manager::{serve, told};
 use crate::cli::Failure;
 use leasehold_actors::manager::{ManagerFront, Standing};
-use leasehold_rpc::server::{Limits, serve_manager};
+use leasehold_rpc::server::{Access, Limits, ManagerServer};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +29,7 @@ pub(super) struct Door {
     pub(super) standing: watch::Receiver<Standing>,
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) limits: Limits,
+    pub(super) access: Access,
     /// Set while the port is open.
     pub(super) open: Arc<AtomicBool>,
     /// Told why the port is not to be had; nothing is opened after that.
@@ -83,8 +84,8 @@ impl Door {
 
     /// Serves until the leadership is over; what is still under way then goes on in the task that is answered.
     async fn serve(&self, listener: TcpListener) -> Option<JoinHandle<()>> {
-        let (front, limits, over) = (Arc::new(self.front.clone()), self.limits, self.over());
-        let mut server = serve("gRPC", serve_manager(listener, front, limits, over));
+        let server = ManagerServer::new(Arc::new(self.front.clone())).limits(self.limits).access(&self.access);
+        let mut server = serve("gRPC", server.serve(listener, self.over()));
         self.open.store(true, Ordering::Release);
         tracing::info!("gRPC is open");
         let ended = tokio::select! {

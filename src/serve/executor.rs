@@ -5,7 +5,7 @@ use super::manager::{serve, serve_or_tell, told};
 use super::{aside, bind, limits, store_url};
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Operations};
+use crate::http::{self, Guarded, Operations};
 use leasehold_actors::clock::HolderClock;
 use leasehold_actors::holder::lease_holder::Crash;
 use leasehold_actors::holder::message::CurrentLife;
@@ -22,10 +22,12 @@ use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder;
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_persistence::oplog::{self, Error as OplogError};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::server::serve_executor;
+use leasehold_rpc::security::Security;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::server::{Access, ExecutorServer};
 use prometheus_client::registry::Registry;
 use std::io;
 use std::net::SocketAddr;
@@ -58,9 +60,22 @@ impl ExecutorProcess {
     /// A port in use (1), an address that nobody can dial (78), an oplog store that cannot be used (75, corrupt: 1,
     /// a folder that cannot be: 78), an archive that never can (78).
     pub async fn start(config: &ExecutorConfig, types: AgentTypes) -> Result<Self, Failure> {
+        Self::start_secured(config, types, &Security::default()).await
+    }
+
+    /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_secured(
+        config: &ExecutorConfig,
+        types: AgentTypes,
+        security: &Security,
+    ) -> Result<Self, Failure> {
         let types = configured(types, config).await?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
+        let access = Access::for_listeners(Role::Executor, security, grpc, http);
         let resolved = config.executor.resolve(grpc);
         let (name, address) = resolved.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let opened = config.clone();
@@ -75,19 +90,19 @@ impl ExecutorProcess {
             oplog_store: Some(oplog_store),
         };
         let mut registry = Registry::default();
-        let actors = start_actors(config, identity, layers, (types, &mut registry))?;
+        let actors = start_actors(config, Dialer::tcp().secured(security), identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
         let (stop, stopping) = watch::channel(false);
         let routes = http::operations(Operations { not_ready: not_ready(&front), registry });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
-        let apis = (Arc::clone(&front) as Arc<dyn ExecutorApi>, front as Arc<dyn InvokeApi>);
+        let server = ExecutorServer::new(Arc::clone(&front) as Arc<dyn ExecutorApi>, front);
         let connections = config.limits.connections as usize;
         let unreachable = watch::Sender::new(None);
         let tell = unreachable.clone();
-        let calls = serve_executor(grpc_listener, apis, limits(&config.limits), told(stopping.clone()));
+        let calls = server.limits(limits(&config.limits)).access(&access).serve(grpc_listener, told(stopping.clone()));
         let servers = vec![
             serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve("HTTP", http::serve(http_listener, routes, connections, told(stopping))),
+            serve("HTTP", http::serve(http_listener, Guarded::new(routes, &access), connections, told(stopping))),
         ];
         tracing::info!(executor = %name, %grpc, %http, "serving");
         Ok(Self { name, grpc, http, actors, unreachable, stop, servers })
@@ -264,6 +279,7 @@ fn which_store(url: &StorageUrl) -> u64 {
 /// Starts the actors with the real clock and network.
 fn start_actors(
     config: &ExecutorConfig,
+    dialer: Dialer,
     identity: holder::Identity,
     layers: Layers,
     (types, registry): (AgentTypes, &mut Registry),
@@ -285,7 +301,7 @@ fn start_actors(
         queue: HostQueue::new(config.limits.calls as usize),
     };
     let managers = config.executor.managers.clone();
-    let dial = move || Managers::dial(Dialer::tcp(), &managers).without_deadline();
+    let dial = move || Managers::dial(dialer, &managers).without_deadline();
     parts
         .start(registry, move || Arc::new(dial()))
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))

@@ -3,7 +3,7 @@
 use super::executor::make_folder;
 use super::{aside, bind, limits, store_url};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Operations};
+use crate::http::{self, Guarded, Operations};
 use leasehold_actors::clock::GranterClock;
 use leasehold_actors::manager::{
     self, ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Surroundings,
@@ -15,7 +15,9 @@ use leasehold_persistence::cluster::{self, ClusterStore, Error as StoreError};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
-use leasehold_rpc::server::serve_manager;
+use leasehold_rpc::security::Security;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::server::{Access, ManagerServer};
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -119,15 +121,24 @@ impl ManagerProcess {
     /// # Errors
     /// A port in use (1), a store of somebody else or unavailable (75), of another cluster or shard count (78), corrupt (1): each with what to do.
     pub async fn start(config: &ManagerConfig) -> Result<Self, Failure> {
+        Self::start_secured(config, &Security::default()).await
+    }
+
+    /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_secured(config: &ManagerConfig, security: &Security) -> Result<Self, Failure> {
         configured(config)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
+        let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let failed = |error: StoreError| store_failure(config, &error);
         let (of, at) = (config.clone(), grpc.to_string());
         let store = aside(async move { open_store(&of, &at).await }).await??;
         let mut registry = Registry::default();
         let with = Surroundings {
-            links: Arc::new(Dialed(Dialer::tcp())),
+            links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),
         };
@@ -137,14 +148,23 @@ impl ManagerProcess {
         let routes = http::operations(Operations { not_ready, registry });
         let routes =
             http::only(routes.merge(lookup::at_manager(handle.clone())), "/v1/where/KEY, /livez, /readyz and /metrics");
-        let calls =
-            serve_manager(grpc_listener, Arc::new(handle.clone()), limits(&config.limits), told(stopping.clone()));
+        let server = ManagerServer::new(Arc::new(handle.clone())).limits(limits(&config.limits)).access(&access);
+        let calls = server.serve(grpc_listener, told(stopping.clone()));
         let unreachable = watch::Sender::new(None);
         let tell = unreachable.clone();
         let connections = config.limits.connections as usize;
         let servers = vec![
             serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve("HTTP", http::serve_with(http_listener, routes, connections, told(stopping), http::Closing::QUICK)),
+            serve(
+                "HTTP",
+                http::serve_with(
+                    http_listener,
+                    Guarded::new(routes, &access),
+                    connections,
+                    told(stopping),
+                    http::Closing::QUICK,
+                ),
+            ),
         ];
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, handle, ended, unreachable, stop, servers })

@@ -7,7 +7,7 @@ use super::door::Door;
 use super::manager::{Dialed, LAST_WRITE, serve, serve_or_tell, settings, store_failure, told};
 use super::{bind, limits};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Operations};
+use crate::http::{self, Guarded, Operations};
 use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
@@ -23,7 +23,9 @@ use leasehold_persistence::cluster::Error as StoreError;
 use leasehold_persistence::election::{EtcdElections, EtcdRoster};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls};
 use leasehold_rpc::channel::Dialer;
-use leasehold_rpc::server::serve_manager;
+use leasehold_rpc::security::Security;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::server::{Access, ManagerServer};
 use prometheus_client::registry::Registry;
 use std::fs;
 use std::net::SocketAddr;
@@ -117,8 +119,21 @@ impl ReplicaProcess {
     /// # Errors
     /// A port in use (1), credentials that etcd refuses or files that cannot be read (78): each with what to do.
     pub async fn start(config: &ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
+        Self::start_secured(config, leadership, &Security::default()).await
+    }
+
+    /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_secured(
+        config: &ManagerConfig,
+        leadership: &Leadership,
+        security: &Security,
+    ) -> Result<Self, Failure> {
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
+        let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let address = leadership.reached_at(grpc);
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let ttl = Ttl::from_duration(leadership.lease_ttl);
@@ -147,7 +162,7 @@ impl ReplicaProcess {
             clock: Arc::new(HolderClock),
             manager,
             with: Surroundings {
-                links: Arc::new(Dialed(Dialer::tcp())),
+                links: Arc::new(Dialed(Dialer::tcp().secured(security))),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut registry),
             },
@@ -165,11 +180,11 @@ impl ReplicaProcess {
         let routes = http::operations(operations).merge(http::leaderz(standing.clone(), address));
         let front = ManagerFront::new(standing.clone()).with_roster(roster);
         let routes = routes.merge(lookup::at_manager(front.clone()));
-        let routes = http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics");
+        let routes = Guarded::new(http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics"), &access);
         let grpc_served = match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
-                let limits = limits(&config.limits);
-                let calls = serve_manager(grpc_listener, Arc::new(front), limits, told(stopping.clone()));
+                let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
+                let calls = server.serve(grpc_listener, told(stopping.clone()));
                 let unreachable = unreachable.clone();
                 let lost = move |why| drop(unreachable.send_replace(Some(Failure::new(Exit::Failed, why))));
                 serve_or_tell("gRPC", calls, lost)
@@ -178,7 +193,7 @@ impl ReplicaProcess {
                 drop(grpc_listener);
                 let (stopping, limits) = (stopping.clone(), limits(&config.limits));
                 let (open, unreachable) = (Arc::clone(&signs.open), unreachable.clone());
-                tokio::spawn(Door { front, standing, stopping, limits, open, unreachable }.keep(grpc))
+                tokio::spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc))
             }
         };
         let connections = config.limits.connections as usize;

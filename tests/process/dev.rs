@@ -104,6 +104,20 @@ fn dev_serves_survives_a_kill_and_ends_in_order() {
     assert!(!dev.complaints().contains("ERROR"), "what was asked for is no error: {}", dev.complaints());
 }
 
+/// T2.
+#[test]
+fn dev_with_tls_answers_the_printed_commands_and_no_client_without_a_certificate() {
+    let (runtime, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut dev = Dev::start(runtime.path(), logs.path(), &["--tls", "--executors", "1", "--shards", "4"]);
+    let printed = |line: &str| text(&shell(runtime.path(), line).stdout);
+    let curl = dev.to_try("curl");
+    assert_eq!(printed(&curl).trim(), r#"{"value":1}"#);
+    assert!(printed(&dev.to_try(" explain ")).contains("owned by executor-1"));
+    let url = curl.rsplit(' ').next().unwrap();
+    assert!(printed(&format!("curl --insecure -X POST {url}")).contains("CLIENT_CERTIFICATE_REQUIRED"));
+    dev.terminate();
+}
+
 #[test]
 fn of_several_devs_only_the_one_that_is_meant_is_hit() {
     let (runtime, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

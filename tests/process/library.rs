@@ -2,6 +2,7 @@
 
 use crate::dev::Dev;
 use crate::processes::{Place, text, wait_for};
+use crate::security::credentials;
 use axum::extract::{Path, State};
 use leasehold_shards::{Handler, Lease, Lost, NotMine, Refusal, Shards, join};
 use std::process::Command;
@@ -129,4 +130,20 @@ fn keys_of_a_shard_that_all_refuse_are_answered_by_nobody_else() {
         }
     }
     assert!(unassigned > 0);
+}
+
+#[test]
+fn a_service_joins_a_secured_cluster_only_with_its_certificate_and_token() {
+    let (place, runtime) = (credentials::place(), Runtime::new().unwrap());
+    let mut manager = place.manager_with(&credentials::MEMBER);
+    let file = |name| place.path().join(name);
+    let start =
+        |builder: leasehold_shards::Builder| runtime.block_on(builder.start(Named { name: "h1", refuses: None }));
+    let trusting = join(manager.address()).name("h1").tls_ca_file(file("certs/ca.pem")).tls_server_name("node.test");
+    let certified = trusting.clone().tls_certificate(file("certs/node.pem"), file("certs/node.key"));
+    for lacking in [trusting.join_token_file(file("join")), certified.clone()] {
+        assert!(matches!(start(lacking), Err(leasehold_shards::Error::Rejected(_))));
+    }
+    let shards = start(certified.join_token_file(file("join"))).unwrap();
+    wait_for("its shards and the routing table", || shards.enter("a").ok().and(shards.owner_of("a")));
 }

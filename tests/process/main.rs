@@ -21,6 +21,7 @@ mod postgres;
 mod processes;
 mod registration;
 mod replicas;
+mod security;
 mod status;
 mod stopping;
 mod wire;

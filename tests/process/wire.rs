@@ -55,11 +55,11 @@ fn varint(mut value: u64) -> Vec<u8> {
     }
 }
 
-fn bytes_field(number: u64, value: &[u8]) -> Vec<u8> {
+pub fn bytes_field(number: u64, value: &[u8]) -> Vec<u8> {
     [varint(number << 3 | 2), varint(value.len() as u64), value.to_vec()].concat()
 }
 
-fn number_field(number: u64, value: u64) -> Vec<u8> {
+pub fn number_field(number: u64, value: u64) -> Vec<u8> {
     [varint(number << 3), varint(value)].concat()
 }
 

@@ -114,7 +114,8 @@ impl<'r> Call<'r> {
         if let Some(owner) = self.hint.take() {
             return Ok(Target { owner, by_table });
         }
-        let owner = located.ok_or(Outcome::NoTable)?.owner;
+        let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
+        let owner = located.ok_or_else(no_table)?.owner;
         owner.map(|(owner, _)| Target { owner, by_table }).ok_or(Outcome::NoOwner)
     }
 

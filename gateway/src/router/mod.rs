@@ -170,6 +170,13 @@ impl Router {
         self.0.tables.not_ready()
     }
 
+    /// Resolves when the managers keep refusing this router's join token or certificate.
+    pub async fn rejected(&self) -> Refusal {
+        let mut rejected = self.0.tables.rejected.subscribe();
+        let refusal = rejected.wait_for(Option::is_some).await.ok().and_then(|refusal| refusal.clone());
+        refusal.expect("the sender lives as long as the router")
+    }
+
     /// What this router counted.
     #[must_use]
     pub fn metrics(&self) -> &RouterMetrics {

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::message::{Owner, RoutingTable};
 use leasehold_model::routing::{Heard, judge, shard_of};
-use leasehold_model::{AgentId, CallError, ClusterName, ExecutorId, ShardCount, ShardEpoch, ShardId};
+use leasehold_model::{AgentId, CallError, ClusterName, ExecutorId, Refusal, ShardCount, ShardEpoch, ShardId};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::managers::Managers;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +24,10 @@ use tracing::{debug, info, warn};
 
 /// The least time between two warnings of another cluster's manager.
 const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// How long managers must refuse the credentials of a router that has a table before that is final. It outlasts a
+/// failover during which another cluster's manager answers at one of our addresses.
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Where an agent's calls go, by one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +58,8 @@ pub(super) type Hold = (ExecutorId, ShardEpoch);
 /// The table in use; the tasks behind it end with it.
 pub(super) struct Tables {
     table: watch::Sender<Option<Arc<RoutingTable>>>,
+    /// Set while the managers refuse this router's credentials for good.
+    pub(super) rejected: watch::Sender<Option<Refusal>>,
     wanted: Notify,
     metrics: Arc<RouterMetrics>,
     /// Whose tables are used, if that was said.
@@ -175,6 +181,7 @@ pub(super) fn start(
 ) -> (Arc<Tables>, Tasks) {
     let tables = Arc::new(Tables {
         table: watch::Sender::new(None),
+        rejected: watch::Sender::new(None),
         wanted: Notify::new(),
         metrics,
         cluster: settings.cluster.clone(),
@@ -248,19 +255,38 @@ struct Follower {
 impl Follower {
     async fn run(self) {
         let mut failures = 0_u32;
+        // Since when, and how often, the credentials were refused without a watch in between.
+        let mut refused = None;
         loop {
             match self.managers.watch_routing_table().await {
                 Ok(stream) => {
+                    refused = None;
+                    self.tables.rejected.send_replace(None);
                     self.tables.metrics.watch("begun");
                     if self.follow(stream).await {
                         failures = 0;
                     }
                     self.tables.metrics.watch("ended");
                 }
-                Err(_) => self.tables.metrics.watch("failed"),
+                Err(error) => {
+                    self.tables.metrics.watch("failed");
+                    if let CallError::Refused(refusal @ Refusal::BadCredential(_)) = error {
+                        self.note_refusal(refusal, refused.get_or_insert((Instant::now(), 0)));
+                    }
+                }
             }
             sleep(back_off(failures, self.settings.watch_first, self.settings.watch_most, rand::random())).await;
             failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Tries the next manager. The refusal is final once each has had its turn.
+    fn note_refusal(&self, refusal: Refusal, (since, times): &mut (Instant, usize)) {
+        *times += 1;
+        self.managers.pass_over();
+        let patient = self.tables.table.borrow().is_some() && since.elapsed() < REFUSAL_PATIENCE;
+        if *times >= self.managers.count() && !patient {
+            self.tables.rejected.send_replace(Some(refusal));
         }
     }
 

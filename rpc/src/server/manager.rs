@@ -1,5 +1,6 @@
 //! `ManagerService`.
 
+use super::access::Requester;
 use super::admission::{Bound, Slot};
 use super::run::{Common, answered, common, sized};
 use crate::api::ManagerApi;
@@ -68,8 +69,10 @@ impl ManagerService for Handlers {
         request: Request<wire::RegisterRequest>,
     ) -> Result<Response<wire::RegisterResponse>, Status> {
         let _slot = self.call()?;
+        let requester = Requester::of(&request);
         let (registration, extras) = decode::registration_with(request.into_inner()).map_err(invalid)?;
-        let outcome = self.api.register_with(registration, extras).await;
+        let subject = format!("{} ({})", registration.name, registration.executor);
+        let outcome = requester.audit("register", subject, self.api.register_with(registration, extras)).await;
         answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
     }
 
@@ -105,7 +108,9 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::DeregisterResponse>, Status> {
         let _slot = self.call()?;
         let deregistration = decode::deregistration(request.get_ref()).map_err(invalid)?;
-        answered(self.api.deregister(deregistration).await, |()| wire::DeregisterResponse {})
+        let requester = Requester::of(&request);
+        let outcome = requester.audit("deregister", deregistration.executor, self.api.deregister(deregistration)).await;
+        answered(outcome, |()| wire::DeregisterResponse {})
     }
 
     async fn get_routing_table(
@@ -152,7 +157,8 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::SetOplogStoreResponse>, Status> {
         let _slot = self.call()?;
         let mark = StoreMark::from_slice("mark", &request.get_ref().mark).map_err(invalid)?;
-        answered(self.api.set_oplog_store(mark).await, |()| wire::SetOplogStoreResponse {})
+        let outcome = Requester::of(&request).audit("set-oplog-store", mark, self.api.set_oplog_store(mark)).await;
+        answered(outcome, |()| wire::SetOplogStoreResponse {})
     }
 
     async fn explain_shard(
@@ -169,7 +175,10 @@ impl ManagerService for Handlers {
         request: Request<wire::SetDrainingRequest>,
     ) -> Result<Response<wire::SetDrainingResponse>, Status> {
         let _slot = self.call()?;
+        let requester = Requester::of(&request);
         let (name, draining) = decode::draining(request.into_inner()).map_err(invalid)?;
-        answered(self.api.set_draining(name, draining).await, |()| wire::SetDrainingResponse {})
+        let action = if draining { "drain" } else { "undrain" };
+        let outcome = requester.audit(action, name.clone(), self.api.set_draining(name, draining)).await;
+        answered(outcome, |()| wire::SetDrainingResponse {})
     }
 }

@@ -6,8 +6,12 @@ use tonic_reflection::pb::{v1, v1alpha};
 use tonic_reflection::server::{Builder, Error};
 
 /// What every port serves.
-const STANDARD: [&str; 3] =
-    ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+const STANDARD: [&str; 4] = [
+    "leasehold.v1.SecurityService",
+    "grpc.health.v1.Health",
+    "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
+];
 
 const DESCRIPTORS: [&[u8]; 5] = [
     crate::DESCRIPTORS,

@@ -1,14 +1,18 @@
 //! One way to run every server.
 
+use super::access::{Access, Checked};
 use super::connections::{Connections, CutOnDrop};
 use super::undecodable::Undecodable;
 use super::{Error, Health, Limits, reflection};
 use crate::bounds::MAX_MESSAGE;
 use crate::status;
+use crate::wire::security_service_server::SecurityServiceServer;
 use futures::StreamExt;
 use leasehold_model::CallError;
+use std::any::Any;
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_stream::Stream;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::Connected;
+use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Response, Status};
 
 /// How long to wait after accepting failed (too many open files): trying again at once would spin.
@@ -30,12 +34,18 @@ const CUT_NOTICED: Duration = Duration::from_secs(1);
 pub(super) struct Common {
     pub(super) limits: Limits,
     pub(super) health: Health,
+    pub(super) access: Access,
     closing: watch::Sender<bool>,
 }
 
 impl Common {
     pub(super) fn new(services: &'static [&'static str]) -> Self {
-        Self { limits: Limits::default(), health: Health::new(services), closing: watch::Sender::new(false) }
+        Self {
+            limits: Limits::default(),
+            health: Health::new(services),
+            access: Access::default(),
+            closing: watch::Sender::new(false),
+        }
     }
 
     /// Resolves when the server begins to close: what would hold it open ends then.
@@ -62,7 +72,11 @@ impl Common {
         let connections = Connections::new(limits.connections, limits.keepalive_interval + limits.keepalive_timeout);
         let _cut = CutOnDrop(std::sync::Arc::clone(&connections));
         let incoming = incoming.filter_map(|io| {
-            let admitted = io.map(|io| connections.admit(io)).transpose();
+            let admit = |io: T| {
+                let address = remote_address(&io.connect_info());
+                connections.admit(self.access.accept(io, address))
+            };
+            let admitted = io.map(admit).transpose();
             async move { admitted }
         });
         let (stop, stopped) = oneshot::channel::<()>();
@@ -71,8 +85,8 @@ impl Common {
                 .max_concurrent_streams(limits.streams_per_connection)
                 .http2_keepalive_interval(Some(limits.keepalive_interval))
                 .http2_keepalive_timeout(Some(limits.keepalive_timeout))
-                .layer(tower::layer::layer_fn(Undecodable))
-                .add_routes(routes)
+                .layer(tower::layer::layer_fn(|routes| Checked(self.access.clone(), Undecodable(routes))))
+                .add_routes(routes.add_service(sized!(SecurityServiceServer::new(self.access.clone()))))
                 .serve_with_incoming_shutdown(incoming, async {
                     let _ = stopped.await;
                 })
@@ -95,6 +109,11 @@ impl Common {
         connections.cut();
         tokio::time::timeout(CUT_NOTICED, serving).await.map_or(Ok(()), |ended| Ok(ended?))
     }
+}
+
+/// Where a connection comes from, if it is one over TCP.
+fn remote_address(connect_info: &dyn Any) -> Option<SocketAddr> {
+    connect_info.downcast_ref::<TcpConnectInfo>()?.remote_addr()
 }
 
 /// What the system says of a socket that does not listen (Linux: EBADF, EINVAL, ENOTSOCK). Waiting makes none better.
@@ -155,6 +174,13 @@ macro_rules! common {
             #[must_use]
             pub fn limits(mut self, limits: $crate::server::Limits) -> Self {
                 self.common.limits = limits;
+                self
+            }
+
+            /// The same server behind TLS and tokens. Without this it admits everybody.
+            #[must_use]
+            pub fn access(mut self, access: &$crate::server::Access) -> Self {
+                self.common.access = access.clone();
                 self
             }
 

@@ -263,6 +263,12 @@ fn every_reason_has_a_section_in_docs_errors_that_states_its_codes_and_details()
             expected.push((refusal.reason().to_owned(), CallError::Refused(refusal)));
         }
     }
+    // They have the codes of a refused join token.
+    for denied in Denied::ALL {
+        if expected.iter().all(|(reason, _)| reason != denied.reason()) {
+            expected.push((denied.reason().to_owned(), Refusal::BadCredential(Credential::JoinToken).into()));
+        }
+    }
     let sections = sections();
     for (reason, error) in &expected {
         let section = sections.iter().find(|(found, _)| found == reason);

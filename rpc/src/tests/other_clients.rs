@@ -57,6 +57,7 @@ async fn reflection_v1_and_v1alpha_list_only_the_services_of_the_port() {
         let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
         let served = [
             "leasehold.v1.AgentService",
+            "leasehold.v1.SecurityService",
             "grpc.health.v1.Health",
             "grpc.reflection.v1.ServerReflection",
             "grpc.reflection.v1alpha.ServerReflection",

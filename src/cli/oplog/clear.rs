@@ -77,15 +77,15 @@ pub(super) fn told(files: &[PathBuf]) -> Result<BTreeMap<String, BTreeSet<u64>>,
 /// # Errors
 /// 1 while somebody holds a lease; 69 when no manager answers and nobody vouches; 64 without a confirmation; otherwise as the store's. What
 /// was cleared until then has been said.
-pub(super) async fn run(args: ClearArgs, opened: &Opened) -> Result<Exit, Failure> {
+pub(super) async fn run(args: ClearArgs, opened: &Opened, dialer: &Dialer) -> Result<Exit, Failure> {
     for agent in &args.agents {
         check::find(opened, agent.as_str()).await?;
     }
-    nobody_holds_a_lease(&args, &opened.config).await?;
+    nobody_holds_a_lease(&args, &opened.config, dialer).await?;
     if !args.yes {
         confirm(&args, opened).await?;
         // A person took time, in which an executor may have started.
-        nobody_holds_a_lease(&args, &opened.config).await?;
+        nobody_holds_a_lease(&args, &opened.config, dialer).await?;
     }
     let to = Writer { epoch: ShardEpoch::owned(1)?, executor: ExecutorId(Uuid::new_v4()) };
     let mut counts = (0_u64, 0_u64);
@@ -136,13 +136,13 @@ async fn clear(name: &str, to: Writer, opened: &Opened, counts: &mut (u64, u64))
     say(&line.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?)
 }
 
-async fn nobody_holds_a_lease(args: &ClearArgs, config: &ExecutorConfig) -> Result<(), Failure> {
+async fn nobody_holds_a_lease(args: &ClearArgs, config: &ExecutorConfig, dialer: &Dialer) -> Result<(), Failure> {
     let managers = match args.managers.told()? {
         [] => &config.executor.managers[..],
         told => told,
     };
     let named = named(managers);
-    match Managers::dial(Dialer::tcp(), managers).deadline(PATIENCE).status().await {
+    match Managers::dial(dialer.clone(), managers).deadline(PATIENCE).status().await {
         Ok(status) => judge(&status, config, &named),
         Err(CallError::Refused(refusal)) => Err(Failure::from(CallError::Refused(refusal)).about(&named)),
         Err(CallError::Unreachable(_) | CallError::Unknown(_)) if args.no_executor_runs => Ok(()),

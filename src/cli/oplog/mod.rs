@@ -13,7 +13,7 @@ use super::{Exit, Failure};
 use crate::serve::archive::open_blobs;
 use crate::serve::store_url;
 use clap::Subcommand;
-use leasehold_config::ExecutorConfig;
+use leasehold_config::{Configuration as _, ExecutorConfig};
 use leasehold_persistence::oplog::Error;
 use leasehold_persistence::oplog::audit::{self, Layers, OplogAudit};
 use leasehold_persistence::oplog::layers::blobs::Blobs;
@@ -94,6 +94,6 @@ pub(super) async fn run(args: OplogArgs, options: &ConfigOptions) -> Result<Exit
         OplogCommand::Check(args) => check::run(args, &opened).await,
         OplogCommand::Dump(args) => dump::run(args, &opened).await,
         OplogCommand::Stats(args) => stats::run(args, &opened).await,
-        OplogCommand::ClearEpochs(args) => clear::run(args, &opened).await,
+        OplogCommand::ClearEpochs(args) => clear::run(args, &opened, &options.dialer(ExecutorConfig::BINARY)?).await,
     }
 }

@@ -1,0 +1,78 @@
+//! The client's side: the TLS handshake, and the headers that say who calls.
+
+use super::Security;
+use super::rules::{Role, Rule};
+use crate::channel::{Connected, Io};
+use rustls::pki_types::ServerName;
+use std::io;
+use tokio_rustls::TlsConnector;
+use tonic::codegen::http::{HeaderMap, Request};
+use tonic::metadata::{BinaryMetadataValue, MetadataMap};
+
+/// Metadata of a change: the user who asks, as the client states it.
+pub(crate) const USER: &str = "leasehold-user-bin";
+/// Metadata of a change: why it is made.
+pub(crate) const REASON: &str = "leasehold-reason-bin";
+
+/// What a client presents.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Identity {
+    pub(crate) security: Security,
+    /// Whether agents are called through a gateway, which takes a caller token instead of the join token.
+    pub(crate) via_gateway: bool,
+    audit: HeaderMap,
+}
+
+impl Identity {
+    pub(crate) fn set_audit(&mut self, user: Option<&str>, reason: Option<&str>) {
+        let mut metadata = MetadataMap::new();
+        for (name, text) in [(USER, user), (REASON, reason)] {
+            if let Some(text) = text {
+                metadata.insert_bin(name, BinaryMetadataValue::from_bytes(text.as_bytes()));
+            }
+        }
+        self.audit = metadata.into_headers();
+    }
+
+    /// Adds the tokens that the request's route can use.
+    pub(crate) fn present<B>(&self, request: &mut Request<B>) {
+        let role = if self.via_gateway { Role::Gateway } else { Role::Executor };
+        let Some(rule) = Rule::of(role, request.uri().path()) else { return };
+        for kind in rule.tokens() {
+            if let Some(value) = self.security.presented(*kind) {
+                request.headers_mut().insert(kind.header(), value);
+            }
+        }
+        if rule == Rule::Admin {
+            request.headers_mut().extend(self.audit.clone());
+        }
+    }
+}
+
+impl Security {
+    /// Opens a connection to `host` with `connect`, inside TLS if `tls.ca_file` is set.
+    pub(crate) async fn connect(&self, host: &str, connect: impl Fn() -> Connected) -> io::Result<Box<dyn Io>> {
+        let Some(config) = self.0.tls.as_ref().and_then(|tls| tls.current().client.clone()) else {
+            return connect().await;
+        };
+        let name = self.settings().server_name.as_deref().unwrap_or_else(|| host.trim_matches(['[', ']']));
+        let name = ServerName::try_from(name.to_owned())
+            .map_err(|_| io::Error::other(format!("a certificate cannot name {name}; set tls.server_name")))?;
+        let error = match TlsConnector::from(config).connect(name, connect().await?).await {
+            Ok(stream) => return Ok(Box::new(stream)),
+            Err(error) => error,
+        };
+        let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            // Only a peer that answers in another protocol is dialled again, never one with a bad certificate.
+            Some(rustls::Error::InvalidMessage(_)) if self.settings().transition => return connect().await,
+            Some(rustls::Error::InvalidMessage(_)) => {
+                "; the peer does not speak TLS: set tls.cert_file there, or security.transition here"
+            }
+            Some(rustls::Error::InvalidCertificate(_)) => {
+                "; check the peer's tls.cert_file against tls.ca_file and tls.server_name here"
+            }
+            Some(_) | None => "",
+        };
+        Err(io::Error::new(error.kind(), format!("TLS handshake failed: {error}{advice}")))
+    }
+}

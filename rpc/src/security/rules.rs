@@ -1,0 +1,82 @@
+//! Who may call each route. A test compares this with the routes that are served, and with `docs/security.md`.
+
+use super::TokenKind;
+
+/// The kind of process that serves a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// `shard-manager serve`.
+    Manager,
+    /// `shard-executor serve`.
+    Executor,
+    /// `shard-executor route`.
+    Gateway,
+}
+
+/// Who may call a route. Each credential is demanded only where it is configured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    /// Anybody, also without a client certificate.
+    Probe,
+    /// Any client, without a token.
+    Client,
+    /// Whoever has a join token or an admin token.
+    Reader,
+    /// Whoever has a join token.
+    Member,
+    /// A member that also proves the executor's lease key. The route's handler checks the key.
+    Lease,
+    /// Whoever has an admin token. Without `admin.token_file`, a member.
+    Admin,
+    /// Whoever has a caller token.
+    Caller,
+}
+
+impl Rule {
+    /// The rule for a gRPC method or an HTTP route pattern. A secured process does not serve a route without one.
+    #[must_use]
+    pub fn of(role: Role, route: &str) -> Option<Self> {
+        Some(match route {
+            "/leasehold.v1.ManagerService/RenewShardLease"
+            | "/leasehold.v1.ManagerService/Deregister"
+            | "/leasehold.v1.ManagerService/FollowShards"
+            | "/leasehold.v1.ExecutorService/AssignShards" => Self::Lease,
+            "/leasehold.v1.AgentService/Invoke" | "/leasehold.v1.AgentService/Delete" => match role {
+                Role::Gateway => Self::Caller,
+                Role::Manager | Role::Executor => Self::Member,
+            },
+            "/v1/where/{*key}" | "/v1/where/" => match role {
+                Role::Gateway => Self::Caller,
+                Role::Manager | Role::Executor => Self::Reader,
+            },
+            "/v1/agents/{type}/{id}/{method}" | "/v1/agents/{type}/{id}" => Self::Caller,
+            "/leasehold.v1.ManagerService/Register"
+            | "/leasehold.v1.ManagerService/GetRoutingTable"
+            | "/leasehold.v1.ManagerService/WatchRoutingTable"
+            | "/leasehold.v1.ExecutorService/Inspect"
+            | "/leasehold.v1.ExecutorService/ListAgents"
+            | "/leasehold.v1.SecurityService/GetSecurityStatus" => Self::Member,
+            "/leasehold.v1.ManagerService/GetClusterStatus" | "/leasehold.v1.ManagerService/ExplainShard" => {
+                Self::Reader
+            }
+            "/leasehold.v1.ManagerService/SetDraining" | "/leasehold.v1.ManagerService/SetOplogStore" => Self::Admin,
+            "/metrics"
+            | "/grpc.health.v1.Health/Watch"
+            | "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+            | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => Self::Client,
+            "/livez" | "/readyz" | "/leaderz" | "/grpc.health.v1.Health/Check" => Self::Probe,
+            _ => return None,
+        })
+    }
+
+    /// The kinds of token that can satisfy it. A client sends no others.
+    #[must_use]
+    pub const fn tokens(self) -> &'static [TokenKind] {
+        match self {
+            Self::Probe | Self::Client => &[],
+            Self::Member | Self::Lease => &[TokenKind::Join],
+            Self::Reader | Self::Admin => &[TokenKind::Admin, TokenKind::Join],
+            Self::Caller => &[TokenKind::Caller],
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Token files, and the headers that carry tokens.
+
+use super::files::{Content, File, Watched};
+use super::{Error, SecuritySettings};
+use ring::digest::{Digest, SHA256, digest};
+use subtle::{Choice, ConstantTimeEq};
+use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
+
+/// Tokens in one file. Each call is compared with all of them.
+const MAX_TOKENS: usize = 256;
+/// Bytes of one token.
+const MAX_LENGTH: usize = 1024;
+/// A shorter token gets a warning.
+const SAFE_LENGTH: usize = 16;
+const BEARER: &[u8] = b"Bearer ";
+static JOIN_HEADER: HeaderName = HeaderName::from_static("leasehold-join-token");
+
+/// What a token is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TokenKind {
+    /// Being a member of the cluster. Sent as `leasehold-join-token: TOKEN`.
+    Join,
+    /// Changing the cluster. Sent as `authorization: Bearer TOKEN`.
+    Admin,
+    /// Calling through a gateway. Sent as `authorization: Bearer TOKEN`.
+    Caller,
+}
+
+impl TokenKind {
+    pub(super) const ALL: [Self; 3] = [Self::Join, Self::Admin, Self::Caller];
+
+    /// The configuration key that names its file.
+    #[must_use]
+    pub const fn key(self) -> &'static str {
+        match self {
+            Self::Join => "cluster.join_token_file",
+            Self::Admin => "admin.token_file",
+            Self::Caller => "route.token_file",
+        }
+    }
+
+    /// The token of this kind in a request, if it has one.
+    #[must_use]
+    pub fn find(self, headers: &HeaderMap) -> Option<&[u8]> {
+        let value = headers.get(self.header())?.as_bytes();
+        if self == Self::Join {
+            return Some(value);
+        }
+        let (scheme, token) = value.split_at_checked(BEARER.len())?;
+        scheme.eq_ignore_ascii_case(BEARER).then(|| token.trim_ascii())
+    }
+
+    pub(super) fn header(self) -> HeaderName {
+        if self == Self::Join { JOIN_HEADER.clone() } else { AUTHORIZATION }
+    }
+
+    pub(super) fn file(self, settings: &SecuritySettings) -> Option<File> {
+        let path = match self {
+            Self::Join => &settings.join_token_file,
+            Self::Admin => &settings.admin_token_file,
+            Self::Caller => &settings.caller_token_file,
+        };
+        File::named(self.key(), path.as_deref())
+    }
+}
+
+/// The tokens of one file. It has no `Debug`, so it cannot be logged.
+pub(super) struct Tokens {
+    /// Digests have one length, so comparing them does not reveal a token's length.
+    digests: Vec<Digest>,
+    first: HeaderValue,
+    first_as_bearer: HeaderValue,
+    has_short: bool,
+}
+
+impl Tokens {
+    pub(super) fn watch(file: File) -> Result<Watched<Self>, Error> {
+        Watched::new(vec![file], Box::new(|contents| Self::parse(&contents[0])))
+    }
+
+    fn parse(Content { file, bytes }: &Content) -> Result<Self, Error> {
+        let mut tokens = Vec::new();
+        for (line, number) in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..) {
+            if line.is_empty() || line.starts_with(b"#") {
+                continue;
+            }
+            if line.len() > MAX_LENGTH || !line.iter().all(u8::is_ascii_graphic) {
+                return Err(file.error(format_args!(
+                    "has no valid token in line {number}; expected 1 to {MAX_LENGTH} ASCII characters without spaces"
+                )));
+            }
+            tokens.push(line);
+        }
+        if !(1..=MAX_TOKENS).contains(&tokens.len()) {
+            return Err(file.error(format_args!("has {} tokens; expected 1 to {MAX_TOKENS}", tokens.len())));
+        }
+        let header = |prefix: &[u8]| {
+            let mut value = HeaderValue::from_bytes(&[prefix, tokens[0]].concat()).expect("visible ASCII");
+            value.set_sensitive(true);
+            value
+        };
+        Ok(Self {
+            digests: tokens.iter().map(|token| digest(&SHA256, token)).collect(),
+            first: header(b""),
+            first_as_bearer: header(BEARER),
+            has_short: tokens.iter().any(|token| token.len() < SAFE_LENGTH),
+        })
+    }
+
+    pub(super) fn contains(&self, token: &[u8]) -> bool {
+        let given = digest(&SHA256, token);
+        self.digests.iter().fold(Choice::from(0), |found, known| found | known.as_ref().ct_eq(given.as_ref())).into()
+    }
+
+    pub(super) fn header_value(&self, kind: TokenKind) -> HeaderValue {
+        if kind == TokenKind::Join { &self.first } else { &self.first_as_bearer }.clone()
+    }
+
+    pub(super) fn warning(&self, kind: TokenKind) -> Option<String> {
+        let advice = "`shard-manager token FILE` makes one that cannot be guessed";
+        self.has_short.then(|| format!("{}: a token is shorter than {SAFE_LENGTH} characters; {advice}", kind.key()))
+    }
+}

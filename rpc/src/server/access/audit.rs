@@ -1,0 +1,118 @@
+//! Audit lines: who changed the cluster, and who was refused.
+
+use super::Peer;
+use crate::security::client::{REASON, USER};
+use leasehold_model::CallError;
+use std::fmt::Display;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Request;
+
+const TARGET: &str = "leasehold::audit";
+/// Characters that are logged of a text that a caller chose.
+const MAX_TEXT: usize = 256;
+/// Refusals that are logged in one [`WINDOW`]. Without a bound, strangers could fill the disk.
+const MAX_REFUSALS: u32 = 600;
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// A caller's text, made safe for a log line.
+pub(super) fn printable(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_TEXT).collect()
+}
+
+/// Who asks for a change, and why.
+pub(crate) struct Requester {
+    peer: Peer,
+    user: Option<String>,
+    reason: Option<String>,
+}
+
+impl Requester {
+    pub(crate) fn of<T>(request: &Request<T>) -> Self {
+        let text = |name| Some(printable(&request.metadata().get_bin(name)?.to_bytes().ok()?));
+        Self { peer: Peer::of(request.extensions()), user: text(USER), reason: text(REASON) }
+    }
+
+    /// Awaits `change` and logs one line, unless it was refused. A caller that hangs up is logged too.
+    pub(crate) async fn audit<T>(
+        self,
+        action: &'static str,
+        subject: impl Display,
+        change: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let mut line = Line { by: self, action, subject: subject.to_string(), outcome: Some("unknown") };
+        let result = change.await;
+        match &result {
+            Ok(_) => line.outcome = Some("applied"),
+            Err(CallError::Refused(_) | CallError::Unreachable(_)) => line.outcome = None,
+            Err(CallError::Unknown(_)) => {}
+        }
+        drop(line);
+        result
+    }
+}
+
+/// Written when it is dropped.
+struct Line {
+    by: Requester,
+    action: &'static str,
+    subject: String,
+    outcome: Option<&'static str>,
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        let Self { by: Requester { peer, user, reason }, action, subject, outcome } = &*self;
+        if let Some(outcome) = outcome {
+            let certificate = peer.certificate();
+            tracing::info!(target: TARGET, action, subject, outcome, %peer, certificate, user, reason, "change requested");
+        }
+    }
+}
+
+/// Logs refused credentials at a bounded rate.
+#[derive(Debug, Default)]
+pub(super) struct RefusalLog(Mutex<Budget>);
+
+#[derive(Debug, Default)]
+struct Budget {
+    since: Option<Instant>,
+    logged: u32,
+    skipped: u64,
+}
+
+impl Budget {
+    /// If a line may be written, the number of lines that were skipped before it.
+    fn take(&mut self, now: Instant) -> Option<u64> {
+        if self.since.is_none_or(|since| now - since >= WINDOW) {
+            (self.since, self.logged) = (Some(now), 0);
+        }
+        if self.logged == MAX_REFUSALS {
+            self.skipped += 1;
+            return None;
+        }
+        self.logged += 1;
+        Some(std::mem::take(&mut self.skipped))
+    }
+}
+
+impl RefusalLog {
+    pub(super) fn log(&self, peer: &Peer, route: &str, reason: &str) {
+        let Some(skipped) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) else { return };
+        let (certificate, skipped) = (peer.certificate(), (skipped > 0).then_some(skipped));
+        tracing::warn!(target: TARGET, %peer, certificate, route, reason, skipped, "credentials refused");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_beyond_the_bound_are_counted_in_the_next_line() {
+        let (mut budget, now) = (Budget::default(), Instant::now());
+        assert_eq!((0..MAX_REFUSALS + 7).filter_map(|_| budget.take(now)).count(), MAX_REFUSALS as usize);
+        assert_eq!([budget.take(now + WINDOW), budget.take(now + WINDOW)], [Some(7), Some(0)]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Decides who may call what. The gRPC and HTTP listeners of a process share one [`Access`].
+
+mod audit;
+mod grpc;
+mod open;
+mod stream;
+mod transition;
+
+pub(super) use audit::Requester;
+pub(super) use grpc::Checked;
+pub use stream::{Accepted, Peer};
+
+use crate::security::rules::{Role, Rule};
+use crate::security::{Denied, Security, TokenKind};
+use audit::RefusalLog;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tonic::codegen::http::HeaderMap;
+use transition::InsecureCallers;
+
+/// The access control of one process. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Access(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    role: Role,
+    security: Security,
+    open: Vec<String>,
+    insecure_callers: InsecureCallers,
+    refusals: RefusalLog,
+}
+
+impl Default for Access {
+    /// Admits everybody, so the role does not matter.
+    fn default() -> Self {
+        Self::new(Role::Manager, &Security::default())
+    }
+}
+
+impl Access {
+    /// Demands of callers what `security` configures.
+    #[must_use]
+    pub fn new(role: Role, security: &Security) -> Self {
+        Self::with_open(role, security, Vec::new())
+    }
+
+    /// The same for a process with these listeners. Logs one warning if other machines can use them without credentials.
+    #[must_use]
+    pub fn for_listeners(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Self {
+        let open = open::describe(role, security, grpc, http);
+        if security.settings().transition {
+            tracing::warn!(
+                "security.transition is on: callers without TLS or tokens are accepted. \
+                 Turn it off when `shard-manager status` lists none"
+            );
+        } else if !open.is_empty() {
+            tracing::warn!("{}. Set up TLS and tokens: see docs/security.md", open.join("; "));
+        }
+        Self::with_open(role, security, open)
+    }
+
+    fn with_open(role: Role, security: &Security, open: Vec<String>) -> Self {
+        let (insecure_callers, refusals) = Default::default();
+        Self(Arc::new(Shared { role, security: security.clone(), open, insecure_callers, refusals }))
+    }
+
+    /// The rule for a route of this process. `None`: the route must not be served.
+    #[must_use]
+    pub fn rule(&self, route: &str) -> Option<Rule> {
+        Rule::of(self.0.role, route).or_else(|| (!self.0.security.settings().is_set()).then_some(Rule::Client))
+    }
+
+    /// Decides on one call, and logs a refusal.
+    ///
+    /// # Errors
+    /// What the caller lacks.
+    pub fn check(&self, route: &str, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<(), Denied> {
+        let tolerated = self.decide(rule, peer, headers);
+        if let Some(lack) = tolerated.inspect_err(|denied| self.0.refusals.log(peer, route, denied.reason()))? {
+            self.0.insecure_callers.note(peer, route, lack);
+        }
+        Ok(())
+    }
+
+    /// `Ok(Some(_))`: the caller lacks something, and the transition lets it in.
+    fn decide(&self, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<Option<Denied>, Denied> {
+        let security = &self.0.security;
+        let settings = security.settings();
+        let accepted = |kind: TokenKind| kind.find(headers).is_some_and(|token| security.accepts(kind, token));
+        let bad_token = demanded_token(security, rule)
+            .filter(|kind| !(accepted(*kind) || (rule == Rule::Reader && accepted(TokenKind::Admin))));
+        let lack = if settings.cert_file.is_some() && !peer.has_tls() {
+            Some(Denied::Tls)
+        } else if settings.require_client_cert && rule != Rule::Probe && peer.certificate().is_none() {
+            Some(Denied::Certificate)
+        } else {
+            bad_token.map(Denied::Token)
+        };
+        if !settings.transition {
+            return lack.map_or(Ok(None), Err);
+        }
+        // The transition excuses a missing token, not a wrong one.
+        match bad_token.filter(|kind| kind.find(headers).is_some()) {
+            Some(kind) => Err(Denied::Token(kind)),
+            None => Ok(lack),
+        }
+    }
+}
+
+/// The token that `rule` demands of this process's callers, if any.
+fn demanded_token(security: &Security, rule: Rule) -> Option<TokenKind> {
+    // An admin token alone does not restrict reading.
+    let rule = if rule == Rule::Reader { Rule::Member } else { rule };
+    rule.tokens().iter().copied().find(|kind| security.has(*kind))
+}

@@ -1,0 +1,34 @@
+//! Says what other machines can do without credentials.
+
+use super::demanded_token;
+use crate::security::Security;
+use crate::security::rules::{Role, Rule};
+use std::net::SocketAddr;
+
+type Actions = &'static [(Rule, &'static str)];
+
+/// One sentence for each open listener.
+pub(super) fn describe(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Vec<String> {
+    const METRICS: (Rule, &str) = (Rule::Client, "read metrics");
+    const CALLS: (Rule, &str) = (Rule::Caller, "call and delete agents");
+    let (over_grpc, over_http): (Actions, Actions) = match role {
+        Role::Manager => (
+            &[(Rule::Member, "register as an executor, read the routing table"), (Rule::Admin, "drain executors")],
+            &[(Rule::Reader, "look up owners"), METRICS],
+        ),
+        Role::Executor => (&[(Rule::Member, "list, call and delete agents")], &[METRICS]),
+        Role::Gateway => (&[CALLS], &[CALLS, METRICS]),
+    };
+    let settings = security.settings();
+    let is_open = |rule| {
+        // No token guards metrics, so they are no reason to warn somebody who has set up security.
+        let needless = rule == Rule::Client && settings.is_set();
+        settings.transition || !(needless || settings.require_client_cert || demanded_token(security, rule).is_some())
+    };
+    let sentence = |(key, address, actions): (&str, SocketAddr, Actions)| {
+        let open: Vec<_> = actions.iter().filter(|(rule, _)| is_open(*rule)).map(|(_, action)| *action).collect();
+        (!open.is_empty() && !address.ip().to_canonical().is_loopback())
+            .then(|| format!("{key} = {address} is open: anybody who reaches it can {}", open.join(", ")))
+    };
+    [("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)].into_iter().filter_map(sentence).collect()
+}

@@ -1,0 +1,39 @@
+//! Applies the process's access rules to HTTP requests.
+
+use axum::Router;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::StatusCode;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use leasehold_rpc::security::rules::Rule;
+use leasehold_rpc::server::{Access, Peer};
+
+/// Routes behind access control. A listener serves nothing else.
+#[derive(Clone)]
+pub(crate) struct Guarded {
+    pub(super) routes: Router,
+    pub(super) access: Access,
+}
+
+impl Guarded {
+    pub(crate) fn new(routes: Router, access: &Access) -> Self {
+        // axum lists its paths only in `Debug`. The test of all routes reads them from this line.
+        tracing::debug!(?routes, "HTTP routes");
+        // `with_state` builds the handlers once, instead of for each request.
+        Self { routes: routes.layer(from_fn_with_state(access.clone(), check)).with_state(()), access: access.clone() }
+    }
+}
+
+async fn check(State(access): State<Access>, request: Request, next: Next) -> Response {
+    let (route, rule) = match request.extensions().get::<MatchedPath>() {
+        Some(route) => (route.as_str(), access.rule(route.as_str())),
+        None => ("an unknown path", Some(Rule::Client)),
+    };
+    let Some(rule) = rule else {
+        return (StatusCode::FORBIDDEN, format!("{route} has no access rule\n")).into_response();
+    };
+    match access.check(route, rule, &Peer::of(request.extensions()), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(denied) => leasehold_gateway::http::unauthorized(denied),
+    }
+}

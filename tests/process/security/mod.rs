@@ -1,0 +1,8 @@
+//! TLS and tokens, as `docs/security.md` describes them.
+
+mod client;
+mod commands;
+pub mod credentials;
+mod rotation;
+mod routes;
+mod transition;
