@@ -24,6 +24,10 @@ demo: protoc ## real processes killed, frozen and restarted under load; every wo
 demo-ha: tools ## three managers on three etcd members, killed and restarted under load; every word counted exactly
 	scripts/demo.sh demo_ha
 
+.PHONY: demo-secure
+demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
+	scripts/demo.sh demo_secure
+
 .PHONY: demo-library library-outside
 demo-library: tools ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
 	$(CARGO) build --locked --bins --example carts

@@ -117,9 +117,9 @@ class Cluster:
             f"executor.managers={self.manager_grpc}", f"executor.handoff_grace={GRACE:.0f}s", "oplog.url=sqlite:oplogs",
         )  # fmt: skip
 
-    def gateway(self, name):
+    def gateway(self, name, port=0):
         """Starts a gateway."""
-        settings = ("listen.grpc=127.0.0.1:0", f"route.managers={self.manager_grpc}")
+        settings = (f"listen.grpc=127.0.0.1:{port}", f"route.managers={self.manager_grpc}")
         self.gateways[name] = self.serve(name, "shard-executor", "route", *settings)
 
     def runs(self, name):
@@ -147,10 +147,20 @@ class Cluster:
         held = [executor["owned"] for executor in status["executors"]]
         return len(held) == executors and sum(held) == self.shards and max(held) - min(held) <= 1
 
+    def tls(self):
+        """The SSL context for HTTP requests, if the cluster uses TLS."""
+        return None
+
+    def get(self, name, path):
+        """What a process answers over HTTP."""
+        url = f"{'https' if self.tls() else 'http'}://{self.http[name]}{path}"
+        with urllib.request.urlopen(url, timeout=2, context=self.tls()) as answer:
+            return answer.read().decode()
+
     def metric(self, name, metric, label):
         """A counter of a process by the value of its label; empty if the process does not answer."""
         try:
-            text = urllib.request.urlopen(f"http://{self.http[name]}/metrics", timeout=2).read().decode()
+            text = self.get(name, "/metrics")
         except OSError:
             return collections.Counter()
         found = re.findall(rf'^leasehold_{metric}_total(?:{{{label}="(.*?)"}})? (\d+)', text, re.MULTILINE)

@@ -92,7 +92,7 @@ class HaCluster(Cluster):
         """The manager that leads, if one says so."""
         for name in filter(self.runs, MANAGERS):
             try:
-                urllib.request.urlopen(f"http://{self.http[name]}/leaderz", timeout=2).close()
+                self.get(name, "/leaderz")
                 return name
             except (urllib.error.HTTPError, OSError):
                 continue
@@ -171,8 +171,8 @@ class HaDemo(Story):
             self.cluster.etcd(member)
             wait_for(f"{member} to be healthy", lambda: self.cluster.etcd_is_healthy(member))
 
-    def roll_executors(self):
-        for name in EXECUTORS:
+    def roll_executors(self, names=EXECUTORS):
+        for name in names:
             if code := self.cluster.signal(name, signal.SIGTERM):
                 raise Failed(f"{name} ended with {code} after SIGTERM")
             self.cluster.executor(name)
