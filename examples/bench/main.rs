@@ -22,6 +22,7 @@ mod renewals;
 mod requests;
 mod rounds;
 mod state_cas;
+mod tls;
 
 use figure::{FIGURES, Figure, Measured, Outcome};
 use leasehold::cli::{Exit, Failure, abort_on_panic, finish};
