@@ -37,8 +37,7 @@ key!(
     "cluster.name",
     Kind::Name,
     unset "that of the first manager that answers" e.g. "leasehold",
-    "The cluster whose executors are called. A manager of another one, which may have the address of one of yours by now, is \
-     not listened to."
+    "The cluster to route to. Managers of any other cluster are ignored."
 );
 key!(
     SHARD_COUNT,
@@ -74,15 +73,15 @@ key!(
     "lease.call_deadline_floor",
     Kind::Duration { min: MS, max: HOUR },
     unset "as lease.profile says" e.g. "10s",
-    "The least time that one attempt to register or to renew is given to be answered."
+    "The minimum timeout of one attempt to register or renew."
 );
 key!(
     ALLOWANCE,
     "lease.allowance",
     Kind::Allowance,
     "0.1%",
-    "By how much clocks may differ in rate: an executor ends its copy of a lease earlier by this part. Covers what ntp \
-     and chrony do to a clock in normal operation, not a large slew under way."
+    "The tolerated difference in clock rates. An executor shortens its lease by this fraction. It covers normal NTP \
+     operation, not a large slew."
 );
 key!(
     SETTLE,
@@ -104,8 +103,8 @@ key!(
     "store.url",
     Kind::SharedStorage("PATH"),
     "sqlite:leasehold-data/manager.db",
-    "Where the manager keeps its state: a file of this machine, or a PostgreSQL server (?sslmode=verify-full&sslrootcert=FILE \
-     for TLS; its password rather in a passfile or PGPASSWORD than here; docs/stores.md). memory: forgets everything when the process ends."
+    "Where the manager keeps its state; see docs/stores.md. Keep a PostgreSQL password in a passfile or PGPASSWORD, \
+     not here. memory: is lost when the process ends."
 );
 key!(
     REQUEST_TIMEOUT,
@@ -119,15 +118,15 @@ key!(
     "store.compaction_retention_revisions",
     Kind::Whole { min: 0, max: 1_000_000_000 },
     "1000",
-    "With etcd: how many revisions of history are kept behind each pass's compaction. 0: nothing is compacted, for an \
-     etcd that others use, too."
+    "With etcd: how many revisions compaction keeps. Set 0 to turn compaction off if etcd is shared or lets only \
+     root compact."
 );
 key!(
     STORE_USER,
     "store.user",
     Kind::Name,
     unset "no user" e.g. "leasehold",
-    "With etcd: the user, if it wants one. Together with password_file."
+    "With etcd: the user name. Needs password_file."
 );
 key!(
     STORE_PASSWORD_FILE,
@@ -141,7 +140,7 @@ key!(
     "store.ca_file",
     Kind::File,
     unset "no certificate is trusted: https endpoints need it" e.g. "/etc/leasehold/etcd-ca.pem",
-    "With etcd over https: who signs its certificates, in PEM."
+    "With etcd over https: the CA certificates, in PEM."
 );
 key!(
     STORE_CERT_FILE,
@@ -162,16 +161,16 @@ key!(
     "leadership.leader_lease_ttl",
     Kind::Duration { min: Duration::from_secs(2), max: HOUR },
     "10s",
-    "With etcd: how long the leader's lease lasts, and so how long a leader that was killed is not replaced at most. etcd \
-     counts in whole seconds and may grant more; what it grants counts."
+    "With etcd: the length of the leader's lease, which bounds failover after a crash. etcd uses whole seconds and \
+     may grant more."
 );
 key!(
     STANDBY_GRPC,
     "leadership.standby_grpc",
     Kind::OneOf(&["closed", "redirect"]),
     "closed",
-    "With etcd: what a manager does with its gRPC port while another one leads. closed: an open port is the leader's. \
-     redirect: it answers NOT_LEADER with the leader's address, and every replica is ready."
+    "With etcd: what a standby does with its gRPC port. closed: only the leader listens. redirect: it answers \
+     NOT_LEADER with the leader's address, and every replica is ready."
 );
 key!(
     LEADERSHIP_ADDRESS,
@@ -236,7 +235,7 @@ key!(
     "executor.zone",
     Kind::Name,
     unset "no zone" e.g. "zone-a",
-    "The failure domain that this executor stands in."
+    "This executor's failure domain. It does not affect placement."
 );
 key!(
     WEIGHT,
@@ -258,15 +257,15 @@ key!(
     "executor.registration_patience",
     Kind::Duration { min: MS, max: DAY },
     "60s",
-    "How long an executor that starts while no manager answers keeps trying before it exits. At least \
-     one attempt's deadline."
+    "How long a starting executor waits for a manager before it exits. At least one attempt's timeout."
 );
 key!(
     AGENTS_IN_MEMORY,
     "agents.max_in_memory",
     Kind::Whole { min: 1, max: 10_000_000 },
     "10000",
-    "How many agents may be in memory. Beyond it invocations of further agents are refused with OVERLOADED."
+    "How many agents may be in memory. The longest idle one makes room; if none is idle, the call is refused with \
+     OVERLOADED."
 );
 key!(
     AGENTS_QUEUE,
@@ -280,8 +279,7 @@ key!(
     "agents.idle_after",
     Kind::Duration { min: Duration::ZERO, max: Duration::from_secs(30 * 24 * 3600) },
     "10m",
-    "After how long without work an agent is suspended: it leaves memory, and its shard's next owner does not recover it. Its next \
-     call brings it back. 0s: only when memory is short."
+    "Idle time after which an agent leaves memory until its next call. 0s: only when max_in_memory is reached."
 );
 key!(
     BRIDGE_APPS,
@@ -295,7 +293,7 @@ key!(
     "bridge.ca_file",
     Kind::File,
     unset "the system's certificates alone" e.g. "/etc/leasehold/apps-ca.pem",
-    "With applications over https: who signs their certificates, in PEM."
+    "With applications over https: the CA certificates, in PEM."
 );
 key!(
     BRIDGE_TIMEOUT,
@@ -316,69 +314,67 @@ key!(
     "oplog.url",
     Kind::Storage("DIR"),
     "sqlite:leasehold-data/oplogs",
-    "Where oplogs are kept. sqlite: a directory that every executor of this cluster shares, on one machine. postgres:, redis: or rediss: \
-     (over TLS): a server that they share from anywhere. memory: forgets everything when the process ends, and only executors of one process \
-     can share it."
+    "The oplog store, which all executors must share; see docs/stores.md. sqlite: works on one machine only. \
+     memory: works in one process and is lost when it ends."
 );
 key!(
     OPLOG_CA_FILE,
     "oplog.ca_file",
     Kind::File,
     unset "the system's certificates" e.g. "/etc/leasehold/redis-ca.pem",
-    "With oplogs in rediss: who signs the server's certificate, in PEM."
+    "With oplogs in rediss: the CA certificates, in PEM."
 );
 key!(
     SNAPSHOT_EVERY,
     "oplog.snapshot_every",
     Kind::Whole { min: 1, max: 1_000_000 },
     "100",
-    "After how many entries an agent's whole state is written, so that recovery replays no more than these."
+    "The number of entries between snapshots. Recovery replays at most this many."
 );
 key!(
     STEP_AROUND_AFTER,
     "oplog.step_around_after",
     Kind::Duration { min: Duration::from_millis(50), max: Duration::from_secs(5) },
     unset "1s, in lease.profile fast 500ms" e.g. "1s",
-    "With oplogs in sqlite: how long their lock may be held without a commit by anybody before its holder counts as frozen and is stepped \
-     around."
+    "With oplogs in sqlite: how long the write lock may be held without a commit before other executors continue in \
+     a copy of the database."
 );
 key!(
     ARCHIVE_TO,
     "oplog.archive.to",
     Kind::OneOf(&["none", "list", "blobs"]),
     "none",
-    "Where older entries of an agent are moved, in compressed chunks: none, they stay; list, into the store of the oplogs itself; blobs, \
-     into the folder or the S3-compatible storage that oplog.archive.url names. What was moved is read whatever this says."
+    "Where old entries are archived. none: nowhere. list: in the oplog store. blobs: at oplog.archive.url. Archived \
+     entries stay readable if this changes."
 );
 key!(
     ARCHIVE_AFTER_ENTRIES,
     "oplog.archive.after_entries",
     Kind::Whole { min: 1, max: 1_000_000 },
     "1000",
-    "How many entries of an agent stay where they were written, until they are old; the others move."
+    "How many of an agent's newest entries are not archived until after_age."
 );
 key!(
     ARCHIVE_AFTER_AGE,
     "oplog.archive.after_age",
     Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(365 * 24 * 3600) },
     "1h",
-    "After how long every entry moves, the newest too; counted from when its executor wrote or found it."
+    "The age at which any entry is archived, counted from when its executor wrote or loaded it."
 );
 key!(
     ARCHIVE_EPHEMERAL,
     "oplog.archive.ephemeral",
     Kind::AgentTypes,
     unset "none" e.g. "session",
-    "Agent types whose agents are ephemeral: each of their appends goes straight to the archive, as a chunk of its own, and takes no room \
-     among the other agents' entries. As durable and as fenced as any; with blobs each append waits for an object to be stored."
+    "Agent types that append straight to the archive. With blobs, each append waits for blob storage."
 );
 key!(
     ARCHIVE_URL,
     "oplog.archive.url",
     Kind::Archive,
     unset "there is none" e.g. "s3://my-bucket/leasehold",
-    "Where blobs are: a folder of this machine or of a network file system, or a bucket. Objects are below CLUSTER/ there: one store of oplogs \
-     and one cluster's name for each. Every executor of the cluster must name the same place."
+    "The archive's directory or bucket, the same for all executors. Objects go below CLUSTER/. Two oplog stores \
+     must never share that prefix."
 );
 key!(
     ARCHIVE_ENDPOINT,
@@ -407,7 +403,7 @@ key!(
     "oplog.archive.ca_file",
     Kind::File,
     unset "the system's certificates alone" e.g. "/etc/leasehold/s3-ca.pem",
-    "With s3 over https: who signs the endpoint's certificate, in PEM."
+    "With s3 over https: the CA certificates, in PEM."
 );
 key!(
     ARCHIVE_ALLOW_HTTP,
@@ -421,7 +417,7 @@ key!(
     "oplog.archive.request_timeout",
     Kind::Duration { min: Duration::from_millis(100), max: Duration::from_secs(300) },
     "10s",
-    "How long one call to blob storage may take, its repetitions included. Nothing waits for it but moves, and reads of what was moved."
+    "The timeout of one call to blob storage, including retries."
 );
 key!(
     CONNECTIONS,
@@ -449,21 +445,15 @@ key!(
     "route.call_deadline",
     Kind::Duration { min: MS, max: HOUR },
     "30s",
-    "The deadline of a call whose caller gives none: retries through a move end here."
+    "The deadline for calls that set none, including retries."
 );
-key!(
-    LOG_FORMAT,
-    "log.format",
-    Kind::OneOf(&["text", "json"]),
-    "text",
-    "How log lines look: for people, or for programs."
-);
+key!(LOG_FORMAT, "log.format", Kind::OneOf(&["text", "json"]), "text", "The format of log lines.");
 key!(
     LOG_LEVEL,
     "log.level",
     Kind::OneOf(&["error", "warn", "info", "debug", "trace"]),
     "info",
-    "The least severe lines that are written."
+    "The minimum level that is logged."
 );
 
 /// Keys of `shard-manager`, in the order of its sample file.
