@@ -22,6 +22,9 @@ fn registered() -> BTreeSet<String> {
         let plain = first_arguments(&source, ".register").into_iter().map(str::to_owned);
         let timed = first_arguments(&source, ".register_with_unit").into_iter().map(|name| format!("{name}_seconds"));
         let collected = first_arguments(&source, ".encode_descriptor").into_iter().map(str::to_owned);
+        // The collector of the busiest shards and agents is registered under the executor's prefix.
+        let busiest = source.split("encode_top(&mut").skip(1).filter_map(|rest| rest.split('"').nth(1));
+        names.extend(busiest.map(|name| format!("leasehold_executor_{name}")));
         for name in plain.chain(timed).chain(collected) {
             let name = match name.strip_prefix("leasehold_") {
                 Some(_) => name,
@@ -50,4 +53,24 @@ fn the_metrics_page_lists_exactly_the_registered_metrics() {
     let unlisted: Vec<_> = registered.difference(&listed).collect();
     let unknown: Vec<_> = listed.difference(&registered).collect();
     assert!(unlisted.is_empty() && unknown.is_empty(), "not listed: {unlisted:?}; no such metric: {unknown:?}");
+}
+
+#[test]
+fn alerts_and_the_dashboard_name_only_registered_metrics() {
+    let registered = registered();
+    for file in ["deploy/monitoring/alerts.yaml", "deploy/monitoring/dashboard.json"] {
+        let named = named_in(file);
+        let unknown: Vec<_> = named.difference(&registered).collect();
+        assert!(!named.is_empty() && unknown.is_empty(), "{file}: {unknown:?}");
+    }
+}
+
+#[test]
+fn every_alert_has_a_runbook_entry_and_a_test() {
+    let (runbook, tests) = (read("docs/monitoring.md"), read("deploy/monitoring/alerts-test.yaml"));
+    for rule in read("deploy/monitoring/alerts.yaml").split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        assert!(rule.contains("runbook: ") && runbook.contains(&format!("| `{name}` |")), "{name} has no runbook");
+        assert!(tests.contains(&format!("\"{name}\"")), "{name} has no test");
+    }
 }

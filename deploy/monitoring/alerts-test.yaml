@@ -1,0 +1,117 @@
+# Each alert fires for the cluster "bad" and stays quiet for "good", which is healthy or had only a brief fault.
+rule_files: [alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="leasehold-good"}', values: 1x90}
+      - {series: 'up{job="leasehold-bad"}', values: 0x90}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x79 0 1x9}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdNoLeader",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="leasehold-good"}', values: 1x77 0x3}
+      - {series: 'up{job="leasehold-bad"}', values: 1x60 0x30}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdProcessDown",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_shards{job="leasehold-good",state="unassigned"}', values: 4x90}
+      - {series: 'leasehold_shards{job="leasehold-bad",state="unassigned"}', values: 4x90}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 0x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdShardsUnassigned",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_commits_total{job="leasehold-good",outcome="failed"}', values: 0x78 1x11}
+      - {series: 'leasehold_commits_total{job="leasehold-bad",outcome="failed"}', values: 0+5x90}
+      - {series: 'leasehold_commits_total{job="leasehold-good",outcome="applied"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdManagerStoreFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_standstills_total{job="leasehold-good"}', values: 0x77 1x12}
+      - {series: 'leasehold_standstills_total{job="leasehold-bad"}', values: 0x60 1x9 2x19}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdManagerPaused",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_claim_mismatches_total{job="leasehold-good"}', values: 0x77 1x12}
+      - {series: 'leasehold_claim_mismatches_total{job="leasehold-bad"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdPushesLost",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_executor_lease_lapses_total{job="leasehold-good"}', values: 0x9 1x80}
+      - {series: 'leasehold_executor_lease_lapses_total{job="leasehold-bad"}', values: 0x77 1x12}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdLeaseLapsed",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_executor_oplog_failures_total{job="leasehold-good",call="append"}', values: 0x78 1x11}
+      - {series: 'leasehold_executor_oplog_failures_total{job="leasehold-bad",call="append"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdOplogStoreFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_executor_fenced_writes_total{job="leasehold-good"}', values: 0x78 50x11}
+      - {series: 'leasehold_executor_fenced_writes_total{job="leasehold-bad"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdWritesFenced",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_executor_archive_failures_total{job="leasehold-good",call="move"}', values: 0x77 1x12}
+      - {series: 'leasehold_executor_archive_failures_total{job="leasehold-bad",call="move"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdArchiveFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="answered"}', values: 0+1000x90}
+      - {series: 'leasehold_router_calls_total{job="leasehold-bad",outcome="answered"}', values: 0+100x90}
+      - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="deadline"}', values: 0+5x90}
+      - {series: 'leasehold_router_calls_total{job="leasehold-bad",outcome="deadline"}', values: 0+5x90}
+      - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="rejected"}', values: 0+100x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdCallsFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_log_lines_dropped_total{job="leasehold-good"}', values: 0x9 1x80}
+      - {series: 'leasehold_log_lines_dropped_total{job="leasehold-bad"}', values: 0x77 1x12}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdLogLinesDropped",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]

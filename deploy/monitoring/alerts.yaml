@@ -1,0 +1,99 @@
+# Prometheus alert rules; see docs/monitoring.md.
+# Scrape all processes of one cluster as one job whose name contains "leasehold".
+groups:
+  - name: leasehold
+    rules:
+      - alert: LeaseholdNoLeader
+        expr: count by (job) (up{job=~".*leasehold.*"}) unless on (job) (leasehold_is_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No manager leads.
+          runbook: Check that managers run and that their store has a quorum.
+
+      - alert: LeaseholdProcessDown
+        expr: up{job=~".*leasehold.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A process does not answer scrapes.
+          runbook: Read its log. Exit codes 77 and 78 need an operator.
+
+      - alert: LeaseholdShardsUnassigned
+        expr: leasehold_shards{state="unassigned"} > 0 and on (job, instance) (leasehold_is_leader == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Shards have no owner.
+          runbook: Run shard-manager status, then start or undrain an executor.
+
+      - alert: LeaseholdManagerStoreFailing
+        expr: increase(leasehold_commits_total{outcome="failed"}[2m]) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: The manager cannot write to its store.
+          runbook: Free space or make the store writable. Do not restart managers while etcd is full.
+
+      - alert: LeaseholdManagerPaused
+        expr: increase(leasehold_standstills_total[30m]) >= 2
+        labels: {severity: warning}
+        annotations:
+          summary: A manager keeps pausing for more than half a lease.
+          runbook: Give it CPU and memory. Look for swapping and VM pauses.
+
+      - alert: LeaseholdPushesLost
+        expr: increase(leasehold_claim_mismatches_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Assignments do not reach executors.
+          runbook: Check that managers can reach each executor.address.
+
+      - alert: LeaseholdLeaseLapsed
+        expr: increase(leasehold_executor_lease_lapses_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: An executor lost its lease.
+          runbook: Check its CPU and its network path to the leader.
+
+      - alert: LeaseholdOplogStoreFailing
+        expr: sum without (call) (increase(leasehold_executor_oplog_failures_total[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: An executor cannot use the oplog store.
+          runbook: Restore the server or free space. The executor's log quotes the error.
+
+      - alert: LeaseholdWritesFenced
+        expr: increase(leasehold_executor_fenced_writes_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Storage keeps rejecting writes as stale.
+          runbook: Look for two clusters with the same name and oplog store.
+
+      - alert: LeaseholdArchiveFailing
+        expr: sum without (call) (increase(leasehold_executor_archive_failures_total[15m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Old entries are not being archived.
+          runbook: The executor's log names the object, the error and the fix.
+
+      - alert: LeaseholdCallsFailing
+        expr: >-
+          sum by (job) (rate(leasehold_router_calls_total{outcome=~"refused|deadline"}[5m]))
+          / sum by (job) (rate(leasehold_router_calls_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: More than 1% of calls fail.
+          runbook: Run shard-manager status and look at the gateways' retry reasons.
+
+      - alert: LeaseholdLogLinesDropped
+        expr: increase(leasehold_log_lines_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A process is dropping log lines.
+          runbook: Unblock the log collector or lower log.level.
