@@ -1,0 +1,31 @@
+#!/bin/sh
+# Builds the Debian package in target/dist: `package.sh [ARCH...]`. See docs/installation.md.
+set -eu
+cd "$(dirname "$0")/.."
+. scripts/dist-common.sh
+
+for arch in ${*:-$native}; do
+  root=$stage/$arch
+  doc=$root/usr/share/doc/leasehold
+  share=$root/usr/share/leasehold
+  stage_binaries "$arch" "$root"
+  install -d "$root/etc/leasehold" "$doc"
+  install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/*.service
+  install -D -m 644 -t "$share/samples" deploy/systemd/*.toml config/samples/*.toml
+  install -D -m 644 -t "$share/monitoring" deploy/monitoring/alerts.yaml deploy/monitoring/dashboard.json
+  cp -r --no-preserve=mode rpc/proto "$share"
+
+  # The README and the changelog move in beside the pages, so links between them change.
+  cp -r --no-preserve=mode docs/. README.md CHANGELOG.md "$doc"
+  sed -i -E 's#\]\(docs/#](#g; s#\]\(\.\./(README|CHANGELOG)#](\1#g' "$doc"/*.md
+  install -m 644 LICENSE "$doc/copyright"
+
+  size=$(du -sk "$root" | cut -f1)
+  glibc=$(readelf --version-info "$root"/usr/bin/* | sed -n 's/.*Name: GLIBC_\([0-9][0-9.]*\).*/\1/p' | sort -V | tail -1)
+  install -D -t "$root/DEBIAN" deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm
+  sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@SIZE@/$size/; s/@GLIBC@/$glibc/" deploy/debian/control >"$root/DEBIAN/control"
+  (cd "$root" && find lib usr -type f -exec md5sum {} + >DEBIAN/md5sums)
+  package=$dist/leasehold_${version}_$arch.deb
+  dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$package" >/dev/null
+  report "$package"
+done
