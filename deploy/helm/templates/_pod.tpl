@@ -1,0 +1,122 @@
+{{/*
+Replicas, selector and pod template of a workload. Besides `root` and `role` it takes: command, config, tokens (those
+that the pod may read), stopSeconds, and optionally preStop and sqlite (one node, one shared volume).
+*/}}
+{{- define "leasehold.workload" -}}
+{{- $values := .root.Values }}
+{{- $own := get $values .role }}
+{{- $release := .root.Release.Name }}
+{{- $port := include "leasehold.port" . }}
+{{- $store := and (ne .role "gateway") $values.secrets.store -}}
+replicas: {{ $own.replicas }}
+minReadySeconds: 5
+selector:
+  matchLabels: {{- include "leasehold.labels" . | nindent 4 }}
+template:
+  metadata:
+    labels: {{- include "leasehold.labels" . | nindent 6 }}
+  spec:
+    {{- mergeOverwrite (include "leasehold.podDefaults" . | fromYaml) $own.pod | toYaml | nindent 4 }}
+    {{- with $own.sidecars }}
+    initContainers:
+      {{- range . }}
+      - {{ merge (dict "restartPolicy" "Always") . | toJson }}
+      {{- end }}
+    {{- end }}
+    containers:
+      - name: {{ .role }}
+        image: {{ $values.image.repository }}:{{ $values.image.tag | default .root.Chart.AppVersion }}
+        imagePullPolicy: {{ $values.image.pullPolicy }}
+        command: {{ toJson .command }}
+        env:
+          - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+          - {name: LEASEHOLD_MANAGER, value: "{{ $release }}-manager:7470"}
+          {{- range $own.env }}
+          - {{ toJson . }}
+          {{- end }}
+          {{- include "leasehold.config" . | trim | nindent 10 }}
+        ports:
+          - {name: grpc, containerPort: {{ $port }}}
+          - {name: http, containerPort: {{ add1 $port }}}
+        startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 120}
+        livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, timeoutSeconds: 5, failureThreshold: 6}
+        readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 2, timeoutSeconds: 2}
+        {{- with .preStop }}
+        lifecycle: {preStop: {{ toJson . }}}
+        {{- end }}
+        resources: {{ toJson $own.resources }}
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        volumeMounts:
+          - {name: tls, mountPath: /etc/leasehold/tls, readOnly: true}
+          - {name: tokens, mountPath: /etc/leasehold/tokens, readOnly: true}
+          {{- if $store }}
+          - {name: store, mountPath: /etc/leasehold/store, readOnly: true}
+          {{- end }}
+          {{- if .sqlite }}
+          - {name: data, mountPath: /var/lib/leasehold}
+          {{- end }}
+    volumes:
+      - name: tls
+        secret: {secretName: {{ $values.secrets.tls | default (print $release "-tls") }}, defaultMode: 0440}
+      - name: tokens
+        secret:
+          secretName: {{ $values.secrets.tokens | default (print $release "-tokens") }}
+          defaultMode: 0440
+          items:
+            {{- range .tokens }}
+            - {key: {{ . }}, path: {{ . }}}
+            {{- end }}
+      {{- with $store }}
+      - name: store
+        secret: {secretName: {{ . }}, defaultMode: 0440}
+      {{- end }}
+      {{- if .sqlite }}
+      - name: data
+        persistentVolumeClaim: {claimName: {{ $release }}-{{ .role }}}
+      {{- end }}
+{{- end }}
+
+{{- define "leasehold.podDefaults" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .root.Values.image.pullSecrets }}
+terminationGracePeriodSeconds: {{ .stopSeconds }}
+securityContext:
+  runAsNonRoot: true
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- if .sqlite }}
+affinity:
+  podAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels: {{- include "leasehold.labels" . | nindent 12 }}
+{{- else }}
+topologySpreadConstraints:
+  - topologyKey: kubernetes.io/hostname
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "leasehold.labels" . | nindent 8 }}
+{{- end }}
+{{- end }}
+
+{{/* The volume of a role that uses SQLite. Takes `size`. */}}
+{{- define "leasehold.volume" -}}
+{{- if .sqlite }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+{{ include "leasehold.metadata" . }}
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: {{ .size }}}}
+  {{- with .root.Values.storage.className }}
+  storageClassName: {{ . }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,39 @@
+{{- range $role := list "manager" "executor" "gateway" }}
+{{- $pod := dict "root" $ "role" $role }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "leasehold.metadata" $pod }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "leasehold.labels" $pod | nindent 6 }}
+{{- if $.Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "leasehold.metadata" $pod }}
+spec:
+  podSelector:
+    matchLabels: {{- include "leasehold.labels" $pod | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: grpc}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "leasehold.labels" (dict "root" $) | nindent 14 }}
+    {{- with and (eq $role "gateway") $.Values.networkPolicy.callers }}
+    - ports: [{port: grpc}, {port: http}]
+      from: {{ toJson . }}
+    {{- end }}
+    {{- with and (eq $role "manager") $.Values.networkPolicy.members }}
+    - ports: [{port: grpc}, {port: http}]
+      from: {{ toJson . }}
+    {{- end }}
+    {{- with $.Values.networkPolicy.monitoring }}
+    - ports: [{port: http}]
+      from: {{ toJson . }}
+    {{- end }}
+{{- end }}
+{{- end }}
