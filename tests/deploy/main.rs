@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test")]
 
+mod commands;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -91,9 +93,24 @@ fn config_check(service: &str) -> Command {
     command
 }
 
+/// Creates the files of the compose file's setup services in `folder`, and returns the services pointed at them.
+fn services_with_credentials(folder: &Path) -> BTreeMap<String, BTreeMap<String, String>> {
+    let compose = fs::read_to_string(deploy("compose/compose.yaml")).unwrap();
+    for line in compose.lines().filter(|line| line.ends_with("--if-missing")) {
+        let made = output(Command::new(MANAGER).args(line.split_whitespace().skip(1)).current_dir(folder));
+        assert!(made.status.success(), "{line}: {}", said(&made));
+    }
+    let mut services = services();
+    for value in services.values_mut().flat_map(BTreeMap::values_mut).filter(|value| value.starts_with("/etc/")) {
+        *value = folder.join(Path::new(value).file_name().unwrap()).display().to_string();
+    }
+    services
+}
+
 #[test]
 fn docker_compose_accepts_the_compose_file_and_the_binaries_accept_its_services() {
-    let services = services();
+    let folder = tempfile::tempdir().unwrap();
+    let services = services_with_credentials(folder.path());
     let managers = services.keys().filter(|name| name.starts_with("manager")).count();
     assert_eq!((services.len(), managers), (8, 3), "{services:?}");
     for (service, environment) in &services {
@@ -104,7 +121,8 @@ fn docker_compose_accepts_the_compose_file_and_the_binaries_accept_its_services(
 
 #[test]
 fn a_misspelt_variable_in_the_compose_file_would_be_refused() {
-    let mut environment = services().remove("manager-1").unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let mut environment = services_with_credentials(folder.path()).remove("manager-1").unwrap();
     environment.insert("LEASEHOLD__STORE__URI".to_owned(), "memory:".to_owned());
     let checked = output(config_check("manager-1").envs(&environment));
     assert_eq!(checked.status.code(), Some(78), "{}", said(&checked));
@@ -120,5 +138,13 @@ fn the_binaries_accept_the_configuration_files_beside_the_units() {
         fs::write(&here, text.replace("/var/lib/leasehold", made.path().to_str().unwrap())).unwrap();
         let checked = output(config_check(service).arg("--config").arg(&here));
         assert!(checked.status.success(), "{file}: {}", said(&checked));
+    }
+}
+
+#[test]
+fn the_chart_and_the_compose_file_use_this_versions_image() {
+    for (file, prefix) in [("helm/Chart.yaml", "appVersion: "), ("compose/compose.yaml", "localhost/leasehold:")] {
+        let expected = format!("{prefix}{}", env!("CARGO_PKG_VERSION"));
+        assert!(fs::read_to_string(deploy(file)).unwrap().contains(&expected), "{file} lacks {expected}");
     }
 }
