@@ -125,3 +125,53 @@ sim-many: protoc ## simulate N seeds (200; fewer than 150 do not reach everythin
 
 sim-bugs: protoc ## plant known bugs one by one and see each found; fails if one survives
 	@$(SIMULATE) --features planted -- bugs
+
+# Packages and their checks. BIN_AMD64 and BIN_ARM64 name folders of binaries to use instead of building them.
+.PHONY: package image manifests test-package test-manual test-image test-chart test-alerts
+WITH_TOOLS = PATH="$(CURDIR)/target/tools/bin:$$PATH"
+# In namespaces of its own, a check can use the manual's addresses and reaches nothing else.
+ISOLATED = $(WITH_TOOLS) unshare --net --mount /usr/bin/python3 -B
+CONTAINERS = podman:podman runc:runc netavark:/usr/lib/podman/netavark aardvark-dns:/usr/lib/podman/aardvark-dns \
+  iproute2:ip iptables:iptables curl:curl
+YAML = python3-yaml:/usr/lib/python3/dist-packages/yaml
+
+package: protoc ## build the Debian package in target/dist; ARCH=arm64 for another architecture
+	scripts/package.sh $(ARCH)
+
+image: protoc ## build container images for amd64 and arm64 in target/dist; ARCH=amd64 for one
+	scripts/image.sh $(ARCH)
+
+manifests: ## render deploy/kubernetes from the Helm chart
+	@scripts/conda-tool.sh kubernetes-helm:helm
+	$(WITH_TOOLS) scripts/manifests.sh
+
+# A minimal Debian system with the programs that the manual uses.
+target/release-tests/debian:
+	@scripts/install.sh mmdebstrap:mmdebstrap
+	rm -rf $@.new && mkdir -p $@.new
+	mmdebstrap --variant=essential --include=systemd,dbus,passwd,curl,etcd-server,etcd-client,postgresql \
+	  --include=python3-grpcio,python3-protobuf,protobuf-compiler-grpc,python3-xxhash bookworm $@.new
+	mv $@.new $@
+
+test-package: package target/release-tests/debian ## install, start and remove the package on a fresh Debian (root)
+	@scripts/install.sh $(CONTAINERS)
+	$(ISOLATED) tests/release/package.py
+
+test-manual: package target/release-tests/debian ## run the manual's commands on three fresh Debian hosts (root)
+	@scripts/install.sh $(CONTAINERS)
+	@scripts/conda-tool.sh grpcurl:grpcurl
+	$(ISOLATED) tests/release/manual.py
+
+test-image: image target/release-tests/debian ## run the image under Compose, and as the chart's pods (root)
+	@scripts/install.sh $(CONTAINERS) $(YAML) qemu-user-static:qemu-aarch64-static
+	@scripts/conda-tool.sh kubernetes-helm:helm docker-compose:$(CURDIR)/target/tools/bin/docker-compose
+	$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64)
+
+test-chart: package ## validate the Helm chart and the plain manifests against a real API server (root)
+	@scripts/install.sh $(YAML) etcd-server:etcd openssl:openssl iproute2:ip
+	@scripts/conda-tool.sh kubernetes-helm:helm kubernetes-server:kube-apiserver kubernetes-client:$(CURDIR)/target/tools/bin/kubectl
+	$(ISOLATED) tests/release/chart.py
+
+test-alerts: ## check and test the alert rules, and parse the dashboard's queries
+	@scripts/install.sh prometheus:promtool iproute2:ip
+	$(ISOLATED) tests/release/alerts.py

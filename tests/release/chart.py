@@ -1,0 +1,84 @@
+"""`make test-chart`: a real API server accepts the chart, the plain manifests and the commands of docs/kubernetes.md."""
+
+import json
+import os
+import secrets
+
+from support import ROOT, artifact, blocks, eventually, expect, main, refused, run, say
+
+CHART = ROOT / "deploy/helm"
+# Turns on what the shipped values leave off.
+OPTIONS = {
+    "ipv6": True,
+    "image": {"pullSecrets": [{"name": "registry"}]},
+    "secrets": {"store": "store"},
+    "storage": {"className": "local"},
+    "networkPolicy": {"members": [{"podSelector": {}}], "monitoring": [{"namespaceSelector": {}}]},
+    "executor": {"drainSeconds": 0, "pod": {"nodeSelector": {"a": "b"}}, "sidecars": [{"name": "app", "image": "app"}]},
+}
+
+
+def start_api_server(check):
+    folder, token = check.folder, secrets.token_hex()
+    os.environ["KUBECONFIG"] = str(folder / "kubeconfig")
+    (folder / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
+    run("openssl", "genrsa", "-out", folder / "accounts.key", "2048")
+    check.start("etcd", f"--data-dir={folder}/etcd")
+    check.start(
+        "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={folder}", "--bind-address=127.0.0.1",
+        "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=198.18.0.0/24",
+        f"--token-auth-file={folder}/tokens.csv", "--authorization-mode=RBAC", "--service-account-issuer=test",
+        f"--service-account-key-file={folder}/accounts.key", f"--service-account-signing-key-file={folder}/accounts.key",
+    )  # fmt: skip
+    server = ("--server=https://127.0.0.1:6443", f"--certificate-authority={folder}/apiserver.crt")
+    run("kubectl", "config", "set-cluster", "test", *server)
+    run("kubectl", "config", "set-credentials", "test", f"--token={token}")
+    run("kubectl", "config", "set-context", "test", "--cluster=test", "--user=test")
+    run("kubectl", "config", "use-context", "test")
+    eventually(lambda: run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/warn=restricted"))
+
+
+def render(*options, stdin=""):
+    return run("helm", "template", "leasehold", CHART, *options, stdin=stdin)
+
+
+def validate(manifests, *options):
+    return run("kubectl", "apply", "--dry-run=server", "--validate=strict", "--filename=-", *options, stdin=manifests)
+
+
+def check_chart(check):
+    run("scripts/manifests.sh", check.folder)
+    start_api_server(check)
+    for values in sorted(CHART.glob("values*.yaml")):
+        run("helm", "lint", "--strict", CHART, f"--values={values}")
+        accepted = validate(render(f"--values={values}"), "--warnings-as-errors")
+        say(f"{values.name}: {len(accepted.splitlines())} objects accepted, with restricted pod security")
+    validate(render("--values=-", stdin=json.dumps(OPTIONS)))
+    for plain in (ROOT / "deploy/kubernetes").iterdir():
+        expect(plain.read_text() == (check.folder / plain.name).read_text(), f"{plain} is stale: run `make manifests`")
+        validate(plain.read_text())
+
+    say("mistakes are refused")
+    refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
+    refused("needs an etcd", lambda: render("--set=manager.replicas=2"))
+    refused("write keys flat", lambda: render("--set=manager.config.store.url=memory:"))
+
+    say("docs/kubernetes.md; an upgrade keeps the generated Secrets")
+    run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
+    os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
+    (check.folder / "deploy").symlink_to(ROOT / "deploy")
+    install, read_secrets, without_helm = (text for _, text in blocks("docs/kubernetes.md"))
+
+    def shell(script):
+        return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
+
+    read_secrets += "grep . ca.crt; grep . caller.token"
+    shell(install)
+    generated = shell(read_secrets)
+    shell("helm upgrade leasehold deploy/helm --set executor.replicas=4")
+    expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
+    shell("helm uninstall leasehold")
+    shell(without_helm)
+
+
+main(check_chart)

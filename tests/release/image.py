@@ -1,0 +1,108 @@
+"""`make test-image`: the image does the README's job under Compose, and runs as the chart's pods."""
+
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+from containers import DEBIAN, podman, remove_containers, start_podman
+from pods import Release
+from support import ROOT, VERSION, artifact, blocks, eventually, expect, main, refused, run, run_block, say
+
+IMAGE = f"localhost/leasehold:{VERSION}"
+EMULATORS = {"amd64": "/usr/bin/qemu-x86_64-static", "arm64": "/usr/bin/qemu-aarch64-static"}
+
+
+def check_contents(arch):
+    say(f"{arch}: not root, no shell, both binaries start")
+    podman("load", f"--input={artifact('tar', arch)}")
+    [image] = json.loads(podman("image", "inspect", IMAGE))
+    expect((image["Architecture"], image["User"]) == (arch, "999:999"), f"wrong architecture or user: {image}")
+    programs = sorted(path.name for path in Path(podman("image", "mount", IMAGE).strip()).glob("**/*bin/*"))
+    podman("image", "unmount", IMAGE)
+    expect(programs == ["shard-executor", "shard-manager"], f"programs in the image: {programs}")
+    emulator = (f"--volume={EMULATORS[arch]}:/qemu:ro", "--entrypoint=/qemu")
+    for program in programs:
+        printed = podman("run", "--rm", "--network=none", *emulator, image["Id"], f"/usr/bin/{program}", "--version")
+        expect(VERSION in printed, f"{program} --version printed {printed!r}")
+
+
+def owner(explanation):
+    """The executor and the epoch that `explain` names."""
+    found = re.search(r"owned by (\S+) .*epoch (\d+)", explanation)
+    expect(found, f"no owner in: {explanation}")
+    return found[1], int(found[2])
+
+
+def import_etcd(check):
+    """An etcd image from Debian's binaries, so that nothing is pulled."""
+    programs = ("/usr/bin/etcd", "/usr/bin/etcdctl")
+    libraries = re.findall(r"(/\S+) \(0x", run("chroot", DEBIAN, "ldd", programs[0]))
+    files = [file.lstrip("/") for file in (*programs, *libraries)]
+    run("sh", "-c", 'chroot "$@" > "$0"', check.folder / "etcd.tar", DEBIAN, "tar", "--create", "--dereference", *files)
+    podman("import", "--change=ENV=PATH=/usr/bin", check.folder / "etcd.tar", "localhost/etcd")
+    return "localhost/etcd"
+
+
+def check_compose(check):
+    say("docs/compose.md")
+    socket = f"unix://{check.folder}/podman.sock"
+    check.start("podman", "system", "service", "--time=0", socket)
+    os.environ.update(DOCKER_HOST=socket, COMPOSE_FILE=f"{ROOT}/deploy/compose/compose.yaml", ETCD_IMAGE=import_etcd(check))
+
+    def shell(script):
+        return run("bash", "-ec", script.replace("docker compose", "docker-compose"), cwd=check.folder)
+
+    eventually(lambda: shell("docker compose ps"))
+    for block in blocks("docs/compose.md"):
+        run_block(shell, *block)
+
+    say("a caller without a token is refused; the counter survives its owner")
+    increment = "curl -sS --fail-with-body -X POST --cacert ca.pem https://localhost:7492/v1/agents/counter/hello/increment"
+    refused("BAD_CALLER_TOKEN", lambda: shell(increment))
+    explain = "docker compose exec -T manager-1 shard-manager explain counter/hello"
+    old, old_epoch = owner(shell(explain))
+    shell(f"docker compose kill {old}")
+    answer = shell(increment + ' -H "Authorization: Bearer $(cat caller.token)"')
+    new, new_epoch = owner(shell(explain))
+    expect(answer == '{"value":2}\n' and new_epoch > old_epoch, f"{new} at epoch {new_epoch} answered {answer}")
+    say(f"{old} at epoch {old_epoch} -> {new} at epoch {new_epoch}")
+    remove_containers()
+
+
+def check_pods(check):
+    for values in sorted((ROOT / "deploy/helm").glob("values-*.yaml")):
+        say(f"{values.name}: the binaries accept the pods' settings")
+        pods = Release(check, values).pods
+        for role in ("manager", "executor", "gateway"):
+            pods[f"leasehold-{role}-0"].check_config()
+
+    say("values.yaml: the pods become ready, and preStop hands the shards over")
+    pods = Release(check, ROOT / "deploy/helm/values.yaml").pods
+    for pod in pods.values():
+        pod.start()
+    for pod in pods.values():
+        eventually(pod.probe)
+    manager = ("exec", "leasehold-manager-0", "shard-manager")
+    invoke = ("exec", "leasehold-gateway-0", "shard-executor", "invoke", "--gateway=leasehold-gateway:7490")
+    eventually(lambda: podman(*manager, "status"))
+    podman(*invoke, "counter/hello", "increment")
+    old, _ = eventually(lambda: owner(podman(*manager, "explain", "counter/hello")))
+    pods[old].pre_stop()
+    expect(old not in podman(*manager, "shards"), f"{old} still has shards after its preStop hook")
+    podman("restart", old)
+    eventually(lambda: expect(old in podman(*manager, "shards"), f"{old} got no shards after its restart"))
+    expect(podman(*invoke, "counter/hello", "get") == '{"value":1}\n', "the counter lost its value")
+
+
+def check_image(check):
+    start_podman(check)
+    for arch in sys.argv[1:]:
+        check_contents(arch)
+    podman("load", f"--input={artifact('tar')}")
+    check_compose(check)
+    check_pods(check)
+
+
+main(check_image)
