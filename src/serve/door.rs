@@ -5,8 +5,9 @@
 //! next election could make it the leader again, for another moment without service. Its supervisor starts it anew, which checks
 //! the port *before* it stands for leadership, so that it disturbs nobody for as long as the port is taken.
 
-use super::manager::{serve, told};
+use super::servers::{log_failure, told};
 use crate::cli::Failure;
+use futures::FutureExt;
 use leasehold_actors::manager::{ManagerFront, Standing};
 use leasehold_rpc::server::{Access, Limits, ManagerServer};
 use std::net::SocketAddr;
@@ -85,7 +86,7 @@ impl Door {
     /// Serves until the leadership is over; what is still under way then goes on in the task that is answered.
     async fn serve(&self, listener: TcpListener) -> Option<JoinHandle<()>> {
         let server = ManagerServer::new(Arc::new(self.front.clone())).limits(self.limits).access(&self.access);
-        let mut server = serve("gRPC", server.serve(listener, self.over()));
+        let mut server = tokio::spawn(server.serve(listener, self.over()).map(|end| drop(log_failure("gRPC", end))));
         self.open.store(true, Ordering::Release);
         tracing::info!("gRPC is open");
         let ended = tokio::select! {

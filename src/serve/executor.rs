@@ -1,7 +1,7 @@
 //! An executor process: ports, oplog store, actors; the lease on a thread of its own.
 
 use super::archive::{self, Layers};
-use super::manager::{serve, serve_or_tell, told};
+use super::servers::Servers;
 use super::{aside, bind, limits, store_url};
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
@@ -34,8 +34,6 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An executor that serves, or tries to register.
@@ -47,10 +45,7 @@ pub struct ExecutorProcess {
     /// Where HTTP is served.
     pub http: SocketAddr,
     actors: Executor,
-    /// Why it cannot be called any more.
-    unreachable: watch::Sender<Option<String>>,
-    stop: watch::Sender<bool>,
-    servers: Vec<JoinHandle<()>>,
+    servers: Servers,
 }
 
 impl ExecutorProcess {
@@ -92,34 +87,26 @@ impl ExecutorProcess {
         let mut registry = Registry::default();
         let actors = start_actors(config, Dialer::tcp().secured(security), identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
-        let (stop, stopping) = watch::channel(false);
+        let mut servers = Servers::default();
         let routes = http::operations(Operations { not_ready: not_ready(&front), registry });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
         let server = ExecutorServer::new(Arc::clone(&front) as Arc<dyn ExecutorApi>, front);
         let connections = config.limits.connections as usize;
-        let unreachable = watch::Sender::new(None);
-        let tell = unreachable.clone();
-        let calls = server.limits(limits(&config.limits)).access(&access).serve(grpc_listener, told(stopping.clone()));
-        let servers = vec![
-            serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve("HTTP", http::serve(http_listener, Guarded::new(routes, &access), connections, told(stopping))),
-        ];
+        let calls = server.limits(limits(&config.limits)).access(&access).serve(grpc_listener, servers.shutdown());
+        servers.serve("gRPC", calls);
+        let routes = Guarded::new(routes, &access);
+        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
         tracing::info!(executor = %name, %grpc, %http, "serving");
-        Ok(Self { name, grpc, http, actors, unreachable, stop, servers })
+        Ok(Self { name, grpc, http, actors, servers })
     }
 
     /// How the executor ended by itself: it could not register, was superseded, lost an actor, or its gRPC listener died. Then it
     /// gives its shards back first: renewing what nobody can call would keep them from everybody.
     pub async fn ended(&self) -> holder::Exit {
-        let (mut exit, mut unreachable) = (self.actors.exit.clone(), self.unreachable.subscribe());
-        let lost = async move {
-            let lost = unreachable.wait_for(Option::is_some).await;
-            lost.map(|why| why.clone().unwrap_or_default())
-        };
+        let mut exit = self.actors.exit.clone();
         tokio::select! {
             end = exit.ended() => end,
-            // Its sender lives as long as `self`.
-            Ok(why) = lost => {
+            Failure { message: why, .. } = self.servers.failed() => {
                 self.actors.shut_down().await;
                 holder::Exit { code: 1, why: format!("{why}; its shards were given back") }
             }
@@ -141,11 +128,7 @@ impl ExecutorProcess {
 
     /// Closes the ports.
     pub async fn close(self) {
-        self.stop.send_replace(true);
-        for server in self.servers {
-            // A server that panicked has said so; the others still end in order.
-            drop(server.await);
-        }
+        self.servers.close().await;
     }
 }
 

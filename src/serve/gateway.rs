@@ -4,7 +4,7 @@ use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
 use crate::http::{Guarded, Operations};
 use crate::router::{Router, RouterSettings};
-use crate::serve::manager::{serve, serve_or_tell, told};
+use crate::serve::servers::Servers;
 use crate::serve::{bind, limits};
 use leasehold_config::GatewayConfig;
 use leasehold_gateway::http;
@@ -15,8 +15,6 @@ use leasehold_rpc::server::{Access, AgentServer, Limits};
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 /// A gateway that serves.
 pub struct GatewayProcess {
@@ -25,10 +23,7 @@ pub struct GatewayProcess {
     /// Where HTTP is served.
     pub http: SocketAddr,
     router: Router,
-    /// Why it cannot be called any more.
-    unreachable: watch::Sender<Option<String>>,
-    stop: watch::Sender<bool>,
-    servers: Vec<JoinHandle<()>>,
+    servers: Servers,
 }
 
 impl GatewayProcess {
@@ -53,28 +48,19 @@ impl GatewayProcess {
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
         let limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
         let routes = http::routes(router.clone(), config.route.call_deadline, operations(&router));
-        let (stop, stopping) = watch::channel(false);
+        let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
-        let unreachable = watch::Sender::new(None);
-        let tell = unreachable.clone();
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
-        let calls = server.serve(grpc_listener, told(stopping.clone()));
-        let servers = vec![
-            serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve(
-                "HTTP",
-                crate::http::serve(http_listener, Guarded::new(routes, &access), connections, told(stopping)),
-            ),
-        ];
-        Ok(Self { grpc, http, router, unreachable, stop, servers })
+        let calls = server.serve(grpc_listener, servers.shutdown());
+        servers.serve("gRPC", calls);
+        let routes = Guarded::new(routes, &access);
+        servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown()));
+        Ok(Self { grpc, http, router, servers })
     }
 
     /// Why nobody can call it any more, once that is so.
     pub async fn ended(&self) -> String {
-        let mut unreachable = self.unreachable.subscribe();
-        // Its sender lives as long as `self`.
-        let ended = unreachable.wait_for(Option::is_some).await;
-        ended.ok().and_then(|why| why.clone()).unwrap_or_default()
+        self.servers.failed().await.message
     }
 
     /// Resolves when the managers keep refusing its credentials.
@@ -86,11 +72,7 @@ impl GatewayProcess {
 
     /// Takes no more calls and waits for those under way, within the servers' grace.
     pub async fn stop(self) {
-        self.stop.send_replace(true);
-        for server in self.servers {
-            // A server that panicked has said so; the other still ends in order.
-            drop(server.await);
-        }
+        self.servers.close().await;
     }
 }
 

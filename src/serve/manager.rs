@@ -1,6 +1,7 @@
 //! A manager process: ports, store, actors.
 
 use super::executor::make_folder;
+use super::servers::Servers;
 use super::{aside, bind, limits, store_url};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
@@ -24,7 +25,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// How long a stopping manager waits for a write in flight.
@@ -48,10 +48,7 @@ pub struct ManagerProcess {
     /// The way to its actors.
     pub handle: ManagerHandle,
     ended: watch::Receiver<Option<LeadershipEnd>>,
-    /// Why it cannot be called any more.
-    unreachable: watch::Sender<Option<String>>,
-    stop: watch::Sender<bool>,
-    servers: Vec<JoinHandle<()>>,
+    servers: Servers,
 }
 
 /// The settings of the actors.
@@ -143,42 +140,30 @@ impl ManagerProcess {
             metrics: ManagerMetrics::register(&mut registry),
         };
         let Running { handle, ended } = manager::start(settings(config), store, with).await.map_err(failed)?;
-        let (stop, stopping) = watch::channel(false);
+        let mut servers = Servers::default();
         let not_ready = not_ready(ended.clone());
         let routes = http::operations(Operations { not_ready, registry });
         let routes =
             http::only(routes.merge(lookup::at_manager(handle.clone())), "/v1/where/KEY, /livez, /readyz and /metrics");
         let server = ManagerServer::new(Arc::new(handle.clone())).limits(limits(&config.limits)).access(&access);
-        let calls = server.serve(grpc_listener, told(stopping.clone()));
-        let unreachable = watch::Sender::new(None);
-        let tell = unreachable.clone();
+        let calls = server.serve(grpc_listener, servers.shutdown());
         let connections = config.limits.connections as usize;
-        let servers = vec![
-            serve_or_tell("gRPC", calls, move |why| drop(tell.send_replace(Some(why)))),
-            serve(
-                "HTTP",
-                http::serve_with(
-                    http_listener,
-                    Guarded::new(routes, &access),
-                    connections,
-                    told(stopping),
-                    http::Closing::QUICK,
-                ),
-            ),
-        ];
+        servers.serve("gRPC", calls);
+        let routes = Guarded::new(routes, &access);
+        servers.serve(
+            "HTTP",
+            http::serve_with(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK),
+        );
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, handle, ended, unreachable, stop, servers })
+        Ok(Self { grpc, http, handle, ended, servers })
     }
 
     /// Why the leadership ended, once it has, or why nobody can call this process any more.
     pub async fn ended(&self) -> LeadershipEnd {
-        let (mut ended, mut unreachable) = (self.ended.clone(), self.unreachable.subscribe());
+        let mut ended = self.ended.clone();
         let ended = tokio::select! {
             ended = ended.wait_for(Option::is_some) => ended,
-            // Its sender lives as long as `self`.
-            Ok(why) = unreachable.wait_for(Option::is_some) => {
-                return LeadershipEnd::Lost(why.clone().unwrap_or_default());
-            }
+            failure = self.servers.failed() => return LeadershipEnd::Lost(failure.message),
         };
         match ended {
             Ok(end) => end.clone().unwrap_or(LeadershipEnd::Stopped),
@@ -191,11 +176,7 @@ impl ManagerProcess {
         if timeout(LAST_WRITE, self.handle.stop()).await.is_err() {
             tracing::warn!(waited = ?LAST_WRITE, "a write is still in flight; its outcome will be read when the store is next opened");
         }
-        self.stop.send_replace(true);
-        for server in self.servers {
-            // A server that panicked has said so; the others still end in order.
-            drop(server.await);
-        }
+        self.servers.close().await;
     }
 }
 
@@ -205,32 +186,4 @@ fn not_ready(ended: watch::Receiver<Option<LeadershipEnd>>) -> Box<dyn Fn() -> O
         Some(LeadershipEnd::Stopped) => Some("stopping".to_owned()),
         Some(LeadershipEnd::Lost(why)) => Some(format!("the leadership is over: {why}")),
     })
-}
-
-/// Resolves when `stopping` turns true, or its sender is gone.
-pub(crate) async fn told(mut stopping: watch::Receiver<bool>) {
-    // An error means that whoever would tell us is gone.
-    drop(stopping.wait_for(|stop| *stop).await);
-}
-
-/// Runs a server on the workers; its failure is logged with its name, and `lost` is told.
-pub(crate) fn serve_or_tell<E: std::fmt::Display>(
-    name: &'static str,
-    server: impl Future<Output = Result<(), E>> + Send + 'static,
-    lost: impl FnOnce(String) + Send + 'static,
-) -> JoinHandle<()> {
-    tokio::spawn(async move {
-        if let Err(error) = server.await {
-            tracing::error!(%error, "{name} is not served any more");
-            lost(format!("{name} is not served any more: {error}"));
-        }
-    })
-}
-
-/// Runs a server on the workers; its failure is logged with its name.
-pub(crate) fn serve<E: std::fmt::Display>(
-    name: &'static str,
-    server: impl Future<Output = Result<(), E>> + Send + 'static,
-) -> JoinHandle<()> {
-    serve_or_tell(name, server, drop)
 }

@@ -6,6 +6,7 @@ pub mod executor;
 pub(crate) mod gateway;
 pub mod manager;
 pub mod replica;
+mod servers;
 
 use crate::cli::{Exit, Failure};
 use crate::http;

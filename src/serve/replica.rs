@@ -4,7 +4,8 @@
 //! leader's), or all the time (`redirect`: a standby answers `NOT_LEADER`).
 
 use super::door::Door;
-use super::manager::{Dialed, LAST_WRITE, serve, serve_or_tell, settings, store_failure, told};
+use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
+use super::servers::{Servers, told};
 use super::{bind, limits};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
@@ -35,7 +36,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// A replica that runs.
@@ -46,11 +46,8 @@ pub struct ReplicaProcess {
     pub http: SocketAddr,
     election: Addr<Election>,
     ended: watch::Receiver<Option<ElectionEnd>>,
-    /// Why it cannot serve what it leads.
-    unreachable: watch::Sender<Option<Failure>>,
     signs: Arc<Signs>,
-    stop: watch::Sender<bool>,
-    servers: Vec<JoinHandle<()>>,
+    servers: Servers,
 }
 
 /// A secret or a certificate, from the file that `key` names.
@@ -138,9 +135,9 @@ impl ReplicaProcess {
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let ttl = Ttl::from_duration(leadership.lease_ttl);
         let ttl = ttl.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
-        let (stop, stopping) = watch::channel(false);
+        let mut servers = Servers::default();
         // R45: what a leader asks of its store before it grants waits behind no other call that this process works on.
-        let storing = on_own_thread("store", told(stopping.clone()));
+        let storing = on_own_thread("store", servers.shutdown());
         let storing =
             storing.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))?;
         let connection = connect(config, &leadership.etcd, storing).await?;
@@ -172,47 +169,39 @@ impl ReplicaProcess {
         let elected = elect_on_own_thread(parts);
         let (election, standing, ended) = elected
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
-        let (signs, unreachable) = (Arc::<Signs>::default(), watch::Sender::new(None));
+        let signs = Arc::<Signs>::default();
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
-        let announced = tokio::spawn(announce(introduced, Arc::clone(&roster), address.clone(), stopping.clone()));
+        servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), servers.stopping()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs));
         let operations = Operations { not_ready, registry };
         let routes = http::operations(operations).merge(http::leaderz(standing.clone(), address));
         let front = ManagerFront::new(standing.clone()).with_roster(roster);
         let routes = routes.merge(lookup::at_manager(front.clone()));
         let routes = Guarded::new(http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics"), &access);
-        let grpc_served = match leadership.standby_grpc {
+        match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
                 let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
-                let calls = server.serve(grpc_listener, told(stopping.clone()));
-                let unreachable = unreachable.clone();
-                let lost = move |why| drop(unreachable.send_replace(Some(Failure::new(Exit::Failed, why))));
-                serve_or_tell("gRPC", calls, lost)
+                servers.serve("gRPC", server.serve(grpc_listener, servers.shutdown()));
             }
             StandbyGrpc::Closed => {
                 drop(grpc_listener);
-                let (stopping, limits) = (stopping.clone(), limits(&config.limits));
-                let (open, unreachable) = (Arc::clone(&signs.open), unreachable.clone());
-                tokio::spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc))
+                let (stopping, limits) = (servers.stopping(), limits(&config.limits));
+                let (open, unreachable) = (Arc::clone(&signs.open), servers.unreachable.clone());
+                servers.spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc));
             }
-        };
+        }
         let connections = config.limits.connections as usize;
-        let http_served = serve("HTTP", http::serve(http_listener, routes, connections, told(stopping)));
-        let servers = vec![grpc_served, http_served, announced];
+        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, election, ended, unreachable, signs, stop, servers })
+        Ok(Self { grpc, http, election, ended, signs, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.
     pub async fn ended(&self, config: &ManagerConfig) -> Result<Exit, Failure> {
-        let (mut ended, mut unreachable) = (self.ended.clone(), self.unreachable.subscribe());
+        let mut ended = self.ended.clone();
         let end = tokio::select! {
             end = ended.wait_for(Option::is_some) => end.map(|end| end.clone()),
-            // Its sender lives as long as `self`.
-            Ok(failure) = unreachable.wait_for(Option::is_some) => match &*failure {
-                Some(failure) => return Err(failure.clone()),
-                None => return Ok(Exit::Fine),
-            },
+            failure = self.servers.failed() => return Err(failure),
         };
         match end {
             Ok(Some(ElectionEnd::Failed(error))) => Err(store_failure(config, &error)),
@@ -229,11 +218,7 @@ impl ReplicaProcess {
         if timeout(LAST_WRITE, ended.wait_for(Option::is_some)).await.is_err() {
             tracing::warn!(waited = ?LAST_WRITE, "the place in etcd's queue could not be left; it ends with its lease");
         }
-        self.stop.send_replace(true);
-        for server in self.servers {
-            // A server that panicked has said so; the others still end in order.
-            drop(server.await);
-        }
+        self.servers.close().await;
     }
 }
 
