@@ -16,7 +16,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use leasehold_actors::manager::Standing;
+use leasehold_actors::manager::LeaderStatus;
 use prometheus_client::encoding::{prometheus_text, text as open_metrics};
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ pub(crate) fn operations(mut operations: Operations) -> Router {
 }
 
 /// `/leaderz`: 200 on the leader; elsewhere 503, with the leader's address if it is known.
-pub(crate) fn leaderz(standing: watch::Receiver<Standing>, own: leasehold_model::Address) -> Router {
+pub(crate) fn leaderz(standing: watch::Receiver<LeaderStatus>, own: leasehold_model::Address) -> Router {
     let answer = move || {
         let standing = standing.borrow();
         // The last leader that this process saw may be its own former leadership.

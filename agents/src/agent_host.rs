@@ -83,9 +83,9 @@ pub struct HostParts {
     pub limits: HostLimits,
 }
 
-/// Where an agent stands.
+/// Whether an agent in memory takes calls or is ending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum SlotState {
     Live,
     /// It marks itself as not running and ends.
     Leaving,
@@ -97,7 +97,7 @@ struct Slot {
     addr: Addr<Agent>,
     instance: u64,
     admitted: Admitted,
-    standing: Standing,
+    state: SlotState,
     /// Asked and not answered yet.
     outstanding: usize,
     /// When the present one of these began.
@@ -217,7 +217,7 @@ impl AgentHost {
         }
         match self.slots.get(agent) {
             None => self.start(agent, ask, ctx),
-            Some(slot) if slot.standing == Standing::Live && slot.admitted == ask.admitted => self.give(agent, ask),
+            Some(slot) if slot.state == SlotState::Live && slot.admitted == ask.admitted => self.give(agent, ask),
             Some(_) => self.park(agent, ask),
         }
     }
@@ -227,9 +227,9 @@ impl AgentHost {
         let limit = self.parts.limits.agent.queue;
         let slot = self.slots.get_mut(agent).expect("the caller has just seen the slot");
         // The shard came back under another epoch before this incarnation was told to go.
-        if slot.standing == Standing::Live {
+        if slot.state == SlotState::Live {
             slot.addr.do_send(Stop { grace: Duration::ZERO });
-            slot.standing = Standing::Stopping;
+            slot.state = SlotState::Stopping;
         }
         if slot.parked.len() >= limit {
             return ask.refuse(overloaded(format!("agent {agent}, which is ending"), limit, limit));
@@ -283,7 +283,7 @@ impl AgentHost {
             addr,
             instance,
             admitted,
-            standing: Standing::Live,
+            state: SlotState::Live,
             outstanding: 0,
             began: None,
             idle: None,
@@ -330,7 +330,7 @@ impl AgentHost {
                 slot.began = Some(began);
                 self.busy.insert((began, slot.instance));
             }
-            let idle = slot.outstanding == 0 && slot.standing == Standing::Live;
+            let idle = slot.outstanding == 0 && slot.state == SlotState::Live;
             if idle && slot.idle.is_none() {
                 self.last_idle += 1;
                 slot.idle = Some((self.last_idle, self.parts.around.clock.now()));
@@ -352,7 +352,7 @@ impl AgentHost {
     /// Forgets the ended incarnation in `agent`'s slot, and starts the next one if something waits for it.
     fn bury(&mut self, agent: &AgentId, ctx: &mut Context<Self>) {
         let Some(slot) = self.slots.remove(agent) else { return };
-        if slot.standing == Standing::Leaving {
+        if slot.state == SlotState::Leaving {
             self.leaving -= 1;
             self.let_age(slot.admitted, Some(agent.clone()));
         }
@@ -496,10 +496,10 @@ impl Handler<AgentFenced> for AgentHost {
     fn handle(&mut self, AgentFenced { agent, instance, recorded }: AgentFenced, _: &mut Self::Context) {
         let Some(slot) = self.slots.get_mut(&agent).filter(|slot| slot.instance == instance) else { return };
         let admitted = slot.admitted;
-        if slot.standing == Standing::Leaving {
+        if slot.state == SlotState::Leaving {
             self.leaving -= 1;
         }
-        slot.standing = Standing::Stopping;
+        slot.state = SlotState::Stopping;
         slot.addr.do_send(Stop { grace: Duration::ZERO });
         // F1: without a record, or under an older one (the store lost its newest), this writer may claim anew.
         if let Some(recorded) = recorded.filter(|recorded| *recorded >= admitted.epoch) {

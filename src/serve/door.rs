@@ -8,7 +8,7 @@
 use super::servers::{log_failure, told};
 use crate::cli::Failure;
 use futures::FutureExt;
-use leasehold_actors::manager::{ManagerFront, Standing};
+use leasehold_actors::manager::{LeaderStatus, ManagerFront};
 use leasehold_rpc::server::{Access, Limits, ManagerServer};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const PORT_PAUSE: Duration = Duration::from_millis(100);
 /// The port's keeper.
 pub(super) struct Door {
     pub(super) front: ManagerFront,
-    pub(super) standing: watch::Receiver<Standing>,
+    pub(super) standing: watch::Receiver<LeaderStatus>,
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) limits: Limits,
     pub(super) access: Access,

@@ -13,8 +13,8 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerFront, ManagerMetrics, Stage, Standing, StopElection,
-    Surroundings, elect_on_own_thread,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
+    StopElection, Surroundings, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
@@ -239,7 +239,7 @@ struct Signs {
 /// while a new process has not found etcd, but nobody has a leader during an election, and replicas that all turned unready at
 /// once would be taken out of a balancer together, and come back only a probe after the election.
 fn not_ready(
-    standing: watch::Receiver<Standing>,
+    standing: watch::Receiver<LeaderStatus>,
     standby: StandbyGrpc,
     signs: Arc<Signs>,
 ) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
@@ -273,8 +273,8 @@ async fn announce(
 }
 
 /// Notes when it is first known who leads. `false` if the election ends before that.
-async fn introduce(mut standing: watch::Receiver<Standing>, signs: Arc<Signs>) -> bool {
-    let known = |standing: &Standing| standing.leadership().is_some() || standing.leader().is_some();
+async fn introduce(mut standing: watch::Receiver<LeaderStatus>, signs: Arc<Signs>) -> bool {
+    let known = |standing: &LeaderStatus| standing.leadership().is_some() || standing.leader().is_some();
     let introduced = standing.wait_for(known).await.is_ok();
     signs.introduced.store(introduced, Ordering::Release);
     introduced

@@ -3,13 +3,13 @@
 //! Spawned by the process (distributed mode), one per process, on a thread of its own ([`elect_on_own_thread`]): what the leader and the network
 //! side work on delays no keepalive (R45). The actors of a leadership run where [`Stage`] says. Turns answers of the store into events of `leasehold_model::election` and
 //! performs its effects: calls to [`Elections`], and the rise and fall of a leadership, whose actors are fresh each time
-//! ([`super::start`], a new `ManagerId`). It touches no shard state. What it knows it publishes as [`Standing`]; its end as [`ElectionEnd`].
+//! ([`super::start`], a new `ManagerId`). It touches no shard state. What it knows it publishes as [`LeaderStatus`]; its end as [`ElectionEnd`].
 //!
 //! Limits: one call of each kind under way, each bounded by `call_deadline`, but the observation of the leader, which waits. When it
 //! stops for whatever reason, the [`Gate`] of its leadership is closed; if it merely stood still, the gate would close by the clock.
 
 use super::election_metrics::ElectionMetrics;
-use super::front::{Leadership, Standing};
+use super::front::{LeaderStatus, Leadership};
 use super::gate::{Gate, GatedLinks};
 use super::handle::ManagerHandle;
 use super::{LeadershipEnd, Running, Settings, Stage, Surroundings};
@@ -81,19 +81,19 @@ pub struct Election {
     leader: Option<Address>,
     timer: Option<SpawnHandle>,
     failure: Option<StoreError>,
-    standing: watch::Sender<Standing>,
+    standing: watch::Sender<LeaderStatus>,
     ended: watch::Sender<Option<ElectionEnd>>,
 }
 
 /// What an [`Election`] comes with: itself, its standing, and its end.
-pub type NewElection = (Election, watch::Receiver<Standing>, watch::Receiver<Option<ElectionEnd>>);
+pub type NewElection = (Election, watch::Receiver<LeaderStatus>, watch::Receiver<Option<ElectionEnd>>);
 
 impl Election {
     /// Stands for leadership once it is started.
     #[must_use]
     pub fn new(parts: ElectionParts) -> NewElection {
         let core = election::Election::new(parts.election, parts.clock.now());
-        let (standing, standings) = watch::channel(Standing::Standby(None));
+        let (standing, standings) = watch::channel(LeaderStatus::Standby(None));
         let (ended, end) = watch::channel(None);
         let (reign, leader, timer, failure) = (None, None, None, None);
         (Self { core, parts, reign, leader, timer, failure, standing, ended }, standings, end)
@@ -313,9 +313,9 @@ impl Election {
     fn publish(&self) {
         let leading = self.reign.as_ref().filter(|reign| !reign.ending).and_then(|reign| {
             let handle = reign.handle.clone()?;
-            Some(Standing::Leading(Arc::new(Leadership { handle, gate: reign.gate.clone() })))
+            Some(LeaderStatus::Leading(Arc::new(Leadership { handle, gate: reign.gate.clone() })))
         });
-        self.standing.send_replace(leading.unwrap_or_else(|| Standing::Standby(self.leader.clone())));
+        self.standing.send_replace(leading.unwrap_or_else(|| LeaderStatus::Standby(self.leader.clone())));
     }
 
     fn arm(&mut self, at: Tick, ctx: &mut Context<Self>) {
@@ -387,7 +387,7 @@ impl Handler<StopElection> for Election {
 }
 
 /// A running [`Election`], where it stands, and its end.
-pub type Elected = (Addr<Election>, watch::Receiver<Standing>, watch::Receiver<Option<ElectionEnd>>);
+pub type Elected = (Addr<Election>, watch::Receiver<LeaderStatus>, watch::Receiver<Option<ElectionEnd>>);
 
 /// Runs an [`Election`] on a thread and a runtime of its own, so that nothing that this process works on delays its keepalive (R45).
 ///

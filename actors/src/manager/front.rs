@@ -28,14 +28,14 @@ pub struct Leadership {
 
 /// What this process is at the moment.
 #[derive(Clone)]
-pub enum Standing {
+pub enum LeaderStatus {
     /// It leads.
     Leading(Arc<Leadership>),
     /// It does not; this is who does, if that is known.
     Standby(Option<Address>),
 }
 
-impl Standing {
+impl LeaderStatus {
     /// The leadership, while it lasts.
     #[must_use]
     pub fn leadership(&self) -> Option<&Arc<Leadership>> {
@@ -58,14 +58,14 @@ impl Standing {
 /// The switch; see the module. Cheap to clone.
 #[derive(Clone)]
 pub struct ManagerFront {
-    standing: watch::Receiver<Standing>,
+    standing: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
-    pub const fn new(standing: watch::Receiver<Standing>) -> Self {
+    pub const fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
         Self { standing, roster: None }
     }
 

@@ -22,13 +22,16 @@ mod stage;
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
 pub use election_metrics::ElectionMetrics;
 pub use executor_session::ExecutorSession;
-pub use front::{Leadership, ManagerFront, Standing};
+pub use front::{LeaderStatus, Leadership, ManagerFront};
 pub use gate::Gate;
 pub use handle::{ExecutorLinks, ManagerHandle};
 pub use leader::{Leader, LeadershipEnd, Stop};
 pub use metrics::ManagerMetrics;
 pub use persistence::Persistence;
 pub use stage::Stage;
+
+/// Another name for [`LeaderStatus`], kept for compatibility.
+pub use LeaderStatus as Standing;
 
 use crate::clock::SharedClock;
 use actix::{Actor, Addr, Context};

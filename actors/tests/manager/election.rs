@@ -1,4 +1,4 @@
-//! Standing by, leading, and standing by again: every transition of the `Election` actor.
+//! LeaderStatus by, leading, and standing by again: every transition of the `Election` actor.
 
 use crate::managers::{CALL, Manager, Managers, TTL, until};
 use crate::world::{Pushes, Scripted, local, refused};

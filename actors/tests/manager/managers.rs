@@ -4,8 +4,8 @@ use crate::world::{Network, Scripted, settings};
 use actix::{Actor, Addr};
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerFront, ManagerMetrics, Stage, Standing, StopElection,
-    Surroundings,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
+    StopElection, Surroundings,
 };
 use leasehold_model::election;
 use leasehold_model::lease::Allowance;
@@ -24,7 +24,7 @@ pub const CALL: Duration = Duration::from_secs(3);
 pub struct Manager {
     pub way: Arc<MemoryElections>,
     pub front: ManagerFront,
-    pub standing: watch::Receiver<Standing>,
+    pub standing: watch::Receiver<LeaderStatus>,
     pub ended: watch::Receiver<Option<ElectionEnd>>,
     pub clock: VirtualClock,
     pub address: Address,

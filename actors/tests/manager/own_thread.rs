@@ -4,7 +4,8 @@ use crate::managers::TTL;
 use crate::world::{Network, settings};
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    ElectionMetrics, ElectionParts, ManagerMetrics, Stage, Standing, StopElection, Surroundings, elect_on_own_thread,
+    ElectionMetrics, ElectionParts, LeaderStatus, ManagerMetrics, Stage, StopElection, Surroundings,
+    elect_on_own_thread,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::{Address, Ttl, election};
@@ -29,7 +30,7 @@ fn block_until(what: &str, condition: impl Fn() -> bool) {
 async fn leading(
     elections: MemoryElections,
     (ttl, patience): (Duration, Duration),
-    test: impl AsyncFnOnce(&watch::Receiver<Standing>),
+    test: impl AsyncFnOnce(&watch::Receiver<LeaderStatus>),
 ) {
     let lead = async {
         let parts = ElectionParts {

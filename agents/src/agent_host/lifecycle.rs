@@ -5,7 +5,7 @@ use super::super::agent_archive::RETRY_AFTER;
 use super::super::agent_core::Work;
 use super::super::ask::Ask;
 use super::super::oplog_health::StoreCall;
-use super::{AgentHost, Standing, overloaded};
+use super::{AgentHost, SlotState, overloaded};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseActFuture, ResponseFuture, WrapFuture};
 use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
 use leasehold_model::fence::Admitted;
@@ -75,7 +75,7 @@ impl AgentHost {
     /// Lets an idle agent leave memory.
     pub(super) fn let_go(&mut self, agent: &AgentId) {
         let slot = self.slots.get_mut(agent).expect("an idle agent has a slot");
-        slot.standing = Standing::Leaving;
+        slot.state = SlotState::Leaving;
         slot.addr.do_send(Leave);
         self.leaving += 1;
         self.settle(agent);

@@ -1,7 +1,7 @@
 //! Letting go of shards that were lost: each as soon as its own agents have stopped.
 
 use super::super::agent::Stop;
-use super::{AgentHost, Standing};
+use super::{AgentHost, SlotState};
 use actix::{AsyncContext, Context, Handler, Recipient, ResponseFuture};
 use leasehold_actors::holder::message::{Cleared, Sweep};
 use leasehold_model::fence::Admitted;
@@ -59,10 +59,10 @@ impl AgentHost {
         for (agent, slot) in &mut self.slots {
             refused.extend(slot.parked.extract_if(.., |ask| covers(ask.admitted)));
             if covers(slot.admitted) {
-                if slot.standing == Standing::Leaving {
+                if slot.state == SlotState::Leaving {
                     self.leaving -= 1;
                 }
-                slot.standing = Standing::Stopping;
+                slot.state = SlotState::Stopping;
                 // Again for one that is ending already: this grace may be shorter.
                 slot.addr.do_send(Stop { grace });
                 left.insert(slot.instance, slot.admitted.shard);

@@ -28,7 +28,7 @@ use crate::set::{Claim, Grant, ShardSet};
 use crate::state::{ClusterState, Executor};
 use crate::time::{Tick, Ttl};
 use registration::Knocking;
-use standing::{Departed, Standing};
+use standing::{Departed, ExecutorRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -337,7 +337,7 @@ pub struct Leader {
     woke: Tick,
     state: Arc<ClusterState>,
     /// Boxed: a map that grows in order is half empty, and pays for its room by the size of a value.
-    standings: BTreeMap<ExecutorId, Box<Standing>>,
+    standings: BTreeMap<ExecutorId, Box<ExecutorRecord>>,
     departed: Departed,
     missing: missing::Missing,
     knocking: BTreeMap<RequestId, Knocking>,

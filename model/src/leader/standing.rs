@@ -15,7 +15,7 @@ const SOUGHT: usize = 32;
 
 /// One executor as this leadership knows it. Gone with the leadership.
 #[derive(Debug, Clone, Hash)]
-pub(super) struct Standing {
+pub(super) struct ExecutorRecord {
     /// When its lease ends, on the manager's clock (R5).
     pub deadline: Tick,
     /// The last grant given to it; 0 if none by this leadership.
@@ -56,7 +56,7 @@ pub(super) struct Standing {
     pub kept_only: bool,
 }
 
-impl Standing {
+impl ExecutorRecord {
     fn new(deadline: Tick) -> Self {
         Self {
             deadline,
@@ -145,7 +145,7 @@ impl Leader {
             if !id.is_follower() {
                 out.push(Effect::OpenSession(*id, row.address.clone()));
             }
-            self.standings.insert(*id, Box::new(Standing::new(deadline)));
+            self.standings.insert(*id, Box::new(ExecutorRecord::new(deadline)));
             self.arm(deadline, out);
         }
     }
@@ -210,7 +210,7 @@ impl Leader {
         let room = SOUGHT.saturating_sub(self.standings.values().filter(|standing| standing.sought.is_some()).count());
         let lease = self.settings.lease.as_duration();
         let is_missing =
-            |standing: &Standing| standing.reached.is_none_or(|(found, at)| !found || now.since(at) >= lease);
+            |standing: &ExecutorRecord| standing.reached.is_none_or(|(found, at)| !found || now.since(at) >= lease);
         let missing = self.standings.iter().filter(|(_, standing)| standing.sought.is_none() && is_missing(standing));
         let mut missing: Vec<_> =
             missing.map(|(id, _)| *id).filter(|id| !id.is_follower() && self.renews(now, *id)).collect();

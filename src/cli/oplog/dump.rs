@@ -4,7 +4,7 @@ use super::{Opened, check};
 use crate::cli::{Exit, Failure, number, say};
 use leasehold_agents::oplog_entry::Body;
 use leasehold_model::AgentId;
-use leasehold_persistence::oplog::audit::{ChunkPart, Damage, Depth, Part, Read, Standing, Unread};
+use leasehold_persistence::oplog::audit::{AgentStatus, ChunkPart, Damage, Depth, Part, Read, Unread};
 use leasehold_persistence::oplog::{EntryIndex, EntryKind};
 use serde_json::{Map, Value, json};
 use std::fmt::Write;
@@ -34,7 +34,7 @@ pub(super) struct DumpArgs {
 pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure> {
     let DumpArgs { agent, from, limit } = args;
     let found = check::find(opened, agent.as_str()).await?;
-    if found.record.is_ok_and(|record| record.standing == Standing::Deleted) {
+    if found.record.is_ok_and(|record| record.standing == AgentStatus::Deleted) {
         let why = format!("{}: {agent} was deleted: no entry of it is left", opened.named);
         return Err(Failure::new(Exit::Usage, why));
     }

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex as Short, PoisonError};
 use tokio::sync::Mutex;
 use values::HeadValue;
-use wire::{Seen, Sent, Standing, Wire};
+use wire::{LeaderCheck, Seen, Sent, Wire};
 
 /// How many commits are remembered with their etcd revision, for compaction.
 const MAX_MARKS: usize = 64;
@@ -425,9 +425,9 @@ impl ClusterStore for EtcdClusterStore {
     async fn confirm_leadership(&self) -> Result<(), Error> {
         Counters::add(&self.counters.confirmations, 1);
         match self.wire.confirm().await? {
-            Standing::Leads => Ok(()),
-            Standing::Deposed => Err(not_ours()),
-            Standing::Restored => Err(Error::NotOwner(format!(
+            LeaderCheck::Leads => Ok(()),
+            LeaderCheck::Deposed => Err(not_ours()),
+            LeaderCheck::Restored => Err(Error::NotOwner(format!(
                 "{} in etcd is older than what this manager has seen: a backup was restored under it",
                 self.wire.keys.head()
             ))),

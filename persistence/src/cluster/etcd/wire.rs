@@ -63,7 +63,7 @@ pub(super) struct Wire {
 
 /// Whether a process leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum LeaderCheck {
     Leads,
     /// The election's key is gone, or another leader's.
     Deposed,
@@ -162,8 +162,8 @@ impl Wire {
     /// R7: whether we lead, by a read that begins now. A transaction without a range would be answered by any member out of its own
     /// data, however old: the read of the keys makes it linearizable. The election's key alone is not enough: a backup that is restored
     /// under a running leader brings the key back, and an older state with it.
-    pub async fn confirm(&self) -> Result<Standing, Error> {
-        let Some(leader) = &self.leader else { return Ok(Standing::Deposed) };
+    pub async fn confirm(&self) -> Result<LeaderCheck, Error> {
+        let Some(leader) = &self.leader else { return Ok(LeaderCheck::Deposed) };
         let newest = self.newest.load(Ordering::Acquire);
         let read = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
         let reads = [read(&leader.key), read(self.keys.head().as_bytes())];
@@ -174,7 +174,7 @@ impl Wire {
         });
         let answer = answer.await?;
         if !answer.succeeded() {
-            return Ok(Standing::Deposed);
+            return Ok(LeaderCheck::Deposed);
         }
         let gets = answer.op_responses();
         let pairs = gets.iter().flat_map(|read| match read {
@@ -182,7 +182,7 @@ impl Wire {
             TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => &[],
         });
         let head = pairs.filter(|pair| pair.key() == self.keys.head().as_bytes()).map(KeyValue::mod_revision).max();
-        Ok(if head.unwrap_or(0) >= newest { Standing::Leads } else { Standing::Restored })
+        Ok(if head.unwrap_or(0) >= newest { LeaderCheck::Leads } else { LeaderCheck::Restored })
     }
 
     /// The chunks from key `from` on, as they were at `revision`.

@@ -20,9 +20,12 @@ use super::{Entry, EntryIndex, Error, Writer};
 use async_trait::async_trait;
 use leasehold_model::{AgentId, ShardId};
 
-/// What an oplog is for.
+/// Another name for [`AgentStatus`], kept for compatibility.
+pub use AgentStatus as Standing;
+
+/// Whether an oplog's agent runs, is suspended or was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum AgentStatus {
     /// Its agent is not recovered by the next owner.
     Suspended,
     /// Its agent is.
@@ -41,7 +44,7 @@ pub struct Record {
     /// Who may write.
     pub writer: Writer,
     /// What it is for.
-    pub standing: Standing,
+    pub standing: AgentStatus,
     /// The first index of the present life.
     pub base: EntryIndex,
     /// Entries of this life before it are in the archive layer.
@@ -162,7 +165,7 @@ pub trait OplogAudit: Send + Sync + 'static {
 }
 
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
-impl Standing {
+impl AgentStatus {
     /// As every backend numbers it.
     pub(super) fn numbered(number: i64) -> Result<Self, String> {
         match number {

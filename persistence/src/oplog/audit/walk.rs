@@ -1,7 +1,7 @@
 //! The rules, along one oplog.
 
 use super::report::MAX_FINDINGS;
-use super::{ChunkPart, Damage, Part, Read, Record, Rule, Standing, Unread, Usage};
+use super::{AgentStatus, ChunkPart, Damage, Part, Read, Record, Rule, Unread, Usage};
 use crate::oplog::{EntryIndex, EntryKind, Writer};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -200,9 +200,9 @@ impl Walk {
         let holder = Some(record.writer);
         self.seen.shard = Some(record.shard.0);
         match record.standing {
-            Standing::Deleted => self.seen.usage.deleted = 1,
-            Standing::Suspended => self.seen.usage.oplogs = 1,
-            Standing::Running => (self.seen.usage.oplogs, self.seen.usage.running) = (1, 1),
+            AgentStatus::Deleted => self.seen.usage.deleted = 1,
+            AgentStatus::Suspended => self.seen.usage.oplogs = 1,
+            AgentStatus::Running => (self.seen.usage.oplogs, self.seen.usage.running) = (1, 1),
         }
         self.seen.greatest_epoch = self.seen.greatest_epoch.max(record.writer.epoch.get());
         for what in record.faults {
@@ -258,7 +258,7 @@ pub(super) mod tests {
     pub fn record(writer: Writer, next: u64) -> Result<Record, Damage> {
         let (base, next) = (EntryIndex(1), EntryIndex(next));
         let agent = AgentId::new("counter/a").unwrap();
-        let (standing, faults) = (Standing::Running, Vec::new());
+        let (standing, faults) = (AgentStatus::Running, Vec::new());
         Ok(Record {
             agent,
             shard: ShardId(3),

@@ -6,7 +6,7 @@ use super::server::{Purpose, Server, newest_known_version, newest_version};
 use super::sessions::Sessions;
 use super::{Settings, rows};
 use crate::cluster::postgres::error::{Failed, refused};
-use crate::oplog::audit::{ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, Standing, in_order};
+use crate::oplog::audit::{AgentStatus, ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, in_order};
 use crate::oplog::{EntryIndex, Error, Writer, signed};
 use async_trait::async_trait;
 use leasehold_model::{ClusterName, ShardId};
@@ -241,7 +241,7 @@ fn record(row: &PgRow, place: &str) -> Result<Record, Error> {
     let shard = integer("shard")?;
     let shard = u32::try_from(shard);
     let state = row.try_get::<i16, _>("state").map_err(|error| corrupt(place, error))?;
-    let standing = Standing::numbered(i64::from(state)).map_err(|what| corrupt(place, what))?;
+    let standing = AgentStatus::numbered(i64::from(state)).map_err(|what| corrupt(place, what))?;
     let snapshot: Option<i64> = row.try_get("snapshot").map_err(|error| corrupt(place, error))?;
     Ok(Record {
         agent,

@@ -5,7 +5,7 @@ use super::link::{Effect, Link, Place};
 use super::trust;
 use super::values::{self, Answer, HEAD, corrupt, decode};
 use super::{MOST_EXACT, Settings, epoch, key_field};
-use crate::oplog::audit::{ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, Standing};
+use crate::oplog::audit::{AgentStatus, ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record};
 use crate::oplog::{EntryIndex, Error, MAX_KEY_BYTES, Writer};
 use async_trait::async_trait;
 use leasehold_model::secret::without_password;
@@ -315,7 +315,7 @@ fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error
         let read = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
         read.ok_or_else(|| corrupt(place, format!("{what} {:?} is no number", String::from_utf8_lossy(text))))
     };
-    let standing = Standing::numbered(number(state, "state")?.try_into().unwrap_or(i64::MAX))
+    let standing = AgentStatus::numbered(number(state, "state")?.try_into().unwrap_or(i64::MAX))
         .map_err(|what| corrupt(place, what))?;
     let shard = u32::try_from(number(shard, "shard")?);
     let (base, next) = (values::index(base, place)?, values::index(next, place)?);
@@ -329,7 +329,7 @@ fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error
         Some(_) => {}
     }
     let listed = (running == b"1", suspended == b"1");
-    if listed != (standing == Standing::Running, standing == Standing::Suspended) {
+    if listed != (standing == AgentStatus::Running, standing == AgentStatus::Suspended) {
         faults.push(format!("it is {standing:?}, and listed as running: {}, as suspended: {}", listed.0, listed.1));
     }
     Ok(Record {

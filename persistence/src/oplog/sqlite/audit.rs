@@ -4,7 +4,7 @@ use super::Settings;
 use super::chunks::chunk_if_any;
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows::{self, arguments};
-use crate::oplog::audit::{ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, Standing, in_order};
+use crate::oplog::audit::{AgentStatus, ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, in_order};
 use crate::oplog::{Entry, EntryIndex, Error, Writer, signed};
 use async_trait::async_trait;
 use leasehold_model::ShardId;
@@ -270,7 +270,7 @@ fn record(row: &SqliteRow, place: &str) -> Result<Record, Error> {
     };
     let shard = integer("shard")?;
     let shard = u32::try_from(shard).map_err(|_| corrupt(format!("shard {shard}: 0 to 4294967295 make sense")))?;
-    let standing = Standing::numbered(integer("state")?).map_err(corrupt)?;
+    let standing = AgentStatus::numbered(integer("state")?).map_err(corrupt)?;
     let snapshot: Option<i64> = row.try_get("snapshot").map_err(|error| corrupt(error.to_string()))?;
     Ok(Record {
         agent,
