@@ -37,7 +37,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// How many things (tenants, rooms, devices) a shard has in memory. Sampled every second.
     ///
-    /// `shard-manager status` shows the sum for each process as its agents. Placement does not use it.
+    /// `shard-manager status --json` shows the sum as `condition.agents`. Placement does not use it.
     fn load(&self, state: &Self::State) -> u32 {
         let _ = state;
         0
