@@ -4,6 +4,7 @@
 mod archive;
 mod bad_input;
 mod cluster;
+mod compat;
 mod dev;
 mod distributed;
 mod distributed_refusals;

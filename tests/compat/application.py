@@ -1,0 +1,17 @@
+"""Serves the released cart.py for the agent types `cart` and `session`, on the port given."""
+
+import sys
+from http.server import ThreadingHTTPServer
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parent / "43c2e39"))
+import cart
+
+
+class Handler(cart.Handler):
+    def do_POST(self) -> None:
+        self.path = self.path.replace("/agents/session/", "/agents/cart/", 1)
+        super().do_POST()
+
+
+ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -1,0 +1,230 @@
+//! What release 43c2e39 stored opens whole, and its program runs. The data is in `tests/compat`.
+
+use crate::processes::{Place, Process, text, wait_for};
+use leasehold_harness::{Etcd, Postgres, Redis, free_port};
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+#[rustfmt::skip]
+#[path = "../compat/43c2e39/program.rs"]
+mod program;
+
+fn released(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/43c2e39").join(name)
+}
+
+fn released_json(name: &str) -> Value {
+    serde_json::from_slice(&fs::read(released(name)).unwrap()).unwrap()
+}
+
+#[track_caller]
+fn succeeded(output: Output) -> Vec<u8> {
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    output.stdout
+}
+
+fn unpack(name: &str, folder: &Path) {
+    fs::create_dir_all(folder).unwrap();
+    let archive = released(&format!("{name}.tar.gz"));
+    succeeded(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(folder).output().unwrap());
+}
+
+fn decompress(name: &str, place: &Place) -> PathBuf {
+    let bytes = succeeded(Command::new("gzip").arg("-dc").arg(released(&format!("{name}.gz"))).output().unwrap());
+    let path = place.path().join(name);
+    fs::write(&path, bytes).unwrap();
+    path
+}
+
+fn string(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap()
+}
+
+fn set(settings: &[String]) -> Vec<&str> {
+    settings.iter().flat_map(|setting| ["--set", setting]).collect()
+}
+
+/// One of the released clusters, with a manager on its restored store.
+struct Restored<'a> {
+    place: &'a Place,
+    expected: Value,
+    manager: String,
+    /// The settings of an executor's stores.
+    stores: Vec<String>,
+}
+
+impl Restored<'_> {
+    #[track_caller]
+    fn ask(&self, args: &[&str]) -> Value {
+        let output = self.place.executor_command(&[args, &["--json", "--manager", &self.manager]].concat());
+        serde_json::from_slice(&succeeded(output)).unwrap()
+    }
+
+    fn oplog(&self, command: &str) -> Vec<u8> {
+        succeeded(self.place.executor_command(&[&set(&self.stores)[..], &["oplog", command, "--json"]].concat()))
+    }
+
+    fn check_stores(&self) {
+        let status = wait_for("a leader", || self.place.status(&self.manager).filter(|s| s["totals"].is_object()));
+        for (name, fields) in self.expected["manager"]["executors"].as_object().unwrap() {
+            let row = list(&status["executors"]).iter().find(|row| row["name"] == *name).unwrap();
+            for (field, value) in fields.as_object().unwrap() {
+                assert_eq!(row[field], *value, "{field} of {name}");
+            }
+        }
+        let shards = self.place.owners(&self.manager);
+        let shards: Value = list(&shards).iter().map(|row| json!([row["owner"], row["epoch"], row["state"]])).collect();
+        assert_eq!(shards, self.expected["manager"]["shards"]);
+        let stats: Value = serde_json::from_slice(&self.oplog("stats")).unwrap();
+        assert_eq!(json!({"total": stats["total"], "types": stats["types"]}), self.expected["oplogs"]);
+    }
+
+    /// Starts each executor at its stored address, where it need not wait for its predecessor's lease.
+    fn start_executors(&self, application: &str) -> Vec<Process> {
+        let start = |(name, row): (&String, &Value)| {
+            let own = [
+                format!("listen.grpc={}", string(&row["address"])),
+                format!("bridge.apps=cart=http://{application},session=http://{application}"),
+                "oplog.archive.ephemeral=session".to_owned(),
+                "lease.profile=wan".to_owned(),
+            ];
+            self.place.executor(&self.manager, name, &[set(&self.stores), set(&own)].concat())
+        };
+        self.expected["manager"]["executors"].as_object().unwrap().iter().map(start).collect()
+    }
+
+    fn check_agents(&self) {
+        for (agent, calls) in self.expected["agents"].as_object().unwrap() {
+            for call in list(calls) {
+                let answer = self.ask(&["invoke", agent, string(&call[0]), &call[1].to_string()]);
+                assert_eq!(answer["payload"], call[2], "{agent} {call}");
+            }
+        }
+        for (calls, replayed) in [("replays", true), ("forgotten_keys", false)] {
+            for call in list(&self.expected[calls]) {
+                let [agent, method, key] = ["agent", "method", "key"].map(|field| string(&call[field]));
+                let answer =
+                    self.ask(&["invoke", agent, method, &call["payload"].to_string(), "--idempotency-key", key]);
+                assert_eq!((&answer["payload"], &answer["replayed"]), (&call["answer"], &json!(replayed)), "{call}");
+            }
+        }
+    }
+
+    fn check_load_resumes(&self, world: &str) {
+        fs::copy(released(&format!("{world}-load.progress")), self.place.path().join("progress")).unwrap();
+        let words = released("words.txt");
+        self.ask(&["load", words.to_str().unwrap(), "--run-id", "frozen", "--progress", "progress"]);
+        let count = fs::read_to_string(words).unwrap().split_whitespace().filter(|word| *word == "to").count();
+        assert_eq!(self.ask(&["invoke", "counter/to", "get"])["payload"]["value"], count);
+    }
+}
+
+fn opens_whole(place: &Place, world: &str, archive: &str, store: &str, oplogs: &str) {
+    // The executors' loopback addresses are part of the data, so two runs take turns.
+    let lock = File::create(std::env::temp_dir().join(format!("leasehold-compat-{world}.lock"))).unwrap();
+    wait_for("another run of this test to end", || lock.try_lock().ok());
+    let expected = released_json("expected.json")["worlds"][world].take();
+    let cluster = format!("cluster.name={}", string(&expected["cluster"]));
+    let mut manager = place.manager_with(&set(&[
+        cluster.clone(),
+        format!("cluster.shard_count={}", expected["shard_count"]),
+        format!("store.url={store}"),
+        "lease.profile=wan".to_owned(),
+    ]));
+    let blobs = place.path().join("archive");
+    unpack(archive, &blobs);
+    let stores = vec![
+        cluster,
+        format!("oplog.url={oplogs}"),
+        "oplog.archive.to=blobs".to_owned(),
+        format!("oplog.archive.url=file://{}", blobs.display()),
+    ];
+    let restored = Restored { place, expected, manager: manager.address(), stores };
+    restored.check_stores();
+
+    let port = free_port().to_string();
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(released("../application.py")).arg(&port);
+    let _application = leasehold_harness::Process::start("the application", &mut python);
+    let application = format!("127.0.0.1:{port}");
+    wait_for("the application", || TcpStream::connect(&application).ok());
+    let executors = restored.start_executors(&application);
+    restored.check_agents();
+    restored.check_load_resumes(world);
+    drop(executors);
+    restored.oplog("check");
+}
+
+#[test]
+fn released_sqlite_stores_open_whole() {
+    let place = Place::new();
+    unpack("sqlite-manager", place.path());
+    unpack("sqlite-oplogs", &place.path().join("oplogs"));
+    opens_whole(&place, "sqlite", "sqlite-archive", "sqlite:manager.db", "sqlite:oplogs");
+}
+
+#[test]
+fn released_postgres_stores_open_whole() {
+    let (place, postgres) = (Place::new(), Postgres::start());
+    for dump in ["postgres-manager.sql", "postgres-oplogs.sql"] {
+        postgres.sql(&format!("\\i {}", decompress(dump, &place).display()));
+    }
+    opens_whole(&place, "postgres", "postgres-archive", &postgres.url(), &postgres.url());
+}
+
+#[test]
+fn released_etcd_and_redis_stores_open_whole() {
+    let (place, mut etcd, mut redis) = (Place::new(), Etcd::start(), Redis::start());
+    etcd.restore(&decompress("etcd-manager.snapshot", &place));
+    redis.kill();
+    unpack("redis-oplogs", redis.folder());
+    redis.start_again();
+    opens_whole(&place, "etcd-redis", "redis-archive", &format!("etcd:{}", etcd.endpoint()), &redis.url());
+}
+
+#[test]
+fn released_oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev() {
+    for (name, folder, shards, counters) in [
+        ("generations-oplogs", "oplogs", 8, released_json("generations.json")),
+        ("cleared-oplogs", "oplogs", 8, json!({"counter/a": 4})),
+        ("dev-kept", ".", 16, json!({"counter/hello": 3})),
+    ] {
+        let place = Place::new();
+        unpack(name, &place.path().join(folder));
+        let cluster = fs::read_to_string(place.path().join("oplogs/cluster")).unwrap();
+        let cluster = format!("cluster.name={}", cluster.trim());
+        let mut manager = place.manager_with(&set(&[cluster.clone(), format!("cluster.shard_count={shards}")]));
+        let manager = manager.address();
+        let _executor = place.executor(&manager, "executor-1", &["--set", &cluster]);
+        for (agent, value) in counters.as_object().unwrap() {
+            assert_eq!(place.invoke(&manager, agent, "get")["payload"]["value"], *value, "{agent} of {name}");
+        }
+    }
+}
+
+#[test]
+fn released_sample_configurations_are_accepted() {
+    let place = Place::new();
+    let sample = |name: &str| released("samples").join(name).display().to_string();
+    succeeded(place.manager(&["--config", &sample("shard-manager.toml"), "config", "check"]));
+    succeeded(place.executor_command(&["--config", &sample("shard-executor.toml"), "config", "check"]));
+    succeeded(place.executor_command(&[
+        "--config",
+        &sample("shard-executor-route.toml"),
+        "config",
+        "check",
+        "--route",
+    ]));
+}
+
+#[test]
+fn a_program_written_against_the_release_builds_and_runs() {
+    program::main();
+}
