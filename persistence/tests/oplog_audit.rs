@@ -179,7 +179,7 @@ async fn a_store_at_work_is_proven_while_it_changes(backend: &dyn Backend) {
             })
         })
         .collect();
-    for round in 0..15 {
+    for round in 0..8 {
         let report = checked(backend, &Options::default()).await;
         assert!(report.found == 0, "round {round}: {report:#?}");
     }

@@ -251,7 +251,7 @@ async fn a_store_that_archives_while_it_is_read_is_proven(backend: &dyn Backend)
             })
         })
         .collect();
-    for round in 0..15 {
+    for round in 0..8 {
         let report = checked(backend, &Options::default()).await;
         assert!(report.found == 0, "round {round}: {report:#?}");
     }

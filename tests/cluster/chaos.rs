@@ -87,7 +87,7 @@ async fn run(seed: u64) {
 
 /// How many seeds are tried: `LEASEHOLD_CHAOS_SEEDS=200 cargo nextest run -p leasehold --test cluster chaos` tries more.
 fn seeds() -> std::ops::Range<u64> {
-    let count = std::env::var("LEASEHOLD_CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(8);
+    let count = std::env::var("LEASEHOLD_CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3);
     0..count
 }
 

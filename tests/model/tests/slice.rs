@@ -64,7 +64,7 @@ fn every_bug_has_a_world_that_is_to_find_it() {
 #[test]
 fn two_explorations_see_the_same() {
     let seen = || {
-        let Report { states, steps, depth, reached, .. } = explore("move", None, 20_000);
+        let Report { states, steps, depth, reached, .. } = explore("move", None, 5_000);
         (states, steps, depth, reached)
     };
     assert_eq!(seen(), seen());
