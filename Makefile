@@ -13,7 +13,7 @@ SECONDS ?= 600
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
 help: ## list what can be run
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 dev: protoc ## build and run a whole cluster in this terminal, until Ctrl-C
 	$(CARGO) run --locked --bin shard-manager -- dev
@@ -37,8 +37,10 @@ library-outside: tools ## build that service in an empty project against the las
 	$(CARGO) build --locked --bins
 	scripts/library_outside.sh
 
+# With rpc unoptimised, a flooded manager on a busy machine answers renewals too late. A release build does not.
+FAST_RPC = --config profile.dev.package.leasehold-rpc.opt-level=2
 faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes)
-	scripts/demo.sh faults --write
+	CARGO="$(CARGO) $(FAST_RPC)" scripts/demo.sh faults --write
 
 # What CI has a minute for; FAULTS="row row/column …" runs others.
 FAULTS ?= crash/leader freeze/executor cut-in/executor clock-rate/executor
@@ -60,19 +62,28 @@ tools: protoc
 	  redis-server:redis-server redis-tools:redis-cli iproute2:ip iptables:iptables nginx-light:/usr/sbin/nginx \
 	  systemd:systemd-analyze docker-compose:docker-compose
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
-	@$(CARGO) deny --version >/dev/null 2>&1 || $(CARGO) install cargo-deny --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: ## every check there is; writes nothing to the tree
+verify: lint build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
+	$(CARGO) test --locked --workspace --doc --quiet
+	$(CARGO) nextest run --locked --workspace --tests
+
+.PHONY: build-tests lint licenses doc
+build-tests: protoc
+	$(CARGO) test --locked --workspace --tests --no-run
+
+lint: protoc ## formatting and clippy
 	$(CARGO) fmt --all --check
 	@missing=$$(grep -vxFf model/clippy.toml clippy.toml); [ -z "$$missing" ] || \
 	  { echo "model/clippy.toml must repeat the root's: $$missing" >&2; exit 1; }
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	$(CARGO) build --locked --bins
+
+licenses: ## check the licences and sources of all dependencies; installs cargo-deny
+	@$(CARGO) deny --version >/dev/null 2>&1 || $(CARGO) install cargo-deny --locked
 	$(CARGO) deny --locked --workspace check licenses bans sources
+
+doc: protoc ## build the API documentation; a broken link fails
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps
-	$(CARGO) test --locked --workspace --doc --quiet
-	$(CARGO) nextest run --locked --workspace
 
 fix: ## format, apply clippy's suggestions, rewrite samples and the configuration reference
 	$(CARGO) fmt --all
