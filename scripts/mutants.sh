@@ -4,27 +4,32 @@
 set -euf
 cargo=${CARGO:-cargo}
 
-# Only the tests named are built, which is most of a mutant's time: `lib`, targets below the package's tests/, or `all`; and with
+# Only the tests named are built, which is most of a mutant's time: `lib`, targets or modules below the package's tests/, or `all`; and with
 # `features=…` only these backends.
 features=
 mutate() { # PACKAGE TESTS FILES…
   package=$1 tests=$2
   shift 2
-  arguments=
+  arguments= modules=
   for file in "$@"; do arguments="$arguments --file $package/src/$file"; done
   for test in $tests; do
     case $test in
       all) ;;
       lib) arguments="$arguments --cargo-arg=--lib" ;;
+      cluster_* | oplog_*) modules="$modules|$test" ;;
       *) arguments="$arguments --cargo-arg=--test=$test" ;;
     esac
   done
+  chosen='all()'
+  if [ -n "$modules" ]; then
+    arguments="$arguments --cargo-arg=--test=integration" chosen="kind(lib) or test(/^(${modules#|})::/)"
+  fi
   if [ -n "$features" ]; then arguments="$arguments --no-default-features --features $features"; fi
   # PostgreSQL, Redis and S3 judge their own oplogs; what is mutated here is the same for all of them.
   # shellcheck disable=SC2086 # files and tests are words without blanks
   "$cargo" mutants --package "leasehold-$package" $arguments --test-tool nextest --timeout 90 --build-timeout 600 \
     --output "target/mutants/$package-$(echo "$tests" | tr ' ' +)" -- --fail-fast \
-    -E 'not (binary(/^oplog/) and test(/postgres|redis|s3/))'
+    -E "($chosen) and not test(/^oplog_.*(postgres|redis|s3)/)"
 }
 
 model() {
