@@ -39,7 +39,9 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
-const IN_THE_MODEL: [(&str, planted::Bug); 5] = [
+const IN_THE_MODEL: [(&str, planted::Bug); 7] = [
+    ("balance ignores what a host refuses", planted::Bug::BalanceIgnoresRefusals),
+    ("an unfit host is given shards", planted::Bug::GivesToUnfit),
     ("late grants count as unheard", planted::Bug::LateGrantsCount),
     ("whoever registers is taken to be there", planted::Bug::BelievesWhoRegisters),
     ("anybody is rounded up", planted::Bug::RoundsUpAnybody),

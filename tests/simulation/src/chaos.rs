@@ -37,6 +37,7 @@ enum Undo {
     /// Grants of this manager arrive in time again.
     Grants(String),
     Undrain(String),
+    MendHost(String),
     Latency,
     FailOver,
 }
@@ -150,6 +151,9 @@ impl Chaos {
             Undo::CalmStores => cluster.storage.weather(Weather::default()),
             Undo::Hear(host) => order(cluster, &host, |orders| orders.deaf = false),
             Undo::Grants(host) => order(cluster, &host, |orders| orders.unheard = false),
+            Undo::MendHost(host) => order(cluster, &host, |orders| {
+                (orders.unfit, orders.lets_go_late, orders.refused) = (false, false, 0);
+            }),
             Undo::Undrain(name) => drain(cluster, name, false),
             Undo::FailOver => cluster.storage.fail_over(),
             Undo::Latency => cluster.sim.set_max_message_latency(Duration::from_millis(8)),
@@ -181,6 +185,9 @@ impl Chaos {
             95..97 => self.grant_late(cluster),
             _ => self.depose(cluster),
         }
+        if cluster.has_followers() && self.rng.random_bool(0.5) {
+            self.trouble_host(cluster);
+        }
         if self.restores {
             self.restore(cluster);
         }
@@ -189,6 +196,17 @@ impl Chaos {
             cluster.storage.lag();
             self.later(cluster, span, Undo::FailOver);
         }
+    }
+
+    /// Only the first three shards are refused. Refusals outlast the fault, and the other shards must be enough to balance with.
+    fn trouble_host(&mut self, cluster: &Cluster<'_>) {
+        let Some(host) = self.one_of(&cluster.executors()) else { return };
+        let (unfit, late, refused) =
+            (self.rng.random_bool(0.3), self.rng.random_bool(0.4), self.rng.random_range(0..8));
+        let span = self.while_();
+        cluster.trace.say(&format!("for {span:?} {host} is unfit: {unfit}, late: {late}, refuses: {refused:03b}"));
+        order(cluster, &host, |orders| (orders.unfit, orders.lets_go_late, orders.refused) = (unfit, late, refused));
+        self.later(cluster, span, Undo::MendHost(host));
     }
 
     fn pair(&mut self, cluster: &Cluster<'_>) -> Option<(String, String)> {
@@ -415,7 +433,8 @@ impl Chaos {
     }
 }
 
-fn order(cluster: &Cluster<'_>, host: &str, change: impl FnOnce(&mut Orders)) {
+/// Changes what the process on `host` is told.
+pub fn order(cluster: &Cluster<'_>, host: &str, change: impl FnOnce(&mut Orders)) {
     if let Some(machine) = cluster.machine(host) {
         machine.orders.send_modify(change);
     }

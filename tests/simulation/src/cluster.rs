@@ -26,6 +26,9 @@ pub const SPARE: &str = "x0";
 /// An executor that joins at the end.
 pub const JOINER: &str = "j0";
 
+/// In one seed of so many the executors are followers, and their hosts have faults too.
+const FOLLOWS: u64 = 3;
+
 /// How much of latency there is when nothing is wrong.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 
@@ -71,7 +74,12 @@ impl Cluster<'_> {
             .enable_random_order()
             .build();
         let managers = MANAGERS.map(str::to_owned).to_vec();
-        let site = Site { world: Arc::clone(&world), storage: Arc::clone(&storage), managers };
+        let site = Site {
+            world: Arc::clone(&world),
+            storage: Arc::clone(&storage),
+            managers,
+            followers: seed % FOLLOWS == FOLLOWS - 1,
+        };
         let ((drains, drained), (late, arriving)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let invariants = Invariants::new(Arc::clone(&world), &storage);
         let (load, rates) = (Load::default(), StdRng::seed_from_u64(seed ^ 3));
@@ -167,6 +175,11 @@ impl Cluster<'_> {
     pub fn executors(&self) -> Vec<String> {
         let executor = |host: &&String| !MANAGERS.contains(&host.as_str()) && self.runs(host);
         self.machines.keys().filter(executor).cloned().collect()
+    }
+
+    /// Whether the executors are followers.
+    pub const fn has_followers(&self) -> bool {
+        self.site.followers
     }
 
     /// The simulation's time.

@@ -166,6 +166,15 @@ const REQUIRED: &[(&str, &[&str])] = &[
             "log: the oplog store lost acknowledged entries, from index `found` to before `known`",
         ],
     ),
+    (
+        "Followers and their hosts",
+        &[
+            "follower hears a set",
+            "host refuses a shard",
+            "host lets go late",
+            "log: a host reports what it cannot serve",
+        ],
+    ),
     ("Operators", &["log: an operator's request is done", "log: an operator's request failed"]),
 ];
 

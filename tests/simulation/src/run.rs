@@ -37,6 +37,8 @@ fn live(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     chaos.heal(cluster);
     healing::after_faults(cluster)?;
     match seed % 5 {
+        0 | 1 if cluster.has_followers() => healing::hosts::unfit(cluster)?,
+        2 | 3 if cluster.has_followers() => healing::hosts::refusals(cluster)?,
         0 => healing::slow_store(cluster)?,
         1 => healing::join(cluster)?,
         2 => healing::crash(cluster)?,

@@ -1,5 +1,6 @@
 //! An executor process.
 
+use super::host::{Faults, FaultyHost};
 use super::observed::{Ear, HeardManager};
 use super::watched::Watched;
 use super::{Machine, Orders, Site, cluster, told};
@@ -85,6 +86,9 @@ fn start(site: &Site, machine: &Machine) -> Executor {
     let (keeper, life) = (FenceKeeper::new(), CurrentLife::default());
     let process = site.world.begin(machine, clock.clone(), keeper.fence(), life.clone());
     let name = ExecutorName::new(crate::world::lock(&machine.name).as_str()).expect("a plain name");
+    let (orders, world) = (machine.orders.subscribe(), Arc::clone(&site.world));
+    let faults = Faults { orders, process: Arc::clone(&process), world, gained: Arc::default() };
+    let reporter = faults.clone();
     let parts = ExecutorParts {
         settings: holder_settings(),
         identity: holder::Identity {
@@ -96,8 +100,8 @@ fn start(site: &Site, machine: &Machine) -> Executor {
             shard_count: None,
             oplog_store: None,
         },
-        mint: Box::new(lease_key::fresh_life),
-        wrap_host: Box::new(|host| host),
+        mint: Box::new(if site.followers { lease_key::fresh_follower } else { lease_key::fresh_life }),
+        wrap_host: Box::new(|agents| Box::new(FaultyHost { agents, faults })),
         seed: rand::random(),
         keeper,
         life,
@@ -109,7 +113,11 @@ fn start(site: &Site, machine: &Machine) -> Executor {
         limits: host_limits(),
         queue: HostQueue::default(),
     };
-    parts.start_on_this_thread(&mut Registry::default(), managers(site, machine))
+    let executor = parts.start_on_this_thread(&mut Registry::default(), managers(site, machine));
+    if site.followers {
+        tokio::task::spawn_local(reporter.report_to(executor.holder.clone().recipient()));
+    }
+    executor
 }
 
 fn types(site: &Site, process: Arc<Process>) -> AgentTypes {

@@ -2,6 +2,7 @@
 
 pub mod callers;
 pub mod executor;
+mod host;
 pub mod manager;
 mod observed;
 mod watched;
@@ -10,7 +11,7 @@ use crate::clock::MachineClock;
 use crate::freeze::Freezer;
 use crate::storage::Storage;
 use crate::world::World;
-use leasehold_model::ClusterName;
+use leasehold_model::{ClusterName, ShardId};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
@@ -23,6 +24,18 @@ pub struct Orders {
     pub deaf: bool,
     /// What it answers to renewals is on its way for so long that nobody waits for it.
     pub unheard: bool,
+    /// Its host says that it is unfit.
+    pub unfit: bool,
+    /// Its host ends no sweep.
+    pub lets_go_late: bool,
+    /// The shards that its host refuses, one bit each.
+    pub refused: u16,
+}
+
+impl Orders {
+    const fn refuses(self, shard: ShardId) -> bool {
+        self.refused & (1 << shard.0) != 0
+    }
 }
 
 /// One machine: what outlives the processes on it.
@@ -57,6 +70,8 @@ pub struct Site {
     pub storage: Arc<Storage>,
     /// The managers' hosts.
     pub managers: Vec<String>,
+    /// Whether the executors are followers.
+    pub followers: bool,
 }
 
 fn cluster() -> ClusterName {
