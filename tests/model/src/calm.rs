@@ -61,6 +61,12 @@ impl State {
                     return false;
                 }
             }
+            if protocol.scenario.followers && self.next_in_time().is_some() {
+                let evidence =
+                    format!("no rest after {STEPS_AT_ONCE} steps in one instant: shards move back and forth");
+                self.breach = Some(Breach { rule: Rule::L1, evidence });
+                return false;
+            }
             served_for = if self.unserved().is_empty() && self.net.is_empty() { served_for + 1 } else { 0 };
             if served_for > lasts {
                 return true;

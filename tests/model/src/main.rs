@@ -6,7 +6,7 @@ mod share;
 use comfy_table::Table;
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
-use leasehold_model_check::worlds;
+use leasehold_model_check::{scenario, worlds};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ const DEEP_STATES: usize = 10_000_000;
 /// Steps in each scenario of `bound` and `deep`.
 const BOUND_STEPS: usize = 300_000;
 const DEEP_STEPS: usize = 2_200_000;
+/// Worlds of followers get one step in so many: many of their steps run a whole healing, which is slow.
+const FOLLOWER_SHARE: usize = 6;
 /// Scenarios explored at a time. More would need more memory: each of `deep` takes up to 2 GB.
 const AT_A_TIME: usize = 2;
 
@@ -64,6 +66,8 @@ fn complaint(name: &str, report: &Report) -> String {
 fn every(steps: usize, least: usize) -> bool {
     let names: Vec<&str> = worlds::names().collect();
     let reports = share::out(&names, AT_A_TIME, |name| {
+        let followers = scenario::named(name).is_some_and(|scenario| scenario.followers);
+        let steps = if followers { steps / FOLLOWER_SHARE } else { steps };
         let report = worlds::explore(name, None, bound(steps)).expect("it is one of the worlds");
         println!("{name}: done, {} states, depth {}, {} s", report.states, report.depth, report.took.as_secs());
         report

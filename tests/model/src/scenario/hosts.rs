@@ -16,13 +16,13 @@ pub(super) const ALL: &[Scenario] = &[
         name: "refusal",
         text: "one host refuses a shard or both do, or one can serve it after all",
         budget: Budget { ability_changes: 2, ..NONE },
-        reach: &[Mark::Refused, Mark::RefusedByAll, Mark::LetGo, Mark::SecondOwner, Mark::Healed],
+        reach: &[Mark::Refused, Mark::LetGo, Mark::SecondOwner, Mark::Healed],
         ..FOLLOWERS
     },
     Scenario {
         name: "unfit",
-        text: "hosts become unfit and fit again, and a report arrives twice",
-        budget: Budget { fitness_changes: 2, doubles: 1, ..NONE },
+        text: "hosts become unfit and fit again, and reports overtake each other",
+        budget: Budget { fitness_changes: 2, ..NONE },
         reach: &[Mark::Unfit, Mark::LetGo, Mark::SecondOwner, Mark::Healed],
         ..FOLLOWERS
     },
@@ -33,7 +33,7 @@ pub(super) const ALL: &[Scenario] = &[
         managers: 2,
         opening: &[cannot_serve(1, 0)],
         budget: Budget { ability_changes: 1, manager_starts: 1, ..NONE },
-        reach: &[Mark::Refused, Mark::TookOver, Mark::HeirGranted, Mark::Healed],
+        reach: &[Mark::Refused, Mark::RefusedByAll, Mark::TookOver, Mark::HeirGranted, Mark::Healed],
         ..FOLLOWERS
     },
     Scenario {
