@@ -191,6 +191,19 @@ fn any_refusals_come_to_rest_and_a_failover_then_moves_nothing() {
     }
 }
 
+/// L2. Without the unfit host, quotas would give the light one a shard.
+#[test]
+fn a_new_leader_does_not_take_a_host_for_fit_before_it_has_reported() {
+    let mut hosts = Hosts::new(4, &[]);
+    hosts.reports.insert(H3, unfit(1));
+    for (n, weight) in [(H3, 100), (H1, 1000), (H2, 100)] {
+        hosts.join(n, weight);
+    }
+    hosts.fail_over();
+    hosts.settle();
+    assert!(hosts.w.written.is_empty(), "{:?}", hosts.w.written);
+}
+
 #[test]
 fn a_follower_is_never_dialled_not_even_by_a_new_leader() {
     let mut hosts = Hosts::new(4, &[H1]);
