@@ -5,7 +5,7 @@ import subprocess
 
 from support import ROOT, TIMEOUT, artifact, eventually, run
 
-DEBIAN = ROOT / "target/release-tests/debian"
+DEBIAN = (ROOT / "target/release-tests/debian").resolve()
 NETWORK = "hosts"
 
 

@@ -451,7 +451,7 @@ fn why_shards_close_and_pushes_are_ignored_is_said_in_the_words_of_the_metrics_p
         let words = row.rsplit_once(": ").unwrap().1.trim_end_matches(" |").replace("applied, or ", "");
         words.split(", ").map(str::to_owned).collect::<Vec<_>>()
     };
-    let losses = [Loss::Narrowed, Loss::EpochChanged, Loss::Lapsed, Loss::Unregistered, Loss::Leaving];
+    let losses = [Loss::Narrowed, Loss::EpochChanged, Loss::Lapsed, Loss::Unregistered, Loss::Leaving, Loss::Refused];
     assert_eq!(row("leasehold_executor_shards_closed_total"), losses.map(Loss::as_str));
     let ignored = [
         Ignored::TooEarly,
