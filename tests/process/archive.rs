@@ -150,7 +150,7 @@ fn an_archive_that_is_not_mounted_is_not_begun_anew(oplogs: &str, mount: Mount) 
     let args = ["invoke", "--manager", &address, "counter/b", "increment", "--timeout", "8s"];
     let refused = place.executor_command(&args);
     assert!(!refused.status.success(), "it was acknowledged: {}", text(&refused.stdout));
-    assert!(second.log().contains("leasehold-archive is not there"), "{}", second.log());
+    second.wait_for_log("leasehold-archive is not there");
     match mount {
         Mount::Empty => fs::remove_dir(&archive).expect("nothing was written under the mount"),
         Mount::Absent => assert!(!archive.exists(), "no folder was made"),

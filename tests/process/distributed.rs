@@ -192,7 +192,7 @@ fn a_manager_waits_for_etcd_and_once_let_in_stays_ready_while_nobody_leads() {
     let mut cluster = Replicas::new();
     cluster.etcd.kill();
     let mut early = cluster.manager(REDIRECT);
-    assert!(early.process.log().contains("etcd does not answer; trying on"), "{}", early.process.log());
+    early.process.wait_for_log("etcd does not answer; trying on");
     assert_eq!(early.get("/livez").0, 200);
     assert_eq!(early.get("/readyz"), (503, "not ready: etcd has not said yet who leads\n".to_owned()));
     assert_eq!(early.get("/leaderz"), (503, "no leader is known\n".to_owned()));

@@ -161,7 +161,7 @@ fn a_cart_in_python_survives_its_executor_and_itself_and_no_entry_is_doubled() {
     let down = invoke(&place, &address, &["cart/al ice", "show", "--timeout", "5s"]);
     assert_eq!(down.status.code(), Some(75), "{}", text(&down.stderr));
     assert!(text(&down.stderr).contains("APP_UNAVAILABLE"), "{}", text(&down.stderr));
-    assert!(second.log().contains("the application does not answer"), "{}", second.log());
+    second.wait_for_log("the application does not answer");
     let waiting = Command::new(executor_binary())
         .args(["invoke", "--manager", &address, "cart/al ice", "add", r#"{"item": "tea"}"#])
         .stdout(Stdio::piped())
@@ -172,7 +172,7 @@ fn a_cart_in_python_survives_its_executor_and_itself_and_no_entry_is_doubled() {
     let output = waiting.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap(), json!({"item": "tea", "count": 3}));
-    assert!(second.log().contains("the application answers again"), "{}", second.log());
+    second.wait_for_log("the application answers again");
     assert_eq!(answered(&place, &address, &["cart/al ice", "show"]), json!({"items": {"tea": 3}}));
     assert_eq!(answered(&place, &address, &["cart/al ice", "clear"]), json!({"removed": 1}));
     assert_eq!(answered(&place, &address, &["cart/al ice", "show"]), json!({"items": {}}));

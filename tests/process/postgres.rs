@@ -203,7 +203,7 @@ fn a_read_only_postgresql_ends_a_start_with_75_and_no_manager_that_runs() {
     let other = ["--set", "cluster.name=other", "--set", &format!("store.url={}", server.url())];
     let mut second = place.manager_with(&other);
     assert_eq!(second.ended().code(), Some(75), "{}", second.log());
-    assert!(second.log().contains("read-only transaction"), "{}", second.log());
+    second.wait_for_log("read-only transaction");
     let _second = place.executor(&address, "executor-2", &[]);
     // Longer than the lease of 3 s.
     let until = Instant::now() + Duration::from_secs(4);

@@ -71,6 +71,11 @@ impl Process {
         fs::read_to_string(&self.log).unwrap()
     }
 
+    /// Waits until the log contains `text`. A running process writes its lines a moment after the event.
+    pub fn wait_for_log(&self, text: &str) {
+        wait_for(&format!("{text:?} in {}", self.log.display()), || self.log().contains(text).then_some(()));
+    }
+
     /// The JSON that it has said on its standard output.
     pub fn said(&self) -> Value {
         let said = fs::read_to_string(&self.output).unwrap();
