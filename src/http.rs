@@ -85,7 +85,7 @@ async fn metrics(State(operations): State<Arc<Operations>>, headers: HeaderMap) 
 }
 
 /// The weight that `Accept` gives to `media_type` by name: 0 if it does not name it.
-fn quality(headers: &HeaderMap, media_type: &str) -> f32 {
+pub(crate) fn quality(headers: &HeaderMap, media_type: &str) -> f32 {
     let lists = headers.get_all(header::ACCEPT).iter().filter_map(|list| list.to_str().ok());
     let weights = lists.flat_map(|list| list.split(',')).filter_map(|entry| {
         let mut parts = entry.split(';').map(str::trim);

@@ -23,6 +23,9 @@ pub mod dev;
 mod http;
 mod log_queue;
 mod open_files;
+// Public for the benchmark only.
+#[doc(hidden)]
+pub mod page;
 pub mod runtime;
 pub mod serve;
 #[cfg(feature = "testkit")]

@@ -2,7 +2,7 @@
 
 pub mod http;
 pub mod lookup;
-mod problem;
+pub mod problem;
 pub mod router;
 #[cfg(test)]
 mod tests;

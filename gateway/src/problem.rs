@@ -32,7 +32,7 @@ pub(super) struct Whereabouts {
 
 /// An error as the caller gets it.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Problem {
+pub struct Problem {
     status: StatusCode,
     reason: &'static str,
     detail: String,
@@ -40,6 +40,18 @@ pub(super) struct Problem {
     details: Map<String, Value>,
     /// Boxed: an error travels through many hands.
     headers: Box<HeaderMap>,
+}
+
+impl From<CallError> for Problem {
+    fn from(error: CallError) -> Self {
+        Self::failed(&error)
+    }
+}
+
+impl From<InvalidValue> for Problem {
+    fn from(error: InvalidValue) -> Self {
+        Self::invalid(error)
+    }
 }
 
 impl Problem {

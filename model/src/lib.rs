@@ -19,6 +19,7 @@
 //! | [`follow`] | executors that managers never dial |
 //! | [`lease`] | lease arithmetic of both sides |
 //! | [`leader`] | the manager's decisions |
+//! | [`history`] | what moved, why, and how long it was not served |
 //! | [`holder`] | the executor's decisions |
 //! | [`election`] | one manager process standing for leadership |
 //! | [`archive`] | where archived entries are, as an operator writes it |
@@ -38,6 +39,7 @@ pub mod election;
 pub mod extras;
 pub mod fence;
 pub mod follow;
+pub mod history;
 pub mod holder;
 pub mod host_report;
 pub mod ids;

@@ -16,6 +16,8 @@ pub struct ClusterReport {
     /// The leader's status.
     #[serde(flatten)]
     pub status: ClusterStatus,
+    /// How the cluster is, in short. An older manager sends none.
+    pub summary: Option<Summary>,
     /// The oplog store that the cluster remembers.
     pub oplog_store: Option<OplogStoreRef>,
     /// Executors whose lease lapsed lately and whose name has not come back.
@@ -30,6 +32,7 @@ impl From<ClusterStatus> for ClusterReport {
     fn from(status: ClusterStatus) -> Self {
         Self {
             status,
+            summary: None,
             oplog_store: None,
             missing_executors: Vec::new(),
             managers: Vec::new(),
@@ -39,10 +42,23 @@ impl From<ClusterStatus> for ClusterReport {
 }
 
 impl ClusterReport {
+    /// Says no to restarts, unless there is a reason already.
+    pub fn block_restarts(&mut self, why: &str) {
+        if let Some(summary) = &mut self.summary {
+            summary.restart_blocker.get_or_insert_with(|| why.to_owned());
+        }
+    }
+
+    /// Adds a trouble, which also blocks restarts.
+    pub fn add_trouble(&mut self, trouble: String) {
+        self.block_restarts(&trouble);
+        self.status.troubles.push(trouble);
+    }
+
     /// Adds the managers, and a trouble for each missing one.
     pub fn add_managers(&mut self, managers: Vec<ManagerStatus>) {
         for ManagerStatus { address, .. } in managers.iter().filter(|it| it.role == ManagerRole::Missing) {
-            self.status.troubles.push(format!(
+            self.add_trouble(format!(
                 "manager {address} left the election without a clean stop: start it again, or check its connection to etcd"
             ));
         }
@@ -51,8 +67,51 @@ impl ClusterReport {
 
     /// Adds the members of etcd, and a trouble for each that does not serve.
     pub fn add_store_members(&mut self, members: Vec<StoreMember>) {
-        self.status.troubles.extend(members.iter().filter_map(StoreMember::trouble));
+        members.iter().filter_map(StoreMember::trouble).for_each(|trouble| self.add_trouble(trouble));
         self.store_members = members;
+    }
+}
+
+/// How the cluster is, in short.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Summary {
+    /// The first line of `status` and of the page.
+    pub sentence: String,
+    /// The worst state that any shard is in.
+    pub level: Level,
+    /// Why no process should be restarted now; `None` if one may be.
+    pub restart_blocker: Option<String>,
+}
+
+impl Summary {
+    /// The answer to "may I restart the next one?".
+    #[must_use]
+    pub fn may_restart(&self) -> String {
+        self.restart_blocker.as_ref().map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"))
+    }
+}
+
+/// How well a shard is served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// Its owner is well.
+    Served,
+    /// It is being handed over.
+    Moving,
+    /// Its owner may not be serving it.
+    InDoubt,
+    /// It has no owner that accepts it.
+    NotServed,
+}
+
+/// Milliseconds, for people.
+#[must_use]
+pub fn span(ms: u64) -> String {
+    match ms {
+        0..1000 => format!("{ms} ms"),
+        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
+        _ => format!("{} min", ms / 60_000),
     }
 }
 

@@ -25,7 +25,10 @@ mod memory {
     }
 
     leasehold_persistence::cluster_store_conformance!(Memory::default());
-    leasehold_persistence::cluster_store_conformance!(Memory::default(); the_oplog_store_is_kept_until_a_write_changes_it,);
+    leasehold_persistence::cluster_store_conformance!(Memory::default();
+        the_oplog_store_is_kept_until_a_write_changes_it,
+        the_history_changes_only_with_a_write_and_is_read_back_in_order,
+    );
 }
 
 #[cfg(feature = "postgres")]
@@ -48,7 +51,10 @@ mod postgres {
     }
 
     leasehold_persistence::cluster_store_conformance!(Server(Postgres::start()));
-    leasehold_persistence::cluster_store_conformance!(Server(Postgres::start()); the_oplog_store_is_kept_until_a_write_changes_it,);
+    leasehold_persistence::cluster_store_conformance!(Server(Postgres::start());
+        the_oplog_store_is_kept_until_a_write_changes_it,
+        the_history_changes_only_with_a_write_and_is_read_back_in_order,
+    );
 }
 
 #[cfg(feature = "sqlite")]
@@ -69,7 +75,10 @@ mod sqlite {
     }
 
     leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap()));
-    leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap()); the_oplog_store_is_kept_until_a_write_changes_it,);
+    leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap());
+        the_oplog_store_is_kept_until_a_write_changes_it,
+        the_history_changes_only_with_a_write_and_is_read_back_in_order,
+    );
 }
 
 #[cfg(feature = "etcd")]
@@ -110,5 +119,8 @@ mod etcd {
     }
 
     leasehold_persistence::cluster_store_conformance!(Node::start());
-    leasehold_persistence::cluster_store_conformance!(Node::start(); the_oplog_store_is_kept_until_a_write_changes_it,);
+    leasehold_persistence::cluster_store_conformance!(Node::start();
+        the_oplog_store_is_kept_until_a_write_changes_it,
+        the_history_changes_only_with_a_write_and_is_read_back_in_order,
+    );
 }

@@ -6,6 +6,7 @@ use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
@@ -110,6 +111,22 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError>;
+
+    /// `SetDraining` as a server passes it on: with who asked, for the history. The default drops that.
+    ///
+    /// # Errors
+    /// As [`ManagerApi::set_draining`].
+    async fn set_draining_by(&self, name: ExecutorName, draining: bool, _by: Option<String>) -> Result<(), CallError> {
+        self.set_draining(name, draining).await
+    }
+
+    /// `GetHistory`: one page, oldest first. Empty when there are no more.
+    ///
+    /// # Errors
+    /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn history(&self, _: Query) -> Result<Vec<Entry>, CallError> {
+        Err(Refusal::UnknownMethod { what: "the history".to_owned() }.into())
+    }
 }
 
 /// An executor, as its manager sees it.

@@ -148,6 +148,13 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn get_history(
+        &self,
+        _: Request<wire::GetHistoryRequest>,
+    ) -> Result<Response<wire::GetHistoryResponse>, Status> {
+        absent()
+    }
+
     async fn explain_shard(
         &self,
         _: Request<wire::ExplainShardRequest>,

@@ -14,6 +14,7 @@ use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
@@ -171,6 +172,13 @@ impl ManagerApi for ManagerClient {
         send(message, self.deadline, move |request| async move { client.set_oplog_store(request).await })
             .await
             .map(drop)
+    }
+
+    async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
+        let (mut client, message) = (self.client.clone(), encode::history_query(query));
+        let answer =
+            send(message, self.deadline, move |request| async move { client.get_history(request).await }).await?;
+        decode::history(answer).map_err(unusable)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

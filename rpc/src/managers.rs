@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
@@ -430,6 +431,11 @@ impl ManagerApi for Managers {
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
         self.of_all(|manager| async move { manager.set_oplog_store(mark).await }).await
+    }
+
+    async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
+        let query = &query;
+        self.of_all(|manager| async move { manager.history(query.clone()).await }).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

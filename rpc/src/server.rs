@@ -15,7 +15,7 @@ mod reflection;
 mod run;
 mod undecodable;
 
-pub use access::{Accepted, Access, Peer};
+pub use access::{Accepted, Access, Peer, Requester};
 pub use agent::AgentServer;
 pub use executor::ExecutorServer;
 pub use health::Health;

@@ -161,11 +161,13 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
         )
     };
     format!(
-        "{running} (ready in {:.1} s)\n\
+        "Open {scheme}://{}/ to watch the cluster.\n\
+         \n{running} (ready in {:.1} s)\n\
          \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}\n  data     {}\n\
          \nTry, in another terminal:\n\
          \n  {to_try}\n  {me} status {at}{config}\n\
          \nCtrl-C ends everything.",
+        manager.http,
         began.elapsed().as_secs_f64(),
         manager.grpc,
         manager.http,

@@ -2,6 +2,7 @@
 
 use super::config::{self, ConfigCommand, ConfigOptions, load_security};
 use super::credentials::{self, TlsCommand, TokenArgs};
+use super::history;
 use super::security_status::{self, Finding};
 use super::status::{explain_silence, render_executors, render_status};
 use super::target::{ManagerArgs, named};
@@ -62,6 +63,15 @@ enum Command {
         #[command(flatten)]
         ask: Ask,
     },
+    /// Past changes of ownership, each with its cause and the time not served
+    History {
+        #[command(flatten)]
+        filter: history::Filter,
+        #[command(flatten)]
+        ask: Ask,
+    },
+    /// Print how the cluster is and each move as it happens, until Ctrl-C
+    Watch(Ask),
     /// Ask an executor to leave: its shards are handed off, it is given no more
     Drain {
         /// Its name
@@ -187,6 +197,16 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Shards(ask) => shards(&ask.find(&cli.config)?).await,
         Command::Executors(ask) => executors(&ask.find(&cli.config)?).await,
         Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config)?).await,
+        Command::History { filter, ask } => {
+            let ask = ask.find(&cli.config)?;
+            let entries = ask.answer(history::read(&ask.manager(), filter.into())).await?;
+            show(&entries, ask.json, || history::render(&entries)).map(|()| Exit::Fine)
+        }
+        Command::Watch(ask) => {
+            let ask = ask.find(&cli.config)?;
+            let manager = ask.manager();
+            history::watch(&manager, ask.answer(manager.report()).await?, ask.json).await
+        }
         Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
         Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,

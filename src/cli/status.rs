@@ -6,7 +6,7 @@ use crate::serve::replica;
 use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
 use leasehold_model::message::ExecutorStatus;
-use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, StoreMember};
+use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, StoreMember, span};
 use leasehold_persistence::election::Roster;
 
 /// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
@@ -25,7 +25,7 @@ pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -
     Failure::new(failure.exit, format!("{failure}; {cause}"))
 }
 
-pub(super) fn render_status(report: &ClusterReport) -> String {
+pub(crate) fn render_status(report: &ClusterReport) -> String {
     let status = &report.status;
     let totals = status.totals;
     let mut lines = vec![
@@ -38,6 +38,10 @@ pub(super) fn render_status(report: &ClusterReport) -> String {
         lines.push(format!("           unassigned because {why}"));
     }
     lines.extend(report.oplog_store.iter().map(|store| format!("oplogs     {store}")));
+    if let Some(summary) = &report.summary {
+        lines.insert(0, format!("{}\n", summary.sentence));
+        lines.push(format!("restart    {}", summary.may_restart()));
+    }
     if !report.managers.is_empty() {
         lines.extend([String::new(), render_managers(&report.managers)]);
     }
@@ -118,15 +122,7 @@ fn state_of(executor: &ExecutorStatus) -> String {
     }
 }
 
-fn span(ms: u64) -> String {
-    match ms {
-        0..1000 => format!("{ms} ms"),
-        1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
-        _ => format!("{} min", ms / 60_000),
-    }
-}
-
-fn when(unix_ms: i64) -> String {
+pub(super) fn when(unix_ms: i64) -> String {
     DateTime::from_timestamp_millis(unix_ms)
         .map_or_else(String::new, |at| at.with_timezone(&Local).format("%F %T").to_string())
 }

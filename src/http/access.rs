@@ -1,10 +1,12 @@
 //! Applies the process's access rules to HTTP requests.
 
+use crate::page;
 use axum::Router;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
+use leasehold_rpc::security::Denied;
 use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Access, Peer};
 
@@ -34,6 +36,10 @@ async fn check(State(access): State<Access>, request: Request, next: Next) -> Re
     };
     match access.check(route, rule, &Peer::of(request.extensions()), request.headers()) {
         Ok(()) => next.run(request).await,
+        // A browser cannot send a token until the page has asked for one.
+        Err(Denied::Token(_)) if page::wants_document(&request) => {
+            (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], page::document()).into_response()
+        }
         Err(denied) => leasehold_gateway::http::unauthorized(denied),
     }
 }

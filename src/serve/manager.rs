@@ -5,6 +5,7 @@ use super::servers::Servers;
 use super::{aside, bind, limits, store_url};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
+use crate::page::{self, Source};
 use leasehold_actors::clock::GranterClock;
 use leasehold_actors::manager::{
     self, ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Surroundings,
@@ -142,12 +143,16 @@ impl ManagerProcess {
         let Running { handle, ended } = manager::start(settings(config), store, with).await.map_err(failed)?;
         let mut servers = Servers::default();
         let not_ready = not_ready(ended.clone());
-        let routes = http::operations(Operations { not_ready, registry });
-        let routes =
-            http::only(routes.merge(lookup::at_manager(handle.clone())), "/v1/where/KEY, /livez, /readyz and /metrics");
+        let connections = config.limits.connections as usize;
+        let source = Source::Local(handle.clone(), grpc.to_string());
+        let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
+        let routes = http::operations(Operations { not_ready, registry }).merge(page);
+        let routes = http::only(
+            routes.merge(lookup::at_manager(handle.clone())),
+            "/, /v1/status, /v1/may-restart, /v1/where/KEY, /livez, /readyz and /metrics",
+        );
         let server = ManagerServer::new(Arc::new(handle.clone())).limits(limits(&config.limits)).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
-        let connections = config.limits.connections as usize;
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
         servers.serve(

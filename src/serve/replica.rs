@@ -9,6 +9,7 @@ use super::servers::{Servers, told};
 use super::{bind, limits};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
+use crate::page::{self, Source};
 use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
@@ -171,13 +172,15 @@ impl ReplicaProcess {
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
         let signs = Arc::<Signs>::default();
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
-        servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), servers.stopping()));
+        servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs));
-        let operations = Operations { not_ready, registry };
-        let routes = http::operations(operations).merge(http::leaderz(standing.clone(), address));
-        let front = ManagerFront::new(standing.clone()).with_roster(roster);
-        let routes = routes.merge(lookup::at_manager(front.clone()));
-        let routes = Guarded::new(http::only(routes, "/v1/where/KEY, /livez, /readyz, /leaderz and /metrics"), &access);
+        let connections = config.limits.connections as usize;
+        let front = ManagerFront::new(standing.clone()).with_roster(roster.clone());
+        let source = Source::Replica(front.clone(), roster, address.clone());
+        let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
+        let routes = http::operations(Operations { not_ready, registry }).merge(page);
+        let routes = routes.merge(http::leaderz(standing.clone(), address)).merge(lookup::at_manager(front.clone()));
+        let routes = Guarded::new(http::only(routes, PATHS), &access);
         match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
                 let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
@@ -190,7 +193,6 @@ impl ReplicaProcess {
                 servers.spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc));
             }
         }
-        let connections = config.limits.connections as usize;
         servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, election, ended, signs, servers })
@@ -221,6 +223,9 @@ impl ReplicaProcess {
         self.servers.close().await;
     }
 }
+
+/// What a 404 suggests.
+const PATHS: &str = "/, /v1/status, /v1/may-restart, /v1/where/KEY, /livez, /readyz, /leaderz and /metrics";
 
 /// What `/readyz` goes by, besides who leads.
 #[derive(Default)]
@@ -264,10 +269,11 @@ async fn announce(
     introduced: impl Future<Output = bool>,
     roster: Arc<EtcdRoster>,
     address: Address,
+    http_port: u16,
     stopping: watch::Receiver<bool>,
 ) {
     tokio::select! {
-        true = introduced => roster.announce(&address, told(stopping)).await,
+        true = introduced => roster.announce(&address, http_port, told(stopping)).await,
         () = told(stopping.clone()) => {}
     }
 }

@@ -4,7 +4,7 @@ use crate::processes::{Place, Process, free_address, wait_for};
 use crate::replicas::Replica;
 use serde_json::Value;
 
-fn with_ports(mut process: Process, started: &str) -> Replica {
+pub fn with_ports(mut process: Process, started: &str) -> Replica {
     Replica { grpc: process.logged(started, "grpc"), http: process.logged(started, "http"), process }
 }
 

@@ -18,6 +18,7 @@ mod lookup;
 mod oplog_cases;
 mod oplog_kit;
 mod oplogs;
+mod page;
 mod postgres;
 mod processes;
 mod registration;

@@ -76,9 +76,13 @@ impl Process {
         wait_for(&format!("{text:?} in {}", self.log.display()), || self.log().contains(text).then_some(()));
     }
 
+    pub fn printed(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+
     /// The JSON that it has said on its standard output.
     pub fn said(&self) -> Value {
-        let said = fs::read_to_string(&self.output).unwrap();
+        let said = self.printed();
         serde_json::from_str(&said).unwrap_or_else(|why| panic!("{why}: {said}\n{}", self.log()))
     }
 

@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
@@ -75,7 +76,11 @@ impl ManagerFront {
         Self { roster: Some(roster), ..self }
     }
 
-    fn leadership(&self) -> Result<Arc<Leadership>, CallError> {
+    /// This process's leadership.
+    ///
+    /// # Errors
+    /// `NOT_LEADER`, with the leader's address if it is known.
+    pub fn leadership(&self) -> Result<Arc<Leadership>, CallError> {
         let standing = self.standing.borrow();
         let not_leader = || Refusal::NotLeader { leader: standing.leader().cloned() }.into();
         standing.leadership().cloned().ok_or_else(not_leader)
@@ -149,8 +154,11 @@ impl ManagerApi for ManagerFront {
         let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
         match (managers, outage) {
             (Ok(managers), _) => report.add_managers(managers),
-            (Err(_), Some(outage)) => report.status.troubles.insert(0, outage),
-            (Err(error), None) => report.status.troubles.push(format!("the managers cannot be listed: {error}")),
+            (Err(_), Some(outage)) => {
+                report.block_restarts(&outage);
+                report.status.troubles.insert(0, outage);
+            }
+            (Err(error), None) => report.add_trouble(format!("the managers cannot be listed: {error}")),
         }
         report.add_store_members(members);
         Ok(report)
@@ -160,11 +168,19 @@ impl ManagerApi for ManagerFront {
         self.leadership()?.handle.set_oplog_store(mark).await
     }
 
+    async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
+        self.leadership()?.handle.history(query).await
+    }
+
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         self.leadership()?.handle.explain(shard).await
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
         self.leadership()?.handle.set_draining(name, draining).await
+    }
+
+    async fn set_draining_by(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+        self.leadership()?.handle.set_draining_by(name, draining, by).await
     }
 }

@@ -1,7 +1,8 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
+use super::history::SharedHistory;
 use super::leader::{
-    Abandon, AreYouThere, AskReport, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
+    Abandon, AreYouThere, AskOverview, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Stop,
 };
 use actix::prelude::*;
@@ -10,8 +11,9 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::Published;
+use leasehold_model::leader::{Overview, Published};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
@@ -34,18 +36,38 @@ pub const MAX_REGISTRATIONS: usize = 4096;
 pub struct ManagerHandle {
     leader: Addr<Leader>,
     published: watch::Receiver<Arc<Published>>,
+    history: SharedHistory,
     registrations: Arc<Semaphore>,
 }
 
 impl ManagerHandle {
-    pub(super) fn new(leader: Addr<Leader>, published: watch::Receiver<Arc<Published>>) -> Self {
-        Self { leader, published, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
+    pub(super) fn new(
+        leader: Addr<Leader>,
+        published: watch::Receiver<Arc<Published>>,
+        history: SharedHistory,
+    ) -> Self {
+        Self { leader, published, history, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
     }
 
     /// The last committed state, as published.
     #[must_use]
     pub fn published(&self) -> Arc<Published> {
         Arc::clone(&self.published.borrow())
+    }
+
+    /// What has moved.
+    #[must_use]
+    pub const fn shared_history(&self) -> &SharedHistory {
+        &self.history
+    }
+
+    /// The cluster at this moment.
+    ///
+    /// # Errors
+    /// `NOT_LEADER` or `OVERLOADED`.
+    pub async fn overview(&self) -> Result<Overview, CallError> {
+        let _room = self.room()?;
+        self.leader.send(AskOverview).await.map_err(closed)
     }
 
     /// Waits until the leader has answered, behind what waits for it already, or is over.
@@ -141,13 +163,20 @@ impl ManagerApi for ManagerHandle {
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {
-        let _room = self.room()?;
-        self.leader.send(AskReport).await.map_err(closed)
+        Ok(self.overview().await?.report)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
         let _room = self.room()?;
         self.ask(|reply| SetOplogStore(mark, reply)).await
+    }
+
+    async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
+        let _room = self.room()?;
+        if let Some(shard) = query.shard {
+            self.published().state.shard_count.shard(shard.0).map_err(Refusal::InvalidField)?;
+        }
+        Ok(query.page(&self.history.wait_for_entries().await?))
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
@@ -156,7 +185,11 @@ impl ManagerApi for ManagerHandle {
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
+        self.set_draining_by(name, draining, None).await
+    }
+
+    async fn set_draining_by(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
         let _room = self.room()?;
-        self.ask(|reply| SetDraining { name, draining, reply }).await
+        self.ask(|reply| SetDraining { name, draining, by, reply }).await
     }
 }

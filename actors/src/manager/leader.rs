@@ -8,6 +8,7 @@
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
+use super::history::{LOADING, SharedHistory};
 use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, Compact, ConfirmLeadership, Confirmed, Persistence, Quiesce};
 use super::{Settings, roomy};
@@ -19,9 +20,8 @@ use leasehold_model::command::Changes;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::{self, Effect, Event, Note, Published, RenewalFacts, Reply, RequestId};
+use leasehold_model::leader::{self, Effect, Event, Note, Overview, Published, RenewalFacts, Reply, RequestId};
 use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
-use leasehold_model::report::ClusterReport;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
     Address, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
@@ -76,6 +76,8 @@ pub struct SetDraining {
     pub name: ExecutorName,
     /// To leave?
     pub draining: bool,
+    /// Who asks, for the history.
+    pub by: Option<String>,
     /// Where the answer goes.
     pub reply: DoneReply,
 }
@@ -87,8 +89,8 @@ pub struct AskStatus;
 
 /// The status with its details.
 #[derive(Debug, Message)]
-#[rtype(result = "ClusterReport")]
-pub struct AskReport;
+#[rtype(result = "Overview")]
+pub struct AskOverview;
 
 /// An operator moves the cluster to another oplog store.
 #[derive(Debug, Message)]
@@ -135,6 +137,7 @@ pub struct Leader {
     core: leader::Leader,
     takeover: Vec<Effect>,
     persistence: Addr<Persistence>,
+    history: SharedHistory,
     links: Arc<dyn ExecutorLinks>,
     clock: SharedClock,
     push_deadline: Duration,
@@ -161,7 +164,7 @@ impl Leader {
         settings: Settings,
         manager: ManagerId,
         state: Arc<ClusterState>,
-        persistence: Addr<Persistence>,
+        (persistence, history): (Addr<Persistence>, SharedHistory),
         with: super::Surroundings,
     ) -> NewLeader {
         let mut takeover = Vec::new();
@@ -173,6 +176,7 @@ impl Leader {
             core,
             takeover,
             persistence,
+            history,
             links: with.links,
             clock: with.clock,
             push_deadline: settings.push_deadline,
@@ -211,6 +215,7 @@ impl Leader {
         for effect in effects {
             match effect {
                 Effect::Commit { batch, commands } => {
+                    self.history.lock().hear(self.core.last_words(&commands));
                     self.persistence.do_send(Commit { batch, commands, to: ctx.address().recipient() });
                 }
                 Effect::Confirm => self.persistence.do_send(ConfirmLeadership { to: ctx.address().recipient() }),
@@ -235,6 +240,10 @@ impl Leader {
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
                 Effect::Delivered(executor, revision) => {
+                    let now = self.clock.now();
+                    for (from, gap) in self.history.lock().acknowledge(now, executor, revision) {
+                        self.metrics.not_served().add(from, now, gap);
+                    }
                     if let Some(session) = self.sessions.get(&executor) {
                         session.do_send(Delivered(revision));
                     }
@@ -476,7 +485,10 @@ impl Handler<Deregister> for Leader {
 
 impl Handler<SetDraining> for Leader {
     type Result = ();
-    fn handle(&mut self, SetDraining { name, draining, reply }: SetDraining, ctx: &mut Self::Context) {
+    fn handle(&mut self, SetDraining { name, draining, by, reply }: SetDraining, ctx: &mut Self::Context) {
+        if draining && let Some((id, _)) = self.core.state().named(&name) {
+            self.history.lock().drain_asked(id, by);
+        }
         let request = self.request(ReplyTo::Done(reply));
         self.step(Event::SetDraining { request, name, draining }, ctx);
     }
@@ -489,10 +501,14 @@ impl Handler<AskStatus> for Leader {
     }
 }
 
-impl Handler<AskReport> for Leader {
-    type Result = MessageResult<AskReport>;
-    fn handle(&mut self, _: AskReport, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.core.report(self.clock.now()))
+impl Handler<AskOverview> for Leader {
+    type Result = MessageResult<AskOverview>;
+    fn handle(&mut self, _: AskOverview, _: &mut Self::Context) -> Self::Result {
+        let mut overview = self.core.overview(self.clock.now(), self.clock.wall_ms(), &self.history.lock());
+        if !self.history.is_loaded() {
+            overview.report.block_restarts(LOADING);
+        }
+        MessageResult(overview)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::gate::Gate;
 use super::leader_gauge::LeaderGauge;
+use super::not_served::NotServed;
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::state::ClusterState;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -49,6 +50,7 @@ struct Metrics {
     standstills: Counter,
     moves: Family<Cause, Counter>,
     pushes: Family<Outcome, Counter>,
+    not_served: NotServed,
     repairs: Counter,
     commits: Family<Outcome, Counter>,
     commit_commands: Histogram,
@@ -74,6 +76,7 @@ impl ManagerMetrics {
             standstills: Counter::default(),
             moves: Family::default(),
             pushes: Family::default(),
+            not_served: NotServed::default(),
             repairs: Counter::default(),
             commits: Family::default(),
             commit_commands: Histogram::new(exponential_buckets(1.0, 2.0, 12)),
@@ -94,6 +97,8 @@ impl ManagerMetrics {
         let stood_still = "Times this manager did nothing for more than half a lease";
         registry.register("leasehold_standstills", stood_still, m.standstills);
         registry.register("leasehold_moves", "Steps of ownership by cause", m.moves);
+        let not_served = "Time in which shards were not served, by the executor that lost them";
+        registry.register_with_unit("leasehold_not_served", not_served, Unit::Seconds, m.not_served.seconds);
         registry.register("leasehold_pushes", "Pushes by outcome", m.pushes);
         registry.register("leasehold_push_repairs", "Pushes that had to be repeated", m.repairs);
         registry.register("leasehold_commits", "Writes to the store by outcome", m.commits);
@@ -139,6 +144,10 @@ impl ManagerMetrics {
 
     pub(super) fn registered(&self, outcome: &'static str) {
         self.0.registrations.get_or_create(&Outcome { outcome }).inc();
+    }
+
+    pub(super) fn not_served(&self) -> &NotServed {
+        &self.0.not_served
     }
 
     pub(super) fn mismatch(&self) {

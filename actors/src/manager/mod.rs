@@ -12,10 +12,12 @@ mod followers;
 mod front;
 mod gate;
 mod handle;
+mod history;
 mod leader;
 mod leader_gauge;
 mod metrics;
 mod move_log;
+mod not_served;
 mod persistence;
 mod stage;
 
@@ -25,6 +27,7 @@ pub use executor_session::ExecutorSession;
 pub use front::{LeaderStatus, Leadership, ManagerFront};
 pub use gate::Gate;
 pub use handle::{ExecutorLinks, ManagerHandle};
+pub use history::SharedHistory;
 pub use leader::{Leader, LeadershipEnd, Stop};
 pub use metrics::ManagerMetrics;
 pub use persistence::Persistence;
@@ -100,9 +103,10 @@ pub async fn start(
         "took over the store"
     );
     let persistence = Persistence::new(store, Arc::clone(&state), settings.store_patience, &with);
+    let history = persistence.history.clone();
     let persistence = roomy(LEADER_MAILBOX, persistence);
-    let (actor, published, ended) = Leader::new(settings, manager, state, persistence, with);
-    let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published);
+    let (actor, published, ended) = Leader::new(settings, manager, state, (persistence, history.clone()), with);
+    let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published, history);
     Ok(Running { handle, ended })
 }
 

@@ -6,6 +6,7 @@
 //! an outcome cannot be learnt within the patience, it answers `Lost` to everybody from then on and the leadership ends. Its queue is bounded by what
 //! the `Leader` sends: one batch per waiting request or pass.
 
+use super::history::SharedHistory;
 use super::metrics::ManagerMetrics;
 use crate::clock::SharedClock;
 use crate::planted::{self, Bug};
@@ -14,10 +15,9 @@ use actix::prelude::*;
 use leasehold_model::command::{Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Ended, Said, WriteEnd, looked_up};
 use leasehold_model::leader::{BatchId, CommitFailure, Committed, Confirmation};
-use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
 use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Class, Error, Write};
+use leasehold_persistence::cluster::{Class, Error, Write, WriteExtras};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -82,6 +82,7 @@ pub struct Persistence {
     clock: SharedClock,
     /// Of refused writes: the passes try every half second for as long as a disk is full.
     refusals: Throttle,
+    pub(super) history: SharedHistory,
 }
 
 impl Persistence {
@@ -95,7 +96,16 @@ impl Persistence {
     ) -> Self {
         let idle = tokio::sync::watch::Sender::new(true);
         let (metrics, clock) = (with.metrics.clone(), Arc::clone(&with.clock));
-        Self { store, commits: Commits::new(committed), patience, idle, metrics, clock, refusals: Throttle::default() }
+        Self {
+            store,
+            commits: Commits::new(committed),
+            patience,
+            idle,
+            metrics,
+            clock,
+            refusals: Throttle::default(),
+            history: SharedHistory::default(),
+        }
     }
 
     /// Lets in what has arrived by now before the next write begins: who asked together is written together.
@@ -117,9 +127,16 @@ impl Persistence {
                 let (commands, began) = (self.commits.commands(), Instant::now());
                 let changes = Changes::clone(&due.changes);
                 let write = Write { tag: rand::random(), expected: due.expected, next: due.next, changes };
-                let end = write_and_learn(Arc::clone(&self.store), write, due.oplog_store, self.patience);
+                let (now, at_ms) = (self.clock.now(), self.clock.wall_ms());
+                let prepared = self.history.lock().prepare(now, at_ms, self.commits.committed(), &due.changes);
+                let mut extras = WriteExtras::default();
+                (extras.oplog_store, extras.history) = (due.oplog_store, prepared.write.clone());
+                let end = write_and_learn(Arc::clone(&self.store), write, extras, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);
+                    if end == WriteEnd::Applied {
+                        actor.history.lock().commit(prepared);
+                    }
                     let ended = actor.commits.end(&end);
                     actor.answer(ended, ctx);
                 }));
@@ -175,7 +192,7 @@ fn evidence(error: Error) -> String {
 async fn write_and_learn(
     store: Arc<dyn ClusterStore>,
     write: Write,
-    oplog_store: Option<OplogStoreRef>,
+    extras: WriteExtras,
     patience: Duration,
 ) -> WriteEnd {
     if planted::is(Bug::ToldBeforeStored) {
@@ -183,8 +200,7 @@ async fn write_and_learn(
         return WriteEnd::Applied;
     }
     let mut until = Instant::now() + patience;
-    let unknown = match answered(&mut until, patience, store.commit_with(&write, oplog_store.as_ref())).await.map(said)
-    {
+    let unknown = match answered(&mut until, patience, store.commit_with(&write, &extras)).await.map(said) {
         Some(said) => match said.end() {
             Ok(end) => return end,
             Err(unknown) => unknown,
@@ -248,6 +264,11 @@ where
 
 impl Actor for Persistence {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        let load = self.history.clone().load(Arc::clone(&self.store), self.commits.committed().revision);
+        ctx.spawn(load.into_actor(self));
+    }
 }
 
 impl Handler<Commit> for Persistence {

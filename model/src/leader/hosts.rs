@@ -51,7 +51,7 @@ impl Leader {
     }
 
     /// The reports that restrict placement.
-    fn reports(&self) -> impl Iterator<Item = (ExecutorId, &HostReport)> {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (ExecutorId, &HostReport)> {
         let known = self.standings.iter().filter_map(|(id, record)| Some((*id, record.report.as_deref()?)));
         known.filter(|(_, report)| !report.is_clear())
     }
@@ -188,7 +188,7 @@ fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
 }
 
 /// The first [`LISTED`] of `items`.
-fn list(mut items: impl Iterator<Item = String>, separator: &str) -> String {
+pub(super) fn list(mut items: impl Iterator<Item = String>, separator: &str) -> String {
     let mut listed: Vec<String> = items.by_ref().take(LISTED).collect();
     listed.extend(items.next().map(|_| "and more".to_owned()));
     listed.join(separator)

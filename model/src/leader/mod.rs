@@ -8,6 +8,7 @@ mod handovers;
 mod hosts;
 mod missing;
 mod note;
+mod overview;
 mod pass;
 mod registration;
 mod renewal;
@@ -16,6 +17,8 @@ mod standstill;
 mod view;
 
 pub use note::Note;
+pub use overview::Overview;
+pub(crate) use view::millis;
 pub use view::{Published, routing_table};
 
 use crate::command::{Changes, Command, Outcome};

@@ -61,7 +61,7 @@ pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
     RoutingTable { cluster: state.cluster.clone(), manager, revision: state.revision, owners, routes }
 }
 
-pub(super) fn millis(span: Duration) -> u64 {
+pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -77,7 +77,7 @@ fn oplogs_fail(id: ExecutorId, name: impl fmt::Display, condition: Condition) ->
 }
 
 /// Why an executor that renews has no lease (R7), and is not removed for it.
-const UNCONFIRMED: &str = "its renewal waits until the store confirms that this manager leads";
+pub(super) const UNCONFIRMED: &str = "its renewal waits until the store confirms that this manager leads";
 
 /// How long a refused write is shown if none was made since: nobody writes just to see whether the store takes writes again.
 const REFUSED_SHOWN: Duration = Duration::from_secs(60);
@@ -237,7 +237,7 @@ impl Leader {
     }
 
     /// How long grants to `id` have gone unheard, if that is trouble and it has asked for more since (R46).
-    fn deaf_for(&self, now: Tick, id: ExecutorId) -> Option<Duration> {
+    pub(super) fn deaf_for(&self, now: Tick, id: ExecutorId) -> Option<Duration> {
         let half = self.settings.lease.as_duration() / 2;
         let standing = self.standings.get(&id).filter(|standing| standing.talks(now, half))?;
         let (_, given) = standing.unheard.filter(|(seq, _)| standing.granted > *seq)?;
@@ -253,7 +253,7 @@ impl Leader {
     }
 
     /// Why `shard` has no owner; without one, why any has none.
-    fn why_unassigned(&self, now: Tick, shard: Option<ShardId>) -> String {
+    pub(super) fn why_unassigned(&self, now: Tick, shard: Option<ShardId>) -> String {
         if self.state.executors().len() == 0 {
             return "no executor is registered".to_owned();
         }

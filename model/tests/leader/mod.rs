@@ -1,6 +1,7 @@
 //! The leader's decisions as tables: given a history, expect exact answers, commits and pushes.
 
 mod granting;
+mod history;
 mod hosts;
 mod moving;
 mod oplog_store;

@@ -2,6 +2,7 @@
 
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::history::History;
 use leasehold_model::leader::{
     BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, RenewalFacts, Reply, RequestId,
     Settings,
@@ -50,6 +51,8 @@ pub struct World {
     pub probes: Vec<(RequestId, Address)>,
     pub armed: Tick,
     pub other: Vec<Effect>,
+    /// Of the batches that were written one by one.
+    pub history: History,
     next_request: u64,
 }
 
@@ -79,6 +82,7 @@ impl World {
             probes: Vec::new(),
             armed: Tick::NEVER,
             other: Vec::new(),
+            history: History::default(),
             next_request: 0,
         };
         world.perform(out);
@@ -93,6 +97,9 @@ impl World {
 
     fn perform(&mut self, out: Vec<Effect>) {
         for effect in out {
+            if let Effect::Delivered(id, revision) = effect {
+                self.history.acknowledge(self.now, id, revision);
+            }
             match effect {
                 Effect::Commit { batch, commands } => self.commits.push_back((batch, commands)),
                 Effect::Confirm => self.confirms += 1,
@@ -117,6 +124,10 @@ impl World {
         }
     }
 
+    pub fn wall_ms(&self) -> i64 {
+        i64::try_from(self.now.0 / 1_000_000).unwrap()
+    }
+
     pub fn confirm(&mut self) {
         assert!(self.confirms > 0, "no confirmation was asked for");
         self.confirms -= 1;
@@ -129,6 +140,8 @@ impl World {
         let mut draft = Draft::on(&self.stored);
         let results = commands.iter().map(|command| draft.apply(command)).collect();
         let (state, changes) = draft.finish();
+        self.history.hear(self.core.last_words(&commands));
+        self.history.commit(self.history.prepare(self.now, self.wall_ms(), &self.stored, &changes));
         self.stored = Arc::new(state);
         self.written.push(commands);
         let committed = Committed { state: Arc::clone(&self.stored), changes: Arc::new(changes), results };

@@ -4,10 +4,10 @@
 //! A job once begun is done to its end, whether or not anybody still waits for its answer: a caller that gives up leaves no
 //! transaction open.
 
-use super::{Counters, Error, Write};
-use leasehold_model::oplog_store::OplogStoreRef;
+use super::{Counters, Error, Write, WriteExtras};
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
-use leasehold_model::{ClusterName, ShardCount};
+use leasehold_model::{ClusterName, Revision, ShardCount};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
@@ -26,8 +26,12 @@ pub(super) enum Job {
     },
     Commit {
         write: Box<Write>,
-        oplog_store: Option<OplogStoreRef>,
+        extras: WriteExtras,
         reply: Reply<()>,
+    },
+    History {
+        after: Revision,
+        reply: Reply<Vec<Entry>>,
     },
     Outcome {
         tag: u128,
@@ -45,7 +49,9 @@ pub(super) trait Worker {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error>;
 
     /// Answers how many rows were written.
-    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error>;
+    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error>;
+
+    async fn history(&mut self, after: Revision) -> Result<Vec<Entry>, Error>;
 
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error>;
 
@@ -61,13 +67,16 @@ impl Job {
             Self::Load { cluster, shard_count, reply } => {
                 let _ = reply.send(worker.load(&cluster, shard_count).await);
             }
-            Self::Commit { write, oplog_store, reply } => {
-                let written = worker.commit(&write, oplog_store.as_ref()).await;
+            Self::Commit { write, extras, reply } => {
+                let written = worker.commit(&write, &extras).await;
                 match &written {
                     Ok(rows) => counters.committed(*rows, write.bytes()),
                     Err(_) => Counters::add(&counters.refused, 1),
                 }
                 let _ = reply.send(written.map(drop));
+            }
+            Self::History { after, reply } => {
+                let _ = reply.send(worker.history(after).await);
             }
             Self::Outcome { tag, reply } => {
                 let _ = reply.send(worker.outcome(tag).await);
@@ -107,11 +116,15 @@ impl Jobs {
         self.ask(|reply| Job::Load { cluster, shard_count, reply }, ended()).await
     }
 
-    pub async fn commit(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+    pub async fn commit(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
         write.check()?;
         let write = Box::new(write.clone());
         let lost = Error::Unknown("the store's worker ended during the write".into());
-        self.ask(|reply| Job::Commit { write, oplog_store: oplog_store.cloned(), reply }, lost).await
+        self.ask(|reply| Job::Commit { write, extras: extras.clone(), reply }, lost).await
+    }
+
+    pub async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        self.ask(|reply| Job::History { after, reply }, ended()).await
     }
 
     pub async fn outcome(&self, tag: u128) -> Result<bool, Error> {

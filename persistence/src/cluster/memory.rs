@@ -12,9 +12,9 @@ mod stored;
 pub use script::{Call, Fault, Op};
 pub use stored::Snapshot;
 
-use super::{ClusterStore, Counters, Error, Write, check_head};
+use super::{ClusterStore, Counters, Error, Write, WriteExtras, check_head};
 use async_trait::async_trait;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use script::{Course, Script};
@@ -257,20 +257,24 @@ impl ClusterStore for MemoryClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, None).await
+        self.commit_with(write, &WriteExtras::default()).await
     }
 
-    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
         write.check()?;
         let (token, counters) = (self.token, self.counters());
-        let (owned, oplog_store) = (write.clone(), oplog_store.cloned());
+        let (owned, extras) = (write.clone(), extras.clone());
         self.call(Op::Commit, Some(write), move |inner| {
             inner.owned_by(token)?;
-            let rows = inner.stored.apply(&owned, oplog_store)?;
+            let rows = inner.stored.apply(&owned, extras)?;
             counters.committed(rows, owned.bytes());
             Ok(())
         })
         .await
+    }
+
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        Ok(self.shared.lock().stored.history(after))
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

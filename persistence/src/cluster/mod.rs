@@ -3,6 +3,8 @@
 mod counters;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(any(feature = "sqlite", feature = "postgres", feature = "etcd"))]
+mod history;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod jobs;
 pub mod memory;
@@ -27,6 +29,7 @@ pub use sqlite::SqliteClusterStore;
 use crate::url::StoreUrl;
 use async_trait::async_trait;
 use leasehold_model::command::Changes;
+use leasehold_model::history::{Entry, HistoryWrite};
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Head, ShardState};
 use leasehold_model::{ClusterName, Revision, ShardCount};
@@ -82,6 +85,16 @@ impl Write {
             + self.changes.removed.len() * ID;
         (HEAD + rows + texts) as u64
     }
+}
+
+/// What is stored in the same transaction as a [`Write`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct WriteExtras {
+    /// The cluster's oplog store, if it changes. [`ClusterStore::load`] gives it back by [`ClusterState::with_oplog_store`].
+    pub oplog_store: Option<OplogStoreRef>,
+    /// Changes of the history. [`ClusterStore::history`] gives it back.
+    pub history: HistoryWrite,
 }
 
 /// What became of a write, or of a question to the store.
@@ -158,13 +171,21 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// Three kinds: refused (nothing written), unavailable (nothing written), unknown.
     async fn commit(&self, write: &Write) -> Result<(), Error>;
 
-    /// As [`ClusterStore::commit`], and stores the cluster's oplog store in the same write, if one is given. [`ClusterStore::load`] gives it
-    /// back by [`ClusterState::with_oplog_store`]. The default does not store it: then a cluster remembers it for one leadership only.
+    /// As [`ClusterStore::commit`], and stores the extras in the same write. The default drops them: then a cluster
+    /// remembers them for one leadership only.
     ///
     /// # Errors
     /// As [`ClusterStore::commit`].
-    async fn commit_with(&self, write: &Write, _: Option<&OplogStoreRef>) -> Result<(), Error> {
+    async fn commit_with(&self, write: &Write, _: &WriteExtras) -> Result<(), Error> {
         self.commit(write).await
+    }
+
+    /// The next few entries of the history after this revision, oldest first. Empty when there are no more.
+    ///
+    /// # Errors
+    /// Whatever the store said.
+    async fn history(&self, _after: Revision) -> Result<Vec<Entry>, Error> {
+        Ok(Vec::new())
     }
 
     /// Whether the write tagged `tag` is the last one stored. Asked only by its writer, before it writes anything else.

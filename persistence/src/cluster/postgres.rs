@@ -14,9 +14,9 @@ mod server;
 mod writer;
 
 use super::jobs::Jobs;
-use super::{ClusterStore, Counters, Error, Write};
+use super::{ClusterStore, Counters, Error, Write, WriteExtras};
 use async_trait::async_trait;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use lock::LockHandle;
@@ -121,11 +121,15 @@ impl ClusterStore for PostgresClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, None).await
+        self.commit_with(write, &WriteExtras::default()).await
     }
 
-    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
-        self.jobs.commit(write, oplog_store).await
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+        self.jobs.commit(write, extras).await
+    }
+
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        self.jobs.history(after).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

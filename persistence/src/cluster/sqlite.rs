@@ -9,9 +9,9 @@ mod rows;
 mod worker;
 
 use super::jobs::{self, Jobs};
-use super::{ClusterStore, Counters, Error, Write};
+use super::{ClusterStore, Counters, Error, Write, WriteExtras};
 use async_trait::async_trait;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use owner::Title;
@@ -136,11 +136,15 @@ impl ClusterStore for SqliteClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, None).await
+        self.commit_with(write, &WriteExtras::default()).await
     }
 
-    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
-        self.jobs().commit(write, oplog_store).await
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+        self.jobs().commit(write, extras).await
+    }
+
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        self.jobs().history(after).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

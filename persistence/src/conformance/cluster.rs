@@ -7,9 +7,10 @@
 //! leasehold_persistence::cluster_store_conformance!(MyFixture::new());
 //! ```
 
-use crate::cluster::{ClusterStore, Counts, Error, Write};
+use crate::cluster::{ClusterStore, Counts, Error, Write, WriteExtras};
 use async_trait::async_trait;
 use leasehold_model::command::{Changes, Command, Draft};
+use leasehold_model::history::{Entry, HistoryWrite, Run, Transfer};
 use leasehold_model::message::Weight;
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::plan::Plan;
@@ -403,16 +404,41 @@ pub async fn confirming_the_leadership_writes_nothing(fixture: &dyn Fixture) {
 /// For stores that implement [`ClusterStore::commit_with`]. It is optional, so the macro runs it only when it is named.
 pub async fn the_oplog_store_is_kept_until_a_write_changes_it(fixture: &dyn Fixture) {
     let named = |mark, location| OplogStoreRef::new(StoreMark::from_u128(mark), location);
+    let with = |store: Option<&OplogStoreRef>| WriteExtras { oplog_store: store.cloned(), ..WriteExtras::default() };
     let (first, second) = (named(7, "sqlite:it's here"), named(8, ""));
     let mut state = ClusterState::empty(cluster(), count(64));
     for (tag, written, expected) in [(1, Some(&first), &first), (2, None, &first), (3, Some(&second), &second)] {
         let store = open(fixture).await.store;
         assert_eq!(load(&store, 64).await, state);
         let (write, _) = draft(&state, tag, &[]);
-        store.commit_with(&write, written).await.expect("a write");
+        store.commit_with(&write, &with(written)).await.expect("a write");
         let stale = Write { tag: 9, ..write };
-        store.commit_with(&stale, Some(&named(9, "stale"))).await.expect_err("a stale revision");
+        store.commit_with(&stale, &with(Some(&named(9, "stale")))).await.expect_err("a stale revision");
         state = load(&store, 64).await;
         assert_eq!(state.oplog_store(), Some(expected));
     }
+}
+
+/// For stores that implement [`ClusterStore::history`]. It is optional, so the macro runs it only when it is named.
+pub async fn the_history_changes_only_with_a_write_and_is_read_back_in_order(fixture: &dyn Fixture) {
+    let entry = |revision, not_served_ms| {
+        let transfer = Transfer { count: 2, shards: vec![Run(3, 4, 5)], not_served_ms, ..Transfer::default() };
+        Arc::new(Entry { revision: Revision(revision), at_ms: 7, transfers: vec![transfer], left: Vec::new() })
+    };
+    let with = |put, delete| WriteExtras { history: HistoryWrite { put, delete }, ..WriteExtras::default() };
+    let hundred = (1..=100).map(|revision| entry(revision, None)).collect();
+    for (tag, extras) in [(1, with(hundred, vec![])), (2, with(vec![entry(9, Some(40))], vec![Revision(1)]))] {
+        let store = open(fixture).await.store;
+        let (write, _) = draft(&load(&store, 64).await, tag, &[]);
+        store.commit_with(&write, &extras).await.expect("a write");
+        let stale = with(vec![entry(101, None)], vec![Revision(2)]);
+        store.commit_with(&Write { tag: 9, ..write }, &stale).await.expect_err("a stale revision");
+    }
+    let (store, mut read, mut after) = (open(fixture).await.store, Vec::new(), Revision(0));
+    while let page @ [.., last] = &store.history(after).await.expect("a page")[..] {
+        assert!(last.revision > after);
+        after = last.revision;
+        read.extend(page.iter().cloned().map(Arc::new));
+    }
+    assert_eq!(read, (2..=100).map(|revision| entry(revision, (revision == 9).then_some(40))).collect::<Vec<_>>());
 }

@@ -3,10 +3,10 @@
 //! Each [`MemoryElections`] is one process's way to the same queue; [`MemoryElections::another`] is another process's.
 
 use super::Elections;
-use crate::cluster::{ClusterStore, Error, MemoryClusterStore, Write};
+use crate::cluster::{ClusterStore, Error, MemoryClusterStore, Write, WriteExtras};
 use async_trait::async_trait;
 use leasehold_model::election::{Call, CandidacyId, Kept, Leading};
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use std::collections::{BTreeMap, VecDeque};
@@ -345,12 +345,16 @@ impl ClusterStore for Led {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, None).await
+        self.commit_with(write, &WriteExtras::default()).await
     }
 
-    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
         self.reach().await?;
-        self.data.commit_with(write, oplog_store).await
+        self.data.commit_with(write, extras).await
+    }
+
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        self.data.history(after).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

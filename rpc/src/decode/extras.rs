@@ -6,7 +6,9 @@ use crate::wire;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::Registration;
 use leasehold_model::oplog_store::OplogStoreRef;
-use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember};
+use leasehold_model::report::{
+    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember, Summary,
+};
 use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, StoreMark};
 use std::mem::take;
 
@@ -30,7 +32,9 @@ pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<Cluste
     let missing = list("missing_executors", take(&mut wire.missing_executors), missing)?;
     let managers = list("managers", take(&mut wire.managers), manager)?;
     let members = list("store_members", take(&mut wire.store_members), |wire| Ok(member(wire)))?;
+    let summary = wire.summary.take().map(summary);
     let mut report = ClusterReport::from(super::status(wire)?);
+    report.summary = summary;
     report.oplog_store = store;
     report.missing_executors = missing;
     report.managers = managers;
@@ -38,7 +42,7 @@ pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<Cluste
     Ok(report)
 }
 
-fn list<W, T>(field: &str, list: Vec<W>, decode: fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
+pub(super) fn list<W, T>(field: &str, list: Vec<W>, decode: fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
     at_most(field, list.len(), MAX_LIST)?;
     list.into_iter().enumerate().map(|(at, wire)| decode(wire).within(&format!("{field}[{at}]"))).collect()
 }
@@ -71,4 +75,14 @@ fn member(wire: wire::StoreMember) -> StoreMember {
         wire::MemberState::Unspecified => MemberState::Unchecked,
     };
     StoreMember { name: wire.name, endpoint: wire.endpoint, state }
+}
+
+fn summary(wire: wire::Summary) -> Summary {
+    let level = match wire.level() {
+        wire::ServiceLevel::Served => Level::Served,
+        wire::ServiceLevel::Moving => Level::Moving,
+        wire::ServiceLevel::InDoubt | wire::ServiceLevel::Unspecified => Level::InDoubt,
+        wire::ServiceLevel::NotServed => Level::NotServed,
+    };
+    Summary { sentence: wire.sentence, level, restart_blocker: wire.restart_blocker }
 }

@@ -4,7 +4,9 @@ use crate::wire;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::Registration;
 use leasehold_model::oplog_store::OplogStoreRef;
-use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember};
+use leasehold_model::report::{
+    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember, Summary,
+};
 
 /// `Register` with its optional parts.
 pub(crate) fn registration_with(registration: Registration, extras: &RegistrationExtras) -> wire::RegisterRequest {
@@ -27,6 +29,7 @@ pub(crate) fn report(report: ClusterReport) -> wire::GetClusterStatusResponse {
         missing_executors: report.missing_executors.into_iter().map(missing).collect(),
         managers: report.managers.into_iter().map(manager).collect(),
         store_members: report.store_members.into_iter().map(member).collect(),
+        summary: report.summary.map(summary),
         ..super::status(report.status)
     }
 }
@@ -52,4 +55,14 @@ fn member(member: StoreMember) -> wire::StoreMember {
         MemberState::Unchecked => wire::MemberState::Unspecified,
     };
     wire::StoreMember { name: member.name, endpoint: member.endpoint, state: state.into() }
+}
+
+fn summary(Summary { sentence, level, restart_blocker }: Summary) -> wire::Summary {
+    let level = match level {
+        Level::Served => wire::ServiceLevel::Served,
+        Level::Moving => wire::ServiceLevel::Moving,
+        Level::InDoubt => wire::ServiceLevel::InDoubt,
+        Level::NotServed => wire::ServiceLevel::NotServed,
+    };
+    wire::Summary { sentence, level: level.into(), restart_blocker }
 }

@@ -5,6 +5,7 @@ mod agent;
 mod cluster;
 mod extras;
 mod follow;
+mod history;
 mod lease;
 
 pub(crate) use agent::{
@@ -13,6 +14,7 @@ pub(crate) use agent::{
 pub(crate) use cluster::{draining, explanation, routing_table, shard, status};
 pub(crate) use extras::{registration_with, report};
 pub(crate) use follow::{followed, host_report, subscription};
+pub(crate) use history::{history, history_query};
 pub(crate) use lease::{deregistration, grant, push, push_answer, registration, renewal};
 
 use crate::wire;

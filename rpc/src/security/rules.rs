@@ -56,11 +56,20 @@ impl Rule {
             | "/leasehold.v1.ExecutorService/Inspect"
             | "/leasehold.v1.ExecutorService/ListAgents"
             | "/leasehold.v1.SecurityService/GetSecurityStatus" => Self::Member,
-            "/leasehold.v1.ManagerService/GetClusterStatus" | "/leasehold.v1.ManagerService/ExplainShard" => {
-                Self::Reader
+            "/leasehold.v1.ManagerService/GetClusterStatus"
+            | "/leasehold.v1.ManagerService/ExplainShard"
+            | "/leasehold.v1.ManagerService/GetHistory"
+            | "/"
+            | "/v1/status"
+            | "/v1/may-restart"
+            | "/v1/events"
+            | "/v1/explain"
+            | "/v1/drain-plan" => Self::Reader,
+            "/leasehold.v1.ManagerService/SetDraining" | "/leasehold.v1.ManagerService/SetOplogStore" | "/v1/drain" => {
+                Self::Admin
             }
-            "/leasehold.v1.ManagerService/SetDraining" | "/leasehold.v1.ManagerService/SetOplogStore" => Self::Admin,
             "/metrics"
+            | "/page/{file}"
             | "/grpc.health.v1.Health/Watch"
             | "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
             | "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => Self::Client,

@@ -161,6 +161,15 @@ impl ManagerService for Handlers {
         answered(outcome, |()| wire::SetOplogStoreResponse {})
     }
 
+    async fn get_history(
+        &self,
+        request: Request<wire::GetHistoryRequest>,
+    ) -> Result<Response<wire::GetHistoryResponse>, Status> {
+        let _slot = self.call()?;
+        let query = decode::history_query(request.into_inner()).map_err(invalid)?;
+        answered(self.api.history(query).await, encode::history)
+    }
+
     async fn explain_shard(
         &self,
         request: Request<wire::ExplainShardRequest>,
@@ -177,8 +186,7 @@ impl ManagerService for Handlers {
         let _slot = self.call()?;
         let requester = Requester::of(&request);
         let (name, draining) = decode::draining(request.into_inner()).map_err(invalid)?;
-        let action = if draining { "drain" } else { "undrain" };
-        let outcome = requester.audit(action, name.clone(), self.api.set_draining(name, draining)).await;
+        let outcome = requester.set_draining(&*self.api, name, draining).await;
         answered(outcome, |()| wire::SetDrainingResponse {})
     }
 }

@@ -261,7 +261,7 @@ pub struct RoutingTable {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterStatusRequest {
-    /// Also fill in the details (fields 20 to 23 of the answer) and their troubles. The manager asks each member of etcd for that.
+    /// Also fill in the details (fields 20 and above of the answer) and their troubles. The manager asks each member of etcd for that.
     #[prost(bool, tag = "20")]
     pub details: bool,
 }
@@ -310,6 +310,9 @@ pub struct GetClusterStatusResponse {
     /// The members of etcd. Empty in local mode.
     #[prost(message, repeated, tag = "23")]
     pub store_members: ::prost::alloc::vec::Vec<StoreMember>,
+    /// How the cluster is, in short.
+    #[prost(message, optional, tag = "50")]
+    pub summary: ::core::option::Option<Summary>,
 }
 /// An executor that was removed because its lease lapsed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -432,6 +435,89 @@ pub struct SetDrainingRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDrainingResponse {}
+/// How the cluster is, in short.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Summary {
+    /// One line for people.
+    #[prost(string, tag = "1")]
+    pub sentence: ::prost::alloc::string::String,
+    #[prost(enumeration = "ServiceLevel", tag = "2")]
+    pub level: i32,
+    /// Why no process should be restarted now; absent if one may be.
+    #[prost(string, optional, tag = "3")]
+    pub restart_blocker: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHistoryRequest {
+    /// Only later commits: 0 to 2^63-1.
+    #[prost(uint64, tag = "1")]
+    pub after_revision: u64,
+    /// Only this shard.
+    #[prost(uint32, optional, tag = "2")]
+    pub shard: ::core::option::Option<u32>,
+    /// Only what came from the executor of this name, or went to it.
+    #[prost(string, optional, tag = "3")]
+    pub executor: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only from this time on, in Unix milliseconds.
+    #[prost(int64, optional, tag = "4")]
+    pub since_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetHistoryResponse {
+    /// One page, oldest first. Ask again after its last revision until a page is empty.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<HistoryEntry>,
+}
+/// What one commit did.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryEntry {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Unix milliseconds, by the leader's wall clock.
+    #[prost(int64, tag = "2")]
+    pub at_ms: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub transfers: ::prost::alloc::vec::Vec<Transfer>,
+    /// The names of the executors that left.
+    #[prost(string, repeated, tag = "4")]
+    pub left: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Shards that went from one owner to another for one cause.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Transfer {
+    /// How many.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// Which. An entry lists at most 8192 runs.
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<ShardRun>,
+    #[prost(string, optional, tag = "3")]
+    pub last_owner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub new_owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Why, for people.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+    /// The operator who asked, with the reason given.
+    #[prost(string, optional, tag = "6")]
+    pub asked_by: ::core::option::Option<::prost::alloc::string::String>,
+    /// When the last owner was last known to serve them, in Unix milliseconds.
+    #[prost(int64, optional, tag = "7")]
+    pub since_ms: ::core::option::Option<i64>,
+    /// From then until the new owner acknowledged them; absent if unknown.
+    #[prost(uint64, optional, tag = "8")]
+    pub not_served_ms: ::core::option::Option<u64>,
+}
+/// Consecutive shards at one epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardRun {
+    #[prost(uint32, tag = "1")]
+    pub first: u32,
+    #[prost(uint32, tag = "2")]
+    pub last: u32,
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ManagerRole {
@@ -529,6 +615,43 @@ impl ShardState {
             "SHARD_STATE_UNASSIGNED" => Some(Self::Unassigned),
             "SHARD_STATE_OWNED" => Some(Self::Owned),
             "SHARD_STATE_RELEASING" => Some(Self::Releasing),
+            _ => None,
+        }
+    }
+}
+/// The worst state that any shard is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ServiceLevel {
+    /// Never sent.
+    Unspecified = 0,
+    Served = 1,
+    Moving = 2,
+    InDoubt = 3,
+    NotServed = 4,
+}
+impl ServiceLevel {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SERVICE_LEVEL_UNSPECIFIED",
+            Self::Served => "SERVICE_LEVEL_SERVED",
+            Self::Moving => "SERVICE_LEVEL_MOVING",
+            Self::InDoubt => "SERVICE_LEVEL_IN_DOUBT",
+            Self::NotServed => "SERVICE_LEVEL_NOT_SERVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SERVICE_LEVEL_UNSPECIFIED" => Some(Self::Unspecified),
+            "SERVICE_LEVEL_SERVED" => Some(Self::Served),
+            "SERVICE_LEVEL_MOVING" => Some(Self::Moving),
+            "SERVICE_LEVEL_IN_DOUBT" => Some(Self::InDoubt),
+            "SERVICE_LEVEL_NOT_SERVED" => Some(Self::NotServed),
             _ => None,
         }
     }
@@ -833,6 +956,31 @@ pub mod manager_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.ManagerService", "ExplainShard"));
             self.inner.unary(req, path, codec).await
         }
+        /// Past changes of ownership, page by page.
+        pub async fn get_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/GetHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "GetHistory"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Asks an executor to leave, or to stay after all.
         pub async fn set_draining(
             &mut self,
@@ -977,6 +1125,14 @@ pub mod manager_service_server {
             request: tonic::Request<super::ExplainShardRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ExplainShardResponse>,
+            tonic::Status,
+        >;
+        /// Past changes of ownership, page by page.
+        async fn get_history(
+            &self,
+            request: tonic::Request<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
             tonic::Status,
         >;
         /// Asks an executor to leave, or to stay after all.
@@ -1424,6 +1580,51 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ExplainShardSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/GetHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetHistorySvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::GetHistoryRequest>
+                    for GetHistorySvc<T> {
+                        type Response = super::GetHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::get_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetHistorySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,7 +2,7 @@
 
 use crate::etcd::prefix;
 use leasehold_model::state::CHUNK;
-use leasehold_model::{ClusterName, ExecutorId};
+use leasehold_model::{ClusterName, ExecutorId, Revision};
 
 /// The keys of one cluster.
 #[derive(Debug, Clone)]
@@ -32,6 +32,16 @@ impl Keys {
     /// The beginning of every executor's key.
     pub fn executors(&self) -> String {
         format!("{}executors/", self.prefix)
+    }
+
+    /// The beginning of every key of the history.
+    pub fn history(&self) -> String {
+        format!("{}history/", self.prefix)
+    }
+
+    /// Padded, so that they stand in order.
+    pub fn history_entry(&self, revision: Revision) -> String {
+        format!("{}{:019}", self.history(), revision.0)
     }
 
     /// Two digits, so that they stand in order.

@@ -13,11 +13,11 @@ mod plan;
 mod values;
 mod wire;
 
-use super::{ClusterStore, Counters, Error, Write};
+use super::{ClusterStore, Counters, Error, Write, WriteExtras};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey, Limit};
 use async_trait::async_trait;
 use keys::Keys;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use load::not_ours;
@@ -265,7 +265,7 @@ impl EtcdClusterStore {
     }
 
     /// Begins `write` on top of what is known.
-    async fn begin(&self, inner: &mut Inner, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+    async fn begin(&self, inner: &mut Inner, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
         self.settle(inner).await?;
         let found = inner.known.as_ref().map(|known| known.rows.revision);
         let found = match found {
@@ -286,7 +286,7 @@ impl EtcdClusterStore {
         inner.pending = Some(Pending {
             tag: write.tag,
             expected: write.expected,
-            planned: known.rows.plan(&self.wire.keys, write, oplog_store, inner.limits),
+            planned: known.rows.plan(&self.wire.keys, write, extras, inner.limits),
             rows: (1 + changes.shards.len() + changes.executors.len() + changes.removed.len()) as u64,
             bytes: write.bytes(),
             landed: 0,
@@ -377,13 +377,13 @@ impl ClusterStore for EtcdClusterStore {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, None).await
+        self.commit_with(write, &WriteExtras::default()).await
     }
 
-    async fn commit_with(&self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<(), Error> {
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
         write.check()?;
         let mut inner = self.inner.lock().await;
-        let begun = self.begin(&mut inner, write, oplog_store).await;
+        let begun = self.begin(&mut inner, write, extras).await;
         let stuck = match begun {
             Ok(()) => match self.drive(&mut inner).await {
                 Ok(()) => return Ok(()),
@@ -410,6 +410,10 @@ impl ClusterStore for EtcdClusterStore {
                 Err(error)
             }
         }
+    }
+
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        self.wire.history(after).await
     }
 
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {

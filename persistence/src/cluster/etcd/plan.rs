@@ -5,9 +5,8 @@
 
 use super::keys::Keys;
 use super::values::{HeadValue, encode, encode_chunk, encode_executor, encode_oplog_store};
-use crate::cluster::Write;
+use crate::cluster::{Write, WriteExtras, history};
 use crate::etcd::Limit;
-use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::rows::RowChange;
 use leasehold_model::state::{CHUNK, ClusterState, Executor, Head, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount};
@@ -132,12 +131,17 @@ impl Rows {
     ///
     /// # Panics
     /// When the write changes a shard that does not exist.
-    pub fn plan(&self, keys: &Keys, write: &Write, oplog_store: Option<&OplogStoreRef>, limits: Limits) -> Planned {
+    pub fn plan(&self, keys: &Keys, write: &Write, extras: &WriteExtras, limits: Limits) -> Planned {
         let (mut after, mut ops) = self.apply(keys, write);
-        if let Some(store) = oplog_store {
+        if let Some(store) = &extras.oplog_store {
             // First, so that no executor is stored without the oplog store that it brought.
             ops.insert(0, Op { key: keys.oplog_store(), value: Some(encode_oplog_store(store)) });
         }
+        // Last, so that no entry is stored without the change that it tells of.
+        for entry in &extras.history.put {
+            ops.push(Op { key: keys.history_entry(entry.revision), value: Some(history::encode(entry)) });
+        }
+        ops.extend(extras.history.delete.iter().map(|revision| Op { key: keys.history_entry(*revision), value: None }));
         if let Some(first) = &write.changes.first {
             (after.cluster, after.shard_count) = (first.cluster.clone(), first.shard_count);
         }

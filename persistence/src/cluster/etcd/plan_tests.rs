@@ -126,7 +126,7 @@ fn epochs(state: &ClusterState) -> Vec<ShardEpoch> {
 
 /// Carries `write` out as the store's loop does, and looks at what is stored after each part.
 fn carry_out(store: &mut Store, (rows, limits): (&Rows, &mut Limits), write: &Write, before: &ClusterState) -> Rows {
-    let mut planned = rows.plan(&store.keys, write, None, *limits);
+    let mut planned = rows.plan(&store.keys, write, &WriteExtras::default(), *limits);
     let mut landed = 0;
     while let Some(part) = planned.parts.get(landed) {
         if let Err(limit) = store.take(part) {

@@ -2,10 +2,12 @@
 
 use super::keys::Keys;
 use super::plan::{Op, Part};
-use super::values::{HeadValue, decode_head};
-use crate::cluster::Error;
+use super::values::{HeadValue, corrupt, decode_head};
+use crate::cluster::{Error, history};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey};
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use leasehold_model::Revision;
+use leasehold_model::history::Entry;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 /// How many keys a page has. A chunk is at most 100 KiB, an executor 1 KiB.
@@ -193,6 +195,20 @@ impl Wire {
     /// The executors from key `from` on, as they were at `revision`.
     pub async fn executors(&self, from: String, revision: i64) -> Result<Page, Error> {
         self.page(&self.keys.executors(), from, revision, EXECUTORS_A_PAGE).await
+    }
+
+    /// The next entries of the history, as they are now.
+    pub async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
+        let (prefix, from) = (self.keys.history(), self.keys.history_entry(after.next()));
+        let Page::Keys(pairs, _) = self.page(&prefix, from, 0, history::PAGE).await? else {
+            return Err(Error::Unavailable("etcd: compacted while the history was read".into()));
+        };
+        let entry = |(key, value): (String, Vec<u8>)| {
+            let revision = key.strip_prefix(&prefix).and_then(|number| number.parse().ok()).map(Revision);
+            let revision = revision.filter(|revision| self.keys.history_entry(*revision) == key);
+            Ok(history::decode(revision.ok_or_else(|| corrupt(&key, "is no key of the history"))?, &value))
+        };
+        pairs.into_iter().map(entry).collect()
     }
 
     async fn page(&self, prefix: &str, from: String, revision: i64, limit: i64) -> Result<Page, Error> {

@@ -1,6 +1,7 @@
 //! The rows of a store in memory.
 
-use crate::cluster::{Error, Write};
+use crate::cluster::{Error, Write, WriteExtras};
+use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor, Head, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount, ShardId};
@@ -18,6 +19,7 @@ pub(super) struct Stored {
     shards: BTreeMap<ShardId, Shard>,
     executors: BTreeMap<ExecutorId, Arc<Executor>>,
     oplog_store: Option<OplogStoreRef>,
+    history: BTreeMap<Revision, Arc<Entry>>,
 }
 
 /// The tag of writes by others: no writer of ours mints it.
@@ -41,8 +43,12 @@ impl Stored {
             .map_err(|broken| Error::Corrupt { place: "memory".into(), what: broken.to_string() })
     }
 
+    pub fn history(&self, after: Revision) -> Vec<Entry> {
+        self.history.range(after.next()..).map(|(_, entry)| Entry::clone(entry)).collect()
+    }
+
     /// Applies `write` if its condition holds; answers how many rows it changed.
-    pub fn apply(&mut self, write: &Write, oplog_store: Option<OplogStoreRef>) -> Result<u64, Error> {
+    pub fn apply(&mut self, write: &Write, extras: WriteExtras) -> Result<u64, Error> {
         let found = self.head().map_or(Revision(0), |head| head.revision);
         if found != write.expected {
             return Err(Error::Conflict { expected: write.expected, found });
@@ -52,7 +58,11 @@ impl Stored {
             Some((head, tag)) => (head.revision, *tag) = (write.next, write.tag),
             None => self.head = changes.first.clone().map(|head| (head, write.tag)),
         }
-        self.oplog_store = oplog_store.or(self.oplog_store.take());
+        self.oplog_store = extras.oplog_store.or(self.oplog_store.take());
+        self.history.extend(extras.history.put.into_iter().map(|entry| (entry.revision, entry)));
+        for revision in &extras.history.delete {
+            self.history.remove(revision);
+        }
         self.shards.extend(&changes.shards);
         self.executors.extend(changes.executors.iter().map(|(id, row)| (*id, Arc::clone(row))));
         changes.removed.iter().for_each(|id| {

@@ -3,11 +3,12 @@
 use super::error::{Failed, unwritten};
 use super::lock::Title;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write};
+use crate::cluster::{Error, Write, WriteExtras, history};
 use futures::TryStreamExt;
+use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::ClusterState;
-use leasehold_model::{ClusterName, ShardCount};
+use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{Row, query, raw_sql};
 
@@ -41,6 +42,12 @@ WITH condition AS ( \
     ON CONFLICT (cluster, shard) DO UPDATE SET epoch = excluded.epoch, state = excluded.state, \
         executor = excluded.executor, since = excluded.since \
     RETURNING 1 \
+), recorded AS ( \
+    INSERT INTO history (cluster, revision, entry) \
+    SELECT condition.id, row.* FROM condition, UNNEST($26::bigint[], $27::bytea[]) AS row \
+    ON CONFLICT (cluster, revision) DO UPDATE SET entry = excluded.entry \
+), forgotten AS ( \
+    DELETE FROM history USING condition WHERE history.cluster = condition.id AND history.revision = ANY($28) \
 ) SELECT (SELECT count(*) FROM condition) + (SELECT count(*) FROM removed) + (SELECT count(*) FROM executor) \
     + (SELECT count(*) FROM shard)";
 
@@ -49,7 +56,7 @@ pub(super) async fn write(
     connection: &mut PgConnection,
     (title, writer): (Title, i64),
     write: &Write,
-    oplog_store: Option<&OplogStoreRef>,
+    extras: &WriteExtras,
 ) -> Result<u64, sqlx::Error> {
     let changes = &write.changes;
     let executors: Vec<_> = changes.executors.iter().collect();
@@ -88,13 +95,39 @@ pub(super) async fn write(
         .bind(states.iter().map(|(state, _)| *state).collect::<Vec<_>>())
         .bind(shards.iter().map(|(_, row)| row.state.executor().map(|it| it.to_string())).collect::<Vec<_>>())
         .bind(states.iter().map(|(_, since)| *since).collect::<Vec<_>>())
-        .bind(oplog_store.map(|store| store.mark().to_string()))
-        .bind(oplog_store.map(OplogStoreRef::location))
+        .bind(extras.oplog_store.as_ref().map(|store| store.mark().to_string()))
+        .bind(extras.oplog_store.as_ref().map(OplogStoreRef::location))
+        .bind(extras.history.put.iter().map(|entry| signed(entry.revision.0)).collect::<Vec<_>>())
+        .bind(extras.history.put.iter().map(|entry| history::encode(entry)).collect::<Vec<_>>())
+        .bind(extras.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>())
         // To the end of the answer, which comes after the commit; the row alone comes before it.
         .fetch_all(connection)
         .await?;
     let rows: i64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
     Ok(u64::try_from(rows).unwrap_or(0))
+}
+
+/// Adds the table `history` unless it is there. This is no migration: older builds would refuse a newer schema version.
+pub(super) async fn add_history(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
+    // One transaction. The lock keeps the managers of two clusters from creating it at once, and blocks no write.
+    const ADD: &str = "LOCK TABLE _sqlx_migrations IN SHARE UPDATE EXCLUSIVE MODE; \
+        CREATE TABLE IF NOT EXISTS history (cluster INTEGER, revision BIGINT, entry BYTEA NOT NULL, \
+        PRIMARY KEY (cluster, revision))";
+    if query("SELECT 1 WHERE to_regclass('history') IS NOT NULL").fetch_all(&mut *connection).await?.is_empty() {
+        raw_sql(ADD).execute(connection).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn read_history(
+    connection: &mut PgConnection,
+    title: Title,
+    after: Revision,
+) -> Result<Vec<Entry>, sqlx::Error> {
+    const PAGE: &str =
+        "SELECT revision, entry FROM history WHERE cluster = $1 AND revision > $2 ORDER BY revision LIMIT $3";
+    let page = sqlx::query_as(PAGE).bind(title.id).bind(signed(after.0)).bind(history::PAGE);
+    page.fetch_all(connection).await.map(history::decode_rows)
 }
 
 impl Columns for PgRow {

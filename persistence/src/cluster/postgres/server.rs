@@ -109,7 +109,7 @@ impl Server {
             let added = self.bounded(super::columns::add_text(connection, "head", column)).await;
             added.map_err(|failed| self.refused(&failed))?;
         }
-        Ok(())
+        self.bounded(super::rows::add_history(connection)).await.map_err(|failed| self.refused(&failed))
     }
 
     async fn migrate(&self, connection: &mut PgConnection) -> Result<(), Error> {

@@ -9,8 +9,8 @@ use super::lock::{LockHandle, Title};
 use super::rows;
 use super::server::Server;
 use crate::cluster::jobs::{Job, Worker};
-use crate::cluster::{Counters, Error, Write};
-use leasehold_model::oplog_store::OplogStoreRef;
+use crate::cluster::{Counters, Error, Write, WriteExtras};
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::PgConnection;
@@ -137,6 +137,13 @@ impl Worker for Writer {
         state
     }
 
+    async fn history(&mut self, after: Revision) -> Result<Vec<Entry>, Error> {
+        let mut connection = self.connection().await?;
+        let page = self.server.bounded(rows::read_history(&mut connection, self.title, after)).await;
+        self.keep(connection, page)
+            .map_err(|failed| unwritten(&format!("{}, table history", self.server.place), &failed))
+    }
+
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error> {
         let mut connection = self.connection().await?;
         let place = format!("{}, table head", self.server.place);
@@ -149,13 +156,12 @@ impl Worker for Writer {
         Ok(stored.is_some_and(|stored| stored == tag.to_be_bytes()))
     }
 
-    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error> {
         if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.server.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
         }
         let mut connection = self.connection().await?;
-        let written =
-            self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write, oplog_store)).await;
+        let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write, extras)).await;
         let rows = self.keep(connection, written).map_err(|failed| of_commit(&self.server.place, &failed))?;
         if rows == 0 {
             return Err(self.refusal(write).await);

@@ -2,11 +2,11 @@
 
 use super::error::unwritten;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write};
+use crate::cluster::{Error, Write, WriteExtras, history};
 use futures::TryStreamExt;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::{ClusterState, Executor, Shard};
-use leasehold_model::{ClusterName, ExecutorId, ShardCount, ShardId};
+use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount, ShardId};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Either, Executor as _, QueryBuilder, Row, Sqlite, query};
 
@@ -49,11 +49,12 @@ impl Script {
 const HEAD: &str = "table head";
 const EXECUTORS: &str = "table executors";
 const SHARDS: &str = "table shards";
+const HISTORY: &str = "table history";
 const COMMIT: &str = "commit";
 
 /// A whole write in one call, since each call goes to another thread and back. Immediate: a transaction that read first would be refused
 /// at once when it wants to write beside another writer.
-fn script(write: &Write, oplog_store: Option<&OplogStoreRef>) -> Script {
+fn script(write: &Write, extras: &WriteExtras) -> Script {
     let changes = &write.changes;
     let mut script = Script { sql: QueryBuilder::new(""), about: Vec::new() };
     script.next(HEAD).push("BEGIN IMMEDIATE");
@@ -67,7 +68,7 @@ fn script(write: &Write, oplog_store: Option<&OplogStoreRef>) -> Script {
         sql.push(" WHERE id = 1 AND revision = ").push_bind(signed(write.expected.0));
     }
     script.next(HEAD).push(OR_FAIL);
-    if let Some(store) = oplog_store {
+    if let Some(store) = &extras.oplog_store {
         let sql = script.next(HEAD).push("UPDATE head SET oplog_mark = ").push_bind(store.mark().to_string());
         sql.push(", oplog_location = ").push_bind(store.location().to_owned());
     }
@@ -89,6 +90,13 @@ fn script(write: &Write, oplog_store: Option<&OplogStoreRef>) -> Script {
     for chunk in shards.chunks(ROWS_PER_STATEMENT) {
         upsert_shards(script.next(SHARDS), chunk);
     }
+    for entry in &extras.history.put {
+        let sql = script.next(HISTORY).push("INSERT OR REPLACE INTO history (revision, entry) VALUES (");
+        sql.push_bind(signed(entry.revision.0)).push(", ").push_bind(history::encode(entry)).push(")");
+    }
+    for revision in &extras.history.delete {
+        script.next(HISTORY).push("DELETE FROM history WHERE revision = ").push_bind(signed(revision.0));
+    }
     script.next(COMMIT).push("COMMIT");
     script
 }
@@ -97,9 +105,9 @@ fn script(write: &Write, oplog_store: Option<&OplogStoreRef>) -> Script {
 pub(super) async fn write(
     connection: &mut SqliteConnection,
     write: &Write,
-    oplog_store: Option<&OplogStoreRef>,
+    extras: &WriteExtras,
 ) -> Result<u64, Failed> {
-    let Script { mut sql, about } = script(write, oplog_store);
+    let Script { mut sql, about } = script(write, extras);
     let changes = &write.changes;
     let kept = changes.removed.len() + changes.executors.len() + changes.shards.len() <= KEPT_ROWS;
     // One result for each statement that was carried out.
@@ -207,6 +215,18 @@ pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Resu
         sqlx::raw_sql(ADD).execute(connection).await?;
     }
     Ok(())
+}
+
+/// No migration either, for the same reason.
+pub(super) const ADD_HISTORY: &str =
+    "CREATE TABLE IF NOT EXISTS history (revision INTEGER PRIMARY KEY, entry BLOB NOT NULL) STRICT";
+
+pub(super) async fn read_history(
+    connection: &mut SqliteConnection,
+    after: Revision,
+) -> Result<Vec<Entry>, sqlx::Error> {
+    let page = sqlx::query_as("SELECT revision, entry FROM history WHERE revision > ? ORDER BY revision LIMIT ?");
+    page.bind(signed(after.0)).bind(history::PAGE).fetch_all(connection).await.map(history::decode_rows)
 }
 
 /// Reads the whole state. The caller has a transaction open, so that it is one state.

@@ -4,9 +4,9 @@ use super::error::{at_commit, sync_failed, unwritten};
 use super::owner::{Ownership, Title};
 use super::{Options, rows};
 use crate::cluster::jobs::{self, Job, Reply};
-use crate::cluster::{Counters, Error, Write, schema};
+use crate::cluster::{Counters, Error, Write, WriteExtras, schema};
 use futures::executor::block_on;
-use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::migrate::Migrator;
@@ -95,6 +95,7 @@ impl Worker {
         }
         MIGRATIONS.run(&mut *connection).await.map_err(|error| schema::migration(&file, &error, unwritten))?;
         rows::add_oplog_columns(connection).await.map_err(|error| unwritten(&file, &error))?;
+        raw_sql(rows::ADD_HISTORY).execute(connection).await.map_err(|error| unwritten(&file, &error))?;
         // SQLite has opened the file by its name: make sure that it was the locked one.
         self.ownership.title().check()
     }
@@ -179,6 +180,11 @@ impl jobs::Worker for Worker {
         state
     }
 
+    async fn history(&mut self, after: Revision) -> Result<Vec<Entry>, Error> {
+        let place = format!("{}, table history", self.file);
+        rows::read_history(self.connection().await?, after).await.map_err(|error| unwritten(&place, &error))
+    }
+
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error> {
         self.ownership.title().check()?;
         let place = format!("{}, table head", self.file);
@@ -188,12 +194,12 @@ impl jobs::Worker for Worker {
         Ok(stored == tag.to_be_bytes())
     }
 
-    async fn commit(&mut self, write: &Write, oplog_store: Option<&OplogStoreRef>) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error> {
         // A file that was deleted would take the write and lose it.
         self.ownership.title().check()?;
         let file = self.file.clone();
         let connection = self.connection().await?;
-        let failed = match rows::write(connection, write, oplog_store).await {
+        let failed = match rows::write(connection, write, extras).await {
             Ok(rows) => return Ok(rows),
             Err(failed) => failed,
         };

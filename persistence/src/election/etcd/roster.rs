@@ -3,7 +3,7 @@
 //! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops cleanly. A key without a
 //! place in the election's queue is therefore a manager that vanished, and any later leader can report it until that lease ends.
 
-use super::{EtcdElections, Place, leading, repeatable};
+use super::{EtcdElections, leading, repeatable};
 use crate::cluster::Error;
 use crate::election::{Elections, Roster};
 use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
@@ -32,6 +32,13 @@ pub struct EtcdRoster {
     endpoints: Vec<EtcdConnection>,
 }
 
+/// The value of a manager's key.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Listing {
+    address: Address,
+    http_port: u16,
+}
+
 async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = |_| Err(Error::Unavailable(format!("etcd: no answer within {DEADLINE:?}")));
     timeout(DEADLINE, call).await.unwrap_or_else(late)
@@ -54,11 +61,12 @@ impl EtcdRoster {
     }
 
     /// Lists the manager at `address` until `stop`, then removes it.
-    pub async fn announce(&self, address: &Address, stop: impl Future<Output = ()>) {
+    pub async fn announce(&self, address: &Address, http_port: u16, stop: impl Future<Output = ()>) {
+        let listing = Listing { address: address.clone(), http_port };
         let mut lease = None;
         let keep_listed = async {
             loop {
-                if let Err(error) = self.renew(address, &mut lease).await {
+                if let Err(error) = self.renew(&listing, &mut lease).await {
                     tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
                 }
                 sleep(RENEW_EVERY).await;
@@ -77,8 +85,21 @@ impl EtcdRoster {
         }
     }
 
+    /// The HTTP port of the manager at `address`, if it has listed one.
+    ///
+    /// # Errors
+    /// When etcd did not answer.
+    pub async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
+        let read = move |mut client: etcd_client::Client| async move {
+            client.get(format!("{}{address}", self.keys()), None).await
+        };
+        let found = self.on_any_endpoint(|connection| connection.read(read)).await?;
+        let listing = found.kvs().first().and_then(|pair| serde_json::from_slice::<Listing>(pair.value()).ok());
+        Ok(listing.map(|listing| listing.http_port))
+    }
+
     /// `lease` holds the lease, and whether the key is known to be under it.
-    async fn renew(&self, address: &Address, lease: &mut Option<(CandidacyId, bool)>) -> Result<(), Error> {
+    async fn renew(&self, listing: &Listing, lease: &mut Option<(CandidacyId, bool)>) -> Result<(), Error> {
         if let Some((id, _)) = *lease
             && matches!(self.elections.keep_alive(id).await?, Kept::Gone)
         {
@@ -90,8 +111,10 @@ impl EtcdRoster {
         }
         if let Some((id, false)) = *lease {
             let put = self.elections.connection.call(|mut client| async move {
-                let value = serde_json::to_vec(&Place { address: address.clone() }).expect("an address is text");
-                client.put(format!("{}{address}", self.keys()), value, Some(PutOptions::new().with_lease(id.0))).await
+                let value = serde_json::to_vec(listing).expect("an address is text");
+                client
+                    .put(format!("{}{}", self.keys(), listing.address), value, Some(PutOptions::new().with_lease(id.0)))
+                    .await
             });
             put.await.map_err(repeatable)?;
             *lease = Some((id, true));

@@ -1,8 +1,9 @@
 //! Audit lines: who changed the cluster, and who was refused.
 
 use super::Peer;
+use crate::api::ManagerApi;
 use crate::security::client::{REASON, USER};
-use leasehold_model::CallError;
+use leasehold_model::{CallError, ExecutorName};
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -22,13 +23,35 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 }
 
 /// Who asks for a change, and why.
-pub(crate) struct Requester {
+pub struct Requester {
     peer: Peer,
     user: Option<String>,
     reason: Option<String>,
 }
 
 impl Requester {
+    /// A caller that did not come over gRPC.
+    #[must_use]
+    pub fn new(peer: Peer, user: &str, reason: &str) -> Self {
+        Self { peer, user: Some(printable(user.as_bytes())), reason: Some(printable(reason.as_bytes())) }
+    }
+
+    /// Starts or ends a drain. The audit line and the history name this requester.
+    ///
+    /// # Errors
+    /// As [`ManagerApi::set_draining`].
+    pub async fn set_draining(
+        self,
+        manager: &dyn ManagerApi,
+        name: ExecutorName,
+        draining: bool,
+    ) -> Result<(), CallError> {
+        let user = self.user.as_ref().map(|user| format!("{user} at ")).unwrap_or_default();
+        let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let change = manager.set_draining_by(name.clone(), draining, Some(format!("{user}{}{reason}", self.peer)));
+        self.audit(if draining { "drain" } else { "undrain" }, name, change).await
+    }
+
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         let text = |name| Some(printable(&request.metadata().get_bin(name)?.to_bytes().ok()?));
         Self { peer: Peer::of(request.extensions()), user: text(USER), reason: text(REASON) }

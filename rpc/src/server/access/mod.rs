@@ -6,7 +6,7 @@ mod open;
 mod stream;
 mod transition;
 
-pub(super) use audit::Requester;
+pub use audit::Requester;
 pub(super) use grpc::Checked;
 pub use stream::{Accepted, Peer};
 

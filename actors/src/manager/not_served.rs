@@ -1,0 +1,35 @@
+//! The counter of seconds not served, by the executor that lost the shards.
+
+use leasehold_model::{ExecutorName, Tick};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The most series. The one that rose longest ago makes room.
+const MAX_NAMES: usize = 1024;
+
+type Label = [(&'static str, String); 1];
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct NotServed {
+    pub(super) seconds: Family<Label, Counter<f64>>,
+    counted_until: Arc<Mutex<BTreeMap<Label, Tick>>>,
+}
+
+impl NotServed {
+    /// Counts a `gap` that ends `now`, except where it overlaps the last one.
+    pub(super) fn add(&self, executor: ExecutorName, now: Tick, gap: Duration) {
+        let label = [("executor", String::from(executor))];
+        let mut counted_until = self.counted_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = counted_until.insert(label.clone(), now).map_or(gap, |until| gap.min(now.since(until)));
+        self.seconds.get_or_create(&label).inc_by(new.as_secs_f64());
+        if counted_until.len() > MAX_NAMES
+            && let Some(oldest) = counted_until.iter().min_by_key(|(_, until)| **until).map(|(label, _)| label.clone())
+        {
+            counted_until.remove(&oldest);
+            self.seconds.remove(&oldest);
+        }
+    }
+}

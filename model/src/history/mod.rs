@@ -1,0 +1,126 @@
+//! The history of ownership: one entry for each commit that moved shards or removed an executor. No decision of the
+//! protocol depends on it.
+
+mod recorder;
+
+pub use recorder::{History, HistoryWrite, LastWord, Prepared};
+
+use crate::ids::{ExecutorName, Revision, ShardId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How many entries are kept.
+pub const KEPT: usize = 10_000;
+/// The most transfers that an entry tells apart, and the most names that it lists as gone.
+pub const MAX_TRANSFERS: usize = 256;
+/// The most runs that an entry lists. Further shards are only counted.
+pub const MAX_RUNS: usize = 8192;
+/// A page of entries ends once it may have this many bytes.
+const PAGE_BYTES: usize = 2 << 20;
+
+/// What one commit did.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The commit.
+    pub revision: Revision,
+    /// Unix milliseconds, by the leader's wall clock.
+    pub at_ms: i64,
+    /// Its changes of ownership.
+    pub transfers: Vec<Transfer>,
+    /// The names that left the cluster.
+    pub left: Vec<ExecutorName>,
+}
+
+/// Consecutive shards at one epoch: the first, the last, the epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run(pub u32, pub u32, pub u64);
+
+/// Shards that went from one owner to another for one cause.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Transfer {
+    /// How many.
+    pub count: u32,
+    /// Which, ascending. Incomplete if the entry has reached [`MAX_RUNS`].
+    pub shards: Vec<Run>,
+    /// The last owner, if one is known.
+    pub from: Option<ExecutorName>,
+    /// The new owner, if any.
+    pub to: Option<ExecutorName>,
+    /// Why, for people.
+    pub cause: String,
+    /// The operator who asked, with the reason given.
+    pub asked_by: Option<String>,
+    /// When the last owner was last known to serve them, in Unix milliseconds.
+    pub since_ms: Option<i64>,
+    /// From then until the new owner acknowledged them. `None`: unknown.
+    pub not_served_ms: Option<u64>,
+}
+
+/// Selects entries, and transfers within them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Query {
+    /// Only later commits.
+    pub after: Revision,
+    /// Only this shard.
+    pub shard: Option<ShardId>,
+    /// Only what came from this executor or went to it.
+    pub executor: Option<ExecutorName>,
+    /// Only from this time on, in Unix milliseconds.
+    pub since_ms: Option<i64>,
+}
+
+impl Query {
+    /// The part of `entry` that is asked for, if any.
+    #[must_use]
+    pub fn select(&self, entry: &Entry) -> Option<Entry> {
+        if entry.revision <= self.after || Some(entry.at_ms) < self.since_ms {
+            return None;
+        }
+        let transfers: Vec<_> = entry.transfers.iter().filter_map(|transfer| self.narrow(transfer)).collect();
+        let wanted = |name: &&ExecutorName| self.shard.is_none() && self.executor.as_ref().is_none_or(|it| it == *name);
+        let left: Vec<_> = entry.left.iter().filter(wanted).cloned().collect();
+        (transfers.len() + left.len() > 0).then_some(Entry { transfers, left, ..*entry })
+    }
+
+    fn narrow(&self, transfer: &Transfer) -> Option<Transfer> {
+        if self.executor.is_some() && self.executor != transfer.from && self.executor != transfer.to {
+            return None;
+        }
+        let Some(ShardId(shard)) = self.shard else { return Some(transfer.clone()) };
+        let Run(.., epoch) = transfer.shards.iter().find(|Run(first, last, _)| (*first..=*last).contains(&shard))?;
+        Some(Transfer { count: 1, shards: vec![Run(shard, shard, *epoch)], ..transfer.clone() })
+    }
+
+    /// The first selected entries that fit into one answer. Empty when there are no more.
+    #[must_use]
+    pub fn page(&self, entries: &[Arc<Entry>]) -> Vec<Entry> {
+        let mut bytes = 0;
+        let fits = |entry: &Entry| {
+            let before = bytes;
+            bytes += entry.transfers.iter().map(|it| 4096 + 24 * it.shards.len()).sum::<usize>();
+            bytes += 160 * entry.left.len();
+            before < PAGE_BYTES
+        };
+        entries.iter().filter_map(|entry| self.select(entry)).take_while(fits).collect()
+    }
+}
+
+/// For each executor, the milliseconds after `since_ms` in which shards that it lost were not served. Overlaps count once.
+#[must_use]
+pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorName, u64> {
+    let transfers = entries.iter().flat_map(|entry| &entry.transfers);
+    let mut gaps: Vec<_> =
+        transfers.filter_map(|it| Some((it.since_ms?, it.not_served_ms?, it.from.as_ref()?))).collect();
+    gaps.sort_unstable();
+    let mut sums = BTreeMap::new();
+    for (start, length, name) in gaps {
+        let (sum, counted_until) = sums.entry(name).or_insert((0, since_ms));
+        let end = start.saturating_add_unsigned(length);
+        if end > *counted_until {
+            *sum += end.abs_diff(start.max(*counted_until));
+            *counted_until = end;
+        }
+    }
+    sums.into_iter().filter(|(_, (sum, _))| *sum > 0).map(|(name, (sum, _))| (name, sum)).collect()
+}

@@ -1,0 +1,201 @@
+//! The first sentence (O1), whether a process may be restarted (O3), and what else the operator's page shows.
+
+use super::Leader;
+use super::hosts::list;
+use super::view::{UNCONFIRMED, millis};
+use crate::command::Command;
+use crate::history::{History, LastWord};
+use crate::ids::{ExecutorId, ShardId};
+use crate::message::{ClusterStatus, ExecutorStatus};
+use crate::report::{ClusterReport, Level, Summary, span};
+use crate::state::{ClusterState, ShardState};
+use crate::time::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A renewal counts as missed when it is this late, or a sixth of a lease if that is less.
+const LATE: Duration = Duration::from_millis(500);
+/// How long a name that left blocks restarts, unless it comes back.
+const AWAITED_MS: i64 = 10 * 60 * 1000;
+
+/// The cluster at one moment.
+#[derive(Debug, Clone)]
+pub struct Overview {
+    /// The report, with its summary.
+    pub report: ClusterReport,
+    /// The state that it was made of.
+    pub state: Arc<ClusterState>,
+    /// The length of a lease.
+    pub lease_ms: u64,
+    /// The executors whose shards are in doubt, each with the reason.
+    pub doubts: BTreeMap<ExecutorId, String>,
+    /// What hosts say that they cannot do.
+    pub reports: BTreeMap<ExecutorId, String>,
+}
+
+impl Leader {
+    /// The cluster at `now`, which is `wall_ms` in Unix milliseconds.
+    #[must_use]
+    pub fn overview(&self, now: Tick, wall_ms: i64, history: &History) -> Overview {
+        let mut report = self.report(now);
+        let (status, asking) = (&report.status, self.asking(now));
+        let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(now, it, asking.contains(&it.id))?));
+        let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
+        let mut parts = Vec::new();
+        parts.extend(self.unserved(now, status, history).map(|text| (Level::NotServed, text)));
+        parts.extend(self.in_doubt(status, &doubts, &asking).map(|text| (Level::InDoubt, text)));
+        parts.extend(self.moving(now, status, history).map(|text| (Level::Moving, text)));
+        let level = parts.first().map_or(Level::Served, |(level, _)| *level);
+        let sentence = match (level, status.shard_count.get()) {
+            (Level::Served, 1) => "The only shard is served.".to_owned(),
+            (Level::Served, count) => format!("All {count} shards are served."),
+            _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
+        };
+        let restart_blocker = absent(status, wall_ms, history).or_else(|| unsettled(&report, level, &doubts));
+        report.summary = Some(Summary { sentence, level, restart_blocker });
+        let reports = self.reports().map(|(id, report)| match &report.unfit {
+            Some(why) => (id, format!("unfit: {why}")),
+            None => (id, format!("refused shards: {}", report.refusals.len())),
+        });
+        let (state, lease_ms) = (Arc::clone(&self.state), self.settings.lease.as_ms());
+        Overview { report, state, lease_ms, doubts, reports: reports.collect() }
+    }
+
+    fn missed_renewal(&self, executor: &ExecutorStatus) -> bool {
+        let due = self.settings.lease.as_duration() * 2 / 3;
+        executor.lease_remaining_ms < millis(due - LATE.min(self.settings.lag_after()))
+    }
+
+    /// Why an executor may not be serving its shards. The text follows its name.
+    fn doubt(&self, now: Tick, executor: &ExecutorStatus, asking: bool) -> Option<String> {
+        let (record, missed) = (self.standings.get(&executor.id)?, self.missed_renewal(executor));
+        Some(if executor.superseded {
+            "was superseded by a newer process".to_owned()
+        } else if missed && asking {
+            format!("has no answer: {UNCONFIRMED}")
+        } else if let Some(unheard) = self.deaf_for(now, executor.id) {
+            format!("has not heard its grants for {}", span(millis(unheard)))
+        } else if missed {
+            format!("has been silent for {}", span(millis(now.since(record.heard_at.unwrap_or(self.began)))))
+        } else if executor.condition.oplog_failing_ms > 0 {
+            format!("has been unable to write for {}", span(executor.condition.oplog_failing_ms))
+        } else if record.is_found() == Some(false) {
+            format!("does not answer at {}", executor.address)
+        } else {
+            let lag = executor.lagging_ms.filter(|lag| *lag > millis(self.settings.lag_after()))?;
+            format!("has not acknowledged its shards for {}", span(lag))
+        })
+    }
+
+    /// `3 of 64 shards are`
+    fn subject(&self, count: usize) -> String {
+        format!("{count} of {} shards {}", self.state.shard_count, if count == 1 { "is" } else { "are" })
+    }
+
+    fn unserved(&self, now: Tick, status: &ClusterStatus, history: &History) -> Option<String> {
+        let mut shards = self.refused_by_all();
+        if status.totals.unassigned > 0 {
+            shards.retain(|shard| self.state.shard(*shard).is_some_and(|row| row.state != ShardState::Unassigned));
+            shards.extend(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|it| it.0));
+        }
+        (!shards.is_empty()).then(|| {
+            let (subject, age) = (self.subject(shards.len()), age(now, shards.into_iter(), history));
+            format!("{subject} not served{age}: {}.", self.why_unassigned(now, None))
+        })
+    }
+
+    fn in_doubt(
+        &self,
+        status: &ClusterStatus,
+        doubts: &BTreeMap<ExecutorId, String>,
+        asking: &BTreeSet<ExecutorId>,
+    ) -> Option<String> {
+        let owners = || status.executors.iter().filter(|it| it.owned > 0 && doubts.contains_key(&it.id));
+        let left = span(owners().map(|it| it.lease_remaining_ms).max()?);
+        let takes = |it: &ExecutorStatus| !it.draining && !doubts.contains_key(&it.id) && !self.is_unfit(it.id);
+        let outlook = if !owners().all(|it| self.missed_renewal(it) && !asking.contains(&it.id)) {
+            String::new()
+        } else if self.pass.trouble.is_some() {
+            " Nothing can move until the store takes writes again.".to_owned()
+        } else if status.executors.iter().any(takes) {
+            format!(" Without a renewal, others take over within {left}.")
+        } else {
+            " No other executor can take over.".to_owned()
+        };
+        let reasons = list(owners().map(|it| format!("{} {}", it.name, doubts[&it.id])), "; ");
+        Some(format!("{} in doubt: {reasons}.{outlook}", self.subject(owners().map(|it| it.owned as usize).sum())))
+    }
+
+    fn moving(&self, now: Tick, status: &ClusterStatus, history: &History) -> Option<String> {
+        let holders = || status.executors.iter().filter(|it| it.releasing > 0);
+        let left = span(holders().map(|it| it.lease_remaining_ms).max()?);
+        let age = age(now, self.standings.values().flat_map(|record| record.releasing.keys().copied()), history);
+        let names = list(holders().map(|it| it.name.to_string()), ", ");
+        let subject = self.subject(status.totals.releasing as usize);
+        Some(format!("{subject} moving{age}: {names} must let go first, or stay silent for {left}."))
+    }
+
+    /// For the history: what is known of the executors that `commands` take shards from.
+    #[must_use]
+    pub fn last_words(&self, commands: &[Command]) -> BTreeMap<ExecutorId, LastWord> {
+        let losers: BTreeSet<_> = commands.iter().flat_map(losers).collect();
+        let word = |id| {
+            let record = self.standings.get(&id)?;
+            let unfit = record.report.as_ref().and_then(|report| report.unfit.clone());
+            let refused = record.report.iter().flat_map(|report| report.refusals.keys().copied()).collect();
+            Some((id, LastWord { heard_at: record.heard_at, unfit, refused }))
+        };
+        losers.into_iter().filter_map(word).collect()
+    }
+}
+
+fn losers(command: &Command) -> Vec<ExecutorId> {
+    match command {
+        Command::Reap(ids) => ids.clone(),
+        Command::Plan(plan) => plan.releases.iter().map(|(_, from)| *from).collect(),
+        Command::Register { replaces, .. } => Vec::from_iter(*replaces),
+        Command::WithOplogStore(_, registration) => losers(registration),
+        Command::SetOplogStore(_)
+        | Command::Deregister(_)
+        | Command::ConfirmRelease { .. }
+        | Command::SetLeaseLength(..)
+        | Command::SetDraining(..)
+        | Command::RaiseEpoch { .. } => Vec::new(),
+    }
+}
+
+/// How long the first of `shards` has not been served; empty if that is unknown.
+fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> String {
+    let since = shards.filter_map(|shard| history.not_served_since(shard)).min();
+    since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
+}
+
+/// Names those who left lately and are not back.
+fn absent(status: &ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
+    let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
+    let mut names: BTreeSet<_> = recent.flat_map(|entry| &entry.left).collect();
+    for executor in status.executors.iter().filter(|it| !it.superseded) {
+        names.remove(&executor.name);
+    }
+    let listed = list(names.iter().map(ToString::to_string), ", ");
+    (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
+}
+
+/// Why the present executors cannot spare one of them.
+fn unsettled(report: &ClusterReport, level: Level, doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
+    let ClusterStatus { executors, troubles, .. } = &report.status;
+    if let Some(executor) = executors.iter().find(|it| doubts.contains_key(&it.id)) {
+        Some(format!("{} {}", executor.name, doubts[&executor.id]))
+    } else if troubles.len() > report.missing_executors.len() {
+        // The troubles about missing executors come last, and `absent` decides on those.
+        troubles.first().cloned()
+    } else if level != Level::Served {
+        Some("not every shard is served".to_owned())
+    } else if let [only] = &executors[..] {
+        Some(format!("{} is the only executor", only.name))
+    } else {
+        let behind = executors.iter().find(|it| it.lagging_ms.is_some());
+        behind.map(|it| format!("{} has not acknowledged its shards yet", it.name))
+    }
+}

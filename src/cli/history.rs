@@ -1,0 +1,114 @@
+//! `history` and `watch`.
+
+use super::status::when;
+use super::{Exit, Failure, say, table};
+use chrono::Utc;
+use leasehold_model::history::{Entry, Query, Run, Transfer};
+use leasehold_model::report::{ClusterReport, span};
+use leasehold_model::{CallError, ExecutorName, ShardId};
+use leasehold_rpc::api::ManagerApi;
+use serde_json::json;
+use std::time::Duration;
+
+/// The pause between two questions of `watch`.
+const POLL: Duration = Duration::from_secs(1);
+/// How many runs of shards a line lists.
+const LISTED: usize = 3;
+
+/// Which moves to show.
+#[derive(Debug, clap::Args)]
+pub(super) struct Filter {
+    /// Only this shard
+    #[arg(long, value_name = "N")]
+    shard: Option<u32>,
+    /// Only what came from this executor or went to it
+    #[arg(long, value_name = "NAME")]
+    executor: Option<ExecutorName>,
+    /// Only this far back, such as 1h
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    since: Option<Duration>,
+}
+
+impl From<Filter> for Query {
+    fn from(Filter { shard, executor, since }: Filter) -> Self {
+        let back = since.map(|since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX));
+        let since_ms = back.map(|back| Utc::now().timestamp_millis().saturating_sub(back));
+        Self { shard: shard.map(ShardId), executor, since_ms, ..Self::default() }
+    }
+}
+
+/// Reads all pages.
+pub(super) async fn read(manager: &impl ManagerApi, mut query: Query) -> Result<Vec<Entry>, CallError> {
+    let mut entries = Vec::new();
+    loop {
+        let page = manager.history(query.clone()).await?;
+        let Some(last) = page.last().filter(|last| last.revision > query.after) else { return Ok(entries) };
+        query.after = last.revision;
+        entries.extend(page);
+    }
+}
+
+pub(super) fn render(entries: &[Entry]) -> String {
+    let mut rows = table(&["time", "shards", "from", "to", "epoch", "not served", "cause"]);
+    rows.add_rows(entries.iter().flat_map(|entry| entry.transfers.iter().map(|it| cells(entry.at_ms, it))));
+    if rows.is_empty() { "no move is recorded".to_owned() } else { rows.to_string() }
+}
+
+fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
+    let Transfer { count, shards, from, to, cause, asked_by, not_served_ms, .. } = transfer;
+    let range = |first: u64, last: u64| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let mut runs: Vec<_> = shards.iter().take(LISTED).map(|run| range(run.0.into(), run.1.into())).collect();
+    if shards.iter().take(LISTED).map(|Run(first, last, _)| last.abs_diff(*first) + 1).sum::<u32>() < *count {
+        runs.push(format!("... ({count} in all)"));
+    }
+    let epochs = || shards.iter().map(|Run(.., epoch)| *epoch);
+    let name = |name: &Option<ExecutorName>| name.as_ref().map_or("-", ExecutorName::as_str).to_owned();
+    [
+        when(at_ms),
+        runs.join(", "),
+        name(from),
+        name(to),
+        epochs().min().zip(epochs().max()).map_or_else(|| "-".to_owned(), |(low, high)| range(low, high)),
+        not_served_ms.map_or_else(|| if to.is_some() { "unknown" } else { "-" }.to_owned(), span),
+        asked_by.as_ref().map_or_else(|| cause.clone(), |by| format!("{cause} by {by}")),
+    ]
+}
+
+/// Prints each move after `first`, and the first sentence whenever it changes. It goes on while no manager answers.
+pub(super) async fn watch(manager: &impl ManagerApi, first: ClusterReport, json: bool) -> Result<Exit, Failure> {
+    let sentence_of = |report: ClusterReport| report.summary.map(|summary| summary.sentence);
+    let mut query = Query { after: first.status.revision, ..Query::default() };
+    let too_old = || Failure::new(Exit::Failed, "this manager is too old for `watch`: upgrade it");
+    let (mut sentence, mut shown) = (sentence_of(first).ok_or_else(too_old)?, String::new());
+    loop {
+        if sentence != shown {
+            let at_ms = Utc::now().timestamp_millis();
+            let line = json!({ "at_ms": at_ms, "sentence": sentence });
+            say(&if json { line.to_string() } else { format!("{}  {sentence}", when(at_ms)) })?;
+            shown = sentence;
+        }
+        tokio::time::sleep(POLL).await;
+        sentence = match tokio::try_join!(manager.report(), read(manager, query.clone())) {
+            Ok((report, entries)) => {
+                // A restored backup takes the revision back.
+                query.after = entries.last().map_or(query.after.min(report.status.revision), |last| last.revision);
+                entries.iter().try_for_each(|entry| print_entry(entry, json))?;
+                sentence_of(report).ok_or_else(too_old)?
+            }
+            Err(error) => format!("The cluster's state is unknown: {error}."),
+        };
+    }
+}
+
+fn print_entry(entry: &Entry, json: bool) -> Result<(), Failure> {
+    if json {
+        return say(&json!(entry).to_string());
+    }
+    entry.transfers.iter().try_for_each(|transfer| {
+        let [time, shards, from, to, epoch, gap, cause] = cells(entry.at_ms, transfer);
+        say(&match transfer.to {
+            Some(_) => format!("{time}  shards {shards}: {from} -> {to} at epoch {epoch}; {cause}; not served: {gap}"),
+            None => format!("{time}  shards {shards}: taken from {from}; {cause}"),
+        })
+    })
+}

@@ -1,0 +1,29 @@
+//! The page's files. They hold no data of the cluster.
+
+use crate::http::quality;
+use axum::extract::{Path, Request};
+use axum::http::{StatusCode, header};
+use axum::response::{Html, IntoResponse, Response};
+
+const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// Whether a browser asks for the page itself.
+pub(crate) fn wants_document(request: &Request) -> bool {
+    let has_format = request.uri().query().is_some_and(|query| query.contains("format="));
+    request.uri().path() == "/" && !has_format && quality(request.headers(), "text/html") > 0.0
+}
+
+pub(crate) fn document() -> Response {
+    ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(include_str!("assets/index.html"))).into_response()
+}
+
+pub(super) async fn file(Path(name): Path<String>) -> Response {
+    let (kind, content) = match name.as_str() {
+        "page.css" => ("text/css; charset=utf-8", include_str!("assets/page.css")),
+        "page.js" => (SCRIPT, include_str!("assets/page.js")),
+        "preact-htm.js" => (SCRIPT, include_str!("assets/preact-htm.js")),
+        _ => return (StatusCode::NOT_FOUND, "the page has no such file\n").into_response(),
+    };
+    ([(header::CONTENT_TYPE, kind)], content).into_response()
+}

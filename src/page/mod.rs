@@ -1,0 +1,124 @@
+//! The operator's page and the HTTP routes behind it: `docs/page.md`.
+
+mod assets;
+mod drain;
+mod feed;
+mod parts;
+mod source;
+
+pub(crate) use assets::{document, wants_document};
+pub use source::Source;
+
+use crate::cli::status::render_status;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use leasehold_gateway::problem::Problem;
+use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::shard_of_key;
+use leasehold_model::{InvalidValue, ShardId, history};
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::security::Security;
+use prometheus_client::registry::Registry;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// How many past moves of one shard are shown.
+const MOVES_OF_A_SHARD: usize = 8;
+
+struct Page {
+    source: Source,
+    security: Security,
+    feed: feed::Feed,
+}
+
+/// The routes, for a listener that takes so many `connections`. Event streams end when `stopping` turns true.
+pub fn routes(
+    source: Source,
+    security: &Security,
+    connections: usize,
+    stopping: watch::Receiver<bool>,
+    registry: &mut Registry,
+) -> Router {
+    let feed = feed::Feed::new(connections, stopping, registry);
+    Router::new()
+        .route("/", get(root))
+        .route("/page/{file}", get(assets::file))
+        .route("/v1/status", get(status))
+        .route("/v1/may-restart", get(may_restart))
+        .route("/v1/events", get(feed::events))
+        .route("/v1/explain", get(explain))
+        .route("/v1/drain-plan", get(drain::plan))
+        .route("/v1/drain", post(drain::apply))
+        .layer(map_response(async |response: Response| {
+            ([(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
+        }))
+        .with_state(Arc::new(Page { source, security: security.clone(), feed }))
+}
+
+type Parameters<T> = Result<Query<T>, QueryRejection>;
+
+fn parameters<T>(query: Parameters<T>, accepted: &str) -> Result<T, Problem> {
+    query.map(|query| query.0).map_err(|error| InvalidValue::new("query", error.body_text(), accepted).into())
+}
+
+#[derive(Deserialize)]
+struct Format {
+    format: Option<String>,
+}
+
+async fn root(page: State<Arc<Page>>, query: Parameters<Format>, request: Request) -> Result<Response, Problem> {
+    Ok(match parameters(query, "format=text or format=json")?.format.as_deref() {
+        None if wants_document(&request) => document(),
+        None | Some("text") => match page.source.report().await {
+            Ok(report) => (render_status(&report) + "\n").into_response(),
+            Err(absent) => (StatusCode::SERVICE_UNAVAILABLE, format!("{absent}\n")).into_response(),
+        },
+        Some("json") => status(page).await,
+        Some(other) => return Err(InvalidValue::new("format", other, "text or json").into()),
+    })
+}
+
+async fn status(page: State<Arc<Page>>) -> Response {
+    match page.source.report().await {
+        Ok(report) => {
+            let mut status = json!(report);
+            status["reason"] = json!(report.summary.map(|summary| summary.sentence));
+            Json(status).into_response()
+        }
+        Err(absent) => (StatusCode::SERVICE_UNAVAILABLE, Json(absent)).into_response(),
+    }
+}
+
+async fn may_restart(page: State<Arc<Page>>) -> (StatusCode, String) {
+    let no = match page.source.report().await {
+        Ok(ClusterReport { summary: Some(summary), .. }) => summary.restart_blocker,
+        Ok(_) => Some("the leader gave no summary".to_owned()),
+        Err(absent) => Some(absent.to_string()),
+    };
+    no.map_or((StatusCode::OK, "yes\n".to_owned()), |why| (StatusCode::SERVICE_UNAVAILABLE, format!("no: {why}\n")))
+}
+
+#[derive(Deserialize)]
+struct Find {
+    shard: Option<ShardId>,
+    key: Option<String>,
+}
+
+async fn explain(page: State<Arc<Page>>, query: Parameters<Find>) -> Result<Json<Value>, Problem> {
+    const ACCEPTED: &str = "shard=NUMBER or key=TEXT";
+    let (Find { shard, key }, leader) = (parameters(query, ACCEPTED)?, page.source.leader()?);
+    let shard = shard.or(key.map(|key| shard_of_key(&key, leader.published().state.shard_count)));
+    let mut found = json!(leader.explain(shard.ok_or_else(|| InvalidValue::new("query", "", ACCEPTED))?).await?);
+    let query = history::Query { shard, ..history::Query::default() };
+    found["moves"] = json!(leader.shared_history().entries().map(|entries| {
+        entries.iter().rev().filter_map(|entry| query.select(entry)).take(MOVES_OF_A_SHARD).collect::<Vec<_>>()
+    }));
+    Ok(Json(found))
+}

@@ -1,0 +1,87 @@
+//! Where the page's answers come from: the leader in this process, or nowhere.
+
+use leasehold_actors::manager::{ManagerFront, ManagerHandle};
+use leasehold_model::report::ClusterReport;
+use leasehold_model::{Address, CallError, Refusal};
+use leasehold_persistence::election::EtcdRoster;
+use leasehold_rpc::api::ManagerApi;
+use serde::Serialize;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long the leader may take for a report.
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// This manager, with the address at which it serves gRPC.
+pub enum Source {
+    /// The only manager.
+    Local(ManagerHandle, String),
+    /// One of several.
+    Replica(ManagerFront, Arc<EtcdRoster>, Address),
+}
+
+/// Why this manager has no report.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct NoReport {
+    reason: String,
+    /// `host:port` of the leader's page.
+    leader_http: Option<String>,
+}
+
+impl fmt::Display for NoReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        self.leader_http.iter().try_for_each(|address| write!(f, " Its HTTP address is {address}."))
+    }
+}
+
+impl Source {
+    pub(super) fn address(&self) -> &str {
+        match self {
+            Self::Local(_, address) => address,
+            Self::Replica(.., address) => address.as_str(),
+        }
+    }
+
+    pub(super) fn leader(&self) -> Result<ManagerHandle, CallError> {
+        match self {
+            Self::Local(handle, _) => Ok(handle.clone()),
+            Self::Replica(front, ..) => Ok(front.leadership()?.handle.clone()),
+        }
+    }
+
+    /// The report of `status`. On etcd this asks every member.
+    pub(super) async fn report(&self) -> Result<ClusterReport, NoReport> {
+        let report = match self {
+            Self::Local(handle, _) => handle.report(),
+            Self::Replica(front, ..) => front.report(),
+        };
+        let mut leader_http = None;
+        let reason = match timeout(DEADLINE, report).await {
+            Ok(Ok(report)) => return Ok(report),
+            // The last leader that this process saw may be its own former leadership.
+            Ok(Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })))
+                if leader.as_str() != self.address() =>
+            {
+                leader_http = self.http_address(&leader).await;
+                format!("This manager is a standby: {leader} leads.")
+            }
+            Ok(Err(CallError::Refused(Refusal::NotLeader { .. }))) => {
+                "No leader is known. Executors serve their shards until their leases end.".to_owned()
+            }
+            Ok(Err(CallError::Refused(Refusal::StoreUnavailable { why }))) => format!("No leader is known: {why}."),
+            Ok(Err(error)) => format!("The cluster's state is unknown: {error}."),
+            Err(_) => format!("The cluster's state is unknown: the leader did not answer within {DEADLINE:?}."),
+        };
+        Err(NoReport { reason, leader_http })
+    }
+
+    async fn http_address(&self, manager: &Address) -> Option<String> {
+        let Self::Replica(_, roster, _) = self else { return None };
+        let port = roster.http_port(manager).await;
+        let port = port.inspect_err(|error| tracing::debug!(%error, "the leader's HTTP port is unknown")).ok()??;
+        Some(format!("{}:{port}", manager.as_str().rsplit_once(':')?.0))
+    }
+}
