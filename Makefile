@@ -186,3 +186,15 @@ test-chart: package ## validate the Helm chart and the plain manifests against a
 test-alerts: ## check and test the alert rules, and parse the dashboard's queries
 	@scripts/install.sh prometheus:promtool iproute2:ip
 	$(ISOLATED) tests/release/alerts.py
+
+.PHONY: page-tools test-page screenshots
+page-tools: protoc
+	@scripts/install.sh chromium:chromium nodejs:node npm:npm etcd-server:etcd
+	@[ -d target/page/node_modules ] || npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
+	$(CARGO) build --locked --bins
+
+test-page: page-tools ## drive the operator's page in Chromium against real clusters (Node.js 20, a quiet machine)
+	node --test tests/page/page.test.mjs
+
+screenshots: page-tools ## take the pictures of the page in docs/images
+	node tests/page/screenshots.mjs

@@ -63,6 +63,7 @@ macro_rules! figure {
 pub const FIGURES: &[Figure] = &[
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
     figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.6), renewals::against_bare_tonic),
+    figure!("renewal_with_viewers", "renewals/s", Bound::RatioAtLeast(0.95), crate::viewers::renewals),
     figure!("renewal_tls_vs_plain", "renewals/s", Bound::RatioAtLeast(0.8), crate::tls::renewals),
     figure!("invocation_tls_vs_plain", "calls/s", Bound::RatioAtLeast(0.75), crate::tls::invocations),
     figure!("durable_writes_per_renewal", "writes/renewal", Bound::AtMost(0.0), renewals::durable_writes),

@@ -23,6 +23,7 @@ mod requests;
 mod rounds;
 mod state_cas;
 mod tls;
+mod viewers;
 
 use figure::{FIGURES, Figure, Measured, Outcome};
 use leasehold::cli::{Exit, Failure, abort_on_panic, finish};

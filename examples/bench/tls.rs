@@ -1,6 +1,6 @@
 //! What mutual TLS and tokens cost, against the same work without them.
 
-use crate::cluster::{Manager, folder, populate, settled};
+use crate::cluster::{Manager, Member, folder, populate, settled};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, listener, rate};
 use crate::renewals::SPAN;
@@ -44,23 +44,26 @@ pub async fn renewals() -> Result<Measured> {
         (0..CONNECTIONS).map(|_| ManagerClient::new(dialer.dial(address))).collect()
     };
     let (tls, plain) = (connect(Dialer::tcp().secured(&security), &address), connect(Dialer::tcp(), &manager.address));
-    let round = async |clients: &Arc<[ManagerClient]>| {
-        let (members, clients) = (Arc::clone(&members), Arc::clone(clients));
-        let renew = move |executor: usize| {
-            let (members, clients) = (Arc::clone(&members), Arc::clone(&clients));
-            async move {
-                clients[executor % CONNECTIONS].renew(members[executor].renewal()).await?;
-                members[executor].granted();
-                Ok(())
-            }
-        };
-        rate(EXECUTORS, SPAN, renew).await
-    };
+    let round = async |clients| renew_all(&members, clients, SPAN).await;
     let measured = in_turns(ROUNDS, async || round(&tls).await, async || round(&plain).await).await?;
     drop((tls, plain));
     server.stop().await?;
     manager.stop().await?;
     Ok(measured)
+}
+
+/// Renewals a second, with all `members` renewing at once over `clients`.
+pub async fn renew_all(members: &Arc<Vec<Member>>, clients: &Arc<[ManagerClient]>, span: Duration) -> Result<f64> {
+    let (count, members, clients) = (members.len(), Arc::clone(members), Arc::clone(clients));
+    let renew = move |executor: usize| {
+        let (members, clients) = (Arc::clone(&members), Arc::clone(&clients));
+        async move {
+            clients[executor % clients.len()].renew(members[executor].renewal()).await?;
+            members[executor].granted();
+            Ok(())
+        }
+    };
+    rate(count, span, renew).await
 }
 
 /// `invocation_tls_vs_plain`: 64 callers increment a counter each, through a gateway. Both hops are secured.
