@@ -67,7 +67,7 @@ def check_chart(check):
     run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
     os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
     (check.folder / "deploy").symlink_to(ROOT / "deploy")
-    install, read_secrets, without_helm = (text for _, text in blocks("docs/kubernetes.md"))
+    install, read_secrets, without_helm = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
 
     def shell(script):
         return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)

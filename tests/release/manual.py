@@ -57,7 +57,7 @@ def check_manual(check):
     one_machine(first, ["quickstart.md", "agents.md", "clients.md", "routing.md", "configuration.md"])
     one_machine(first, ["bridge.md"])
     first.shell("systemctl start postgresql")
-    for page in ("deployment.md", "operations.md", "backup.md"):
+    for page in ("deployment.md", "operations.md", "backup.md", "security.md"):
         three_hosts(hosts, page)
 
 
