@@ -8,6 +8,7 @@ use super::status::{explain_silence, render_executors, render_status};
 use super::target::{ManagerArgs, named};
 use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
+use crate::page::MOVES_OF_A_SHARD;
 use crate::router::WITHIN_MOST;
 use crate::serve::manager::{self, ManagerProcess};
 use crate::serve::replica::{self, ReplicaProcess};
@@ -15,9 +16,10 @@ use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
 use leasehold_config::{Configuration as _, ManagerConfig};
+use leasehold_model::history::{Entry, Query};
 use leasehold_model::message::{ExecutorStatus, NOBODY_TAKES, Route, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
-use leasehold_model::routing::shard_of;
+use leasehold_model::routing::shard_of_key;
 use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
@@ -56,9 +58,9 @@ enum Command {
     Shards(Ask),
     /// Every executor with its shards and its lease
     Executors(Ask),
-    /// Why a shard, or the shard of an agent, is where it is
+    /// Why a shard, or the shard of a key, is where it is, and its last moves
     Explain {
-        /// A shard's number, or an agent as `type/id`
+        /// A shard's number, an agent as `type/id`, or any other key
         what: String,
         #[command(flatten)]
         ask: Ask,
@@ -385,28 +387,34 @@ async fn executors(ask: &Asked) -> Result<Exit, Failure> {
 #[derive(Serialize)]
 struct Explained {
     agent: Option<AgentId>,
+    key: Option<String>,
     #[serde(flatten)]
     explanation: ShardExplanation,
+    /// Oldest first. `None` if the manager gave no history.
+    moves: Option<Vec<Entry>>,
 }
 
 async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let manager = ask.manager();
-    let (agent, shard) = if let Ok(number) = what.parse::<u32>() {
+    let (key, shard) = if what.bytes().all(|byte| byte.is_ascii_digit()) {
+        let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
         (None, ShardId(number))
     } else {
-        let agent: AgentId = what.parse().map_err(|error: InvalidValue| Failure::from(error))?;
         let count = ask.answer(manager.status()).await?.shard_count;
-        let shard = shard_of(&agent, count);
-        (Some(agent), shard)
+        (Some(what.to_owned()), shard_of_key(what, count))
     };
     let explanation = ask.answer(manager.explain(shard)).await?;
-    let explained = Explained { agent, explanation };
+    // An older manager has no history. The rest of the answer stands without it.
+    let moves = history::read(&manager, Query { shard: Some(shard), ..Query::default() }).await;
+    let moves = moves.map(|mut moves| moves.split_off(moves.len().saturating_sub(MOVES_OF_A_SHARD)));
+    let listed = moves.as_deref().map_or_else(|error| format!("its moves are unknown: {error}"), history::render);
+    let explained = Explained { agent: what.parse().ok(), key, explanation, moves: moves.ok() };
     show(&explained, ask.json, || {
         let ShardExplanation { shard, epoch, state, owner, because, .. } = &explained.explanation;
-        let agent = explained.agent.as_ref().map(|agent| format!("{agent} is on ")).unwrap_or_default();
+        let key = explained.key.as_ref().map(|key| format!("{key} is on ")).unwrap_or_default();
         let owner = owner.as_ref().map(|owner| format!(" by {} ({})", owner.name, owner.address)).unwrap_or_default();
         let because: String = because.iter().map(|line| format!("\n  {line}")).collect();
-        format!("{agent}shard {shard}: {state}{owner}, epoch {epoch}{because}")
+        format!("{key}shard {shard}: {state}{owner}, epoch {epoch}{because}\n\n{listed}")
     })?;
     Ok(Exit::Fine)
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// How many past moves of one shard are shown.
-const MOVES_OF_A_SHARD: usize = 8;
+pub(crate) const MOVES_OF_A_SHARD: usize = 8;
 
 struct Page {
     source: Source,

@@ -106,3 +106,17 @@ fn watch_prints_the_sentence_and_each_move() {
     printed("shards 0-15: - -> a at epoch 1; had no owner");
     printed("All 16 shards are served.");
 }
+
+#[test]
+fn explain_takes_any_key_and_shows_the_last_moves_with_their_cause() {
+    let place = Place::new();
+    let manager = with_ports(place.manager_with(WAN), "serving");
+    let mut executor = place.executor(&manager.grpc, "a", WAN);
+    place.served(&manager.grpc, 1);
+    executor.terminate();
+    executor.ended();
+    let found: Value = serde_json::from_str(&manager.get("/v1/where/alice").1).unwrap();
+    let said = text(&place.manager(&["explain", "alice", "--manager", &manager.grpc]).stdout);
+    assert!(said.starts_with(&format!("alice is on shard {}: ", found["shard"])), "{said}");
+    assert!(said.contains("had no owner") && said.contains("stopped"), "{said}");
+}
