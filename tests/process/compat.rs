@@ -58,6 +58,7 @@ struct Restored<'a> {
     manager: String,
     /// The settings of an executor's stores.
     stores: Vec<String>,
+    archive: Vec<String>,
 }
 
 impl Restored<'_> {
@@ -67,8 +68,10 @@ impl Restored<'_> {
         serde_json::from_slice(&succeeded(output)).unwrap()
     }
 
-    fn oplog(&self, command: &str) -> Vec<u8> {
-        succeeded(self.place.executor_command(&[&set(&self.stores)[..], &["oplog", command, "--json"]].concat()))
+    fn oplog(&self, command: &str, more: &[String]) -> Vec<u8> {
+        succeeded(
+            self.place.executor_command(&[set(&self.stores), set(more), vec!["oplog", command, "--json"]].concat()),
+        )
     }
 
     fn check_stores(&self) {
@@ -82,7 +85,8 @@ impl Restored<'_> {
         let shards = self.place.owners(&self.manager);
         let shards: Value = list(&shards).iter().map(|row| json!([row["owner"], row["epoch"], row["state"]])).collect();
         assert_eq!(shards, self.expected["manager"]["shards"]);
-        let stats: Value = serde_json::from_slice(&self.oplog("stats")).unwrap();
+        // The expected figures were taken without the archive's folder.
+        let stats: Value = serde_json::from_slice(&self.oplog("stats", &[])).unwrap();
         assert_eq!(json!({"total": stats["total"], "types": stats["types"]}), self.expected["oplogs"]);
     }
 
@@ -95,7 +99,7 @@ impl Restored<'_> {
                 "oplog.archive.ephemeral=session".to_owned(),
                 "lease.profile=wan".to_owned(),
             ];
-            self.place.executor(&self.manager, name, &[set(&self.stores), set(&own)].concat())
+            self.place.executor(&self.manager, name, &[set(&self.stores), set(&self.archive), set(&own)].concat())
         };
         self.expected["manager"]["executors"].as_object().unwrap().iter().map(start).collect()
     }
@@ -140,13 +144,9 @@ fn opens_whole(place: &Place, world: &str, archive: &str, store: &str, oplogs: &
     ]));
     let blobs = place.path().join("archive");
     unpack(archive, &blobs);
-    let stores = vec![
-        cluster,
-        format!("oplog.url={oplogs}"),
-        "oplog.archive.to=blobs".to_owned(),
-        format!("oplog.archive.url=file://{}", blobs.display()),
-    ];
-    let restored = Restored { place, expected, manager: manager.address(), stores };
+    let stores = vec![cluster, format!("oplog.url={oplogs}")];
+    let archive = vec!["oplog.archive.to=blobs".to_owned(), format!("oplog.archive.url=file://{}", blobs.display())];
+    let restored = Restored { place, expected, manager: manager.address(), stores, archive };
     restored.check_stores();
 
     let port = free_port().to_string();
@@ -159,7 +159,7 @@ fn opens_whole(place: &Place, world: &str, archive: &str, store: &str, oplogs: &
     restored.check_agents();
     restored.check_load_resumes(world);
     drop(executors);
-    restored.oplog("check");
+    restored.oplog("check", &restored.archive);
 }
 
 #[test]
@@ -219,8 +219,8 @@ fn released_sample_configurations_are_accepted() {
         "--config",
         &sample("shard-executor-route.toml"),
         "config",
-        "check",
         "--route",
+        "check",
     ]));
 }
 

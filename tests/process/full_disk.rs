@@ -108,13 +108,13 @@ fn a_full_oplog_disk_is_seen_by_callers_and_operators_and_heals_by_itself() {
     let warned = small.lines("the oplog store fails");
     let first = &warned[0];
     assert_eq!((first["level"].as_str(), first["agent"].as_str()), (Some("WARN"), Some("counter/live")));
-    assert!(first["error"].as_str().unwrap().contains("disk is full") && first["shard"].is_string(), "{first}");
+    assert!(first["error"].as_str().unwrap().contains("disk is full") && first["shard"].is_u64(), "{first}");
 
     small.make_room();
     assert!(invoke("counter/new", "get").status.success());
     let healed = place.executor_command(&["invoke", "counter/live", "increment", "--manager", &address]);
     assert!(healed.status.success(), "{}", text(&healed.stderr));
-    assert_eq!(small.lines("the oplog store works again").len(), 1);
+    wait_for("one line on the recovery", || (small.lines("the oplog store works again").len() == 1).then_some(()));
     wait_for("a status without trouble", || {
         let output = place.manager(&["status", "--manager", &address]);
         output.status.success().then_some(())
