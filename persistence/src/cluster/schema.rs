@@ -1,7 +1,18 @@
 //! Versions of a store's tables.
 
 use super::Error;
-use sqlx::migrate::{MigrateError, Migrator};
+use sqlx::SqlStr;
+use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
+
+/// A store's migrations, each as version, description and SQL. Stores keep a checksum of the SQL: never edit a released one.
+///
+/// `sqlx::migrate!` does the same, but compiles sqlx, tokio, rustls and SQLite a second time.
+pub(crate) fn migrator(migrations: &[(i64, &'static str, &'static str)]) -> Migrator {
+    let migrations = migrations.iter().map(|&(version, description, sql)| {
+        Migration::new(version, description.into(), MigrationType::Simple, SqlStr::from_static(sql), false)
+    });
+    Migrator::with_migrations(migrations.collect())
+}
 
 /// Refuses a store that a newer build wrote: `newest` is the version of its tables.
 pub(super) fn refuse_newer(place: &str, newest: i64, migrations: &Migrator) -> Result<(), Error> {

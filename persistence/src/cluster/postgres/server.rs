@@ -9,10 +9,13 @@ use sqlx::migrate::Migrator;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 use sqlx::{ConnectOptions, Row, query, raw_sql};
 use std::io::ErrorKind;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
 
-static MIGRATIONS: Migrator = sqlx::migrate!("migrations/cluster_postgres");
+static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
+    schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster_postgres/0001_cluster.sql"))])
+});
 
 /// PostgreSQL cuts names of applications there.
 const MAX_NAME: usize = 63;

@@ -14,9 +14,11 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions, Connection, Row, query, raw_sql};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use tokio::sync::mpsc;
 
-static MIGRATIONS: Migrator = sqlx::migrate!("migrations/cluster");
+static MIGRATIONS: LazyLock<Migrator> =
+    LazyLock::new(|| schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]));
 
 /// `PRAGMA application_id` of our files; `migrations/cluster` sets it.
 const APPLICATION_ID: i64 = 0x4c53_4863;

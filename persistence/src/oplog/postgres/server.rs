@@ -5,16 +5,18 @@ use super::error::{corrupt, of_driver, unusable, unwritten};
 use crate::cluster::postgres::address::Address;
 use crate::cluster::postgres::error::{Failed, code};
 use crate::cluster::postgres::{SESSION_OVERRIDES, pooler};
-use crate::cluster::schema::newest_known;
+use crate::cluster::schema::{migrator, newest_known};
 use crate::oplog::{Error, Warning};
 use leasehold_model::ClusterName;
 use sqlx::migrate::{MigrateError, Migrator};
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgRow};
 use sqlx::{ConnectOptions, Row, query, raw_sql};
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
 
-static MIGRATIONS: Migrator = sqlx::migrate!("migrations/oplog_postgres");
+static MIGRATIONS: LazyLock<Migrator> =
+    LazyLock::new(|| migrator(&[(3, "oplogs", include_str!("../../../migrations/oplog_postgres/0003_oplogs.sql"))]));
 
 /// What a session is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

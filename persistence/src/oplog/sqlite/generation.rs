@@ -2,7 +2,7 @@
 //! documentation; this file keeps its order of events.
 
 use super::{Point, Settings};
-use crate::cluster::schema::newest_known;
+use crate::cluster::schema::{migrator, newest_known};
 use crate::oplog::Error;
 use futures::future::BoxFuture;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
@@ -11,10 +11,12 @@ use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-static MIGRATIONS: sqlx::migrate::Migrator = sqlx::migrate!("migrations/oplog");
+static MIGRATIONS: LazyLock<sqlx::migrate::Migrator> =
+    LazyLock::new(|| migrator(&[(2, "oplogs", include_str!("../../../migrations/oplog/0002_oplogs.sql"))]));
 
 /// How often a stepper shows that it lives, and how often those who wait look.
 const HEARTBEAT: Duration = Duration::from_millis(20);
