@@ -49,20 +49,18 @@ fn insert(length: usize) -> String {
 }
 
 /// F1, with where the oplog stands; see [`CLAIMS`].
-const CLAIM: &str = "INSERT INTO records (agent, shard, epoch, writer, state, base) VALUES (?, ?, ?, ?, 1, 1) \
+const CLAIM: &str = "INSERT INTO records (agent, shard, epoch, writer, state, base) VALUES @ \
     ON CONFLICT (agent) DO UPDATE SET shard = excluded.shard, epoch = excluded.epoch, writer = excluded.writer, state = 1 \
     WHERE epoch < excluded.epoch OR (epoch = excluded.epoch AND writer = excluded.writer) \
-    RETURNING @ AS asked, id, base, (SELECT max(idx) FROM entries WHERE oplog = id) AS newest, \
+    RETURNING agent, id, base, (SELECT max(idx) FROM entries WHERE oplog = id) AS newest, \
     (SELECT max(idx) FROM entries WHERE oplog = id AND kind = 2) AS snapshot";
 
-/// Claims of one call of SQLite: one of a few counts, so that each is prepared once and reused.
+/// Claims per statement: one of a few counts, so that each is prepared once and reused.
 const CLAIM_BATCHES: [usize; 3] = [32, 8, 1];
 
-/// [`CLAIM`] as often, each with its number.
-static CLAIMS: LazyLock<[String; 3]> = LazyLock::new(|| {
-    CLAIM_BATCHES
-        .map(|count| (0..count).map(|number| CLAIM.replace('@', &number.to_string())).collect::<Vec<_>>().join("; "))
-});
+/// [`CLAIM`] with that many rows. SQLite opens a temporary table for each `RETURNING`, which costs more than a claim.
+static CLAIMS: LazyLock<[String; 3]> =
+    LazyLock::new(|| CLAIM_BATCHES.map(|count| CLAIM.replace('@', &vec!["(?, ?, ?, ?, 1, 1)"; count].join(", "))));
 
 const STANDING: &str = "SELECT r.id, r.epoch, w.executor, r.state, \
     ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base) AS next \
@@ -226,9 +224,9 @@ impl Rows<'_> {
         let rows = ask.fetch_all(&mut *self.link).await.map_err(|e| classify(self.place, &e))?;
         let mut found: Vec<_> = batch.iter().map(|_| None).collect();
         for row in rows {
-            let asked = usize::try_from(integer(&row, "asked", self.place)?).unwrap_or(usize::MAX);
-            if let Some(place) = found.get_mut(asked) {
-                *place = Some(row);
+            let agent: &str = row.try_get("agent").map_err(|e| corrupt(self.place, e))?;
+            if let Some(at) = batch.iter().position(|claim| claim.agent.as_str() == agent) {
+                found[at] = Some(row);
             }
         }
         Ok(found)
