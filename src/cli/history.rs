@@ -25,8 +25,12 @@ pub(super) struct Filter {
     #[arg(long, value_name = "NAME")]
     executor: Option<ExecutorName>,
     /// Only this far back, such as 1h
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_since)]
     since: Option<Duration>,
+}
+
+fn parse_since(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).map_err(|_| "expected a duration such as 30m, 1h or 2d")
 }
 
 impl From<Filter> for Query {
