@@ -4,6 +4,7 @@ use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreM
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
 use crate::planted;
+use crate::records::Records;
 use crate::refusal::{Credential, Refusal};
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
 use crate::time::Ttl;
@@ -145,6 +146,8 @@ pub struct Draft {
     next: Revision,
     changes: Changes,
     oplog_store_changed: bool,
+    committed_records: Records,
+    pub(crate) store_keeps_records: bool,
 }
 
 impl Draft {
@@ -157,7 +160,26 @@ impl Draft {
             changes.first =
                 Some(Head { cluster: committed.cluster.clone(), shard_count: committed.shard_count, revision: next });
         }
-        Self { state: committed.clone(), next, changes, oplog_store_changed: false }
+        Self {
+            state: committed.clone(),
+            next,
+            changes,
+            oplog_store_changed: false,
+            committed_records: committed.records.clone(),
+            store_keeps_records: true,
+        }
+    }
+
+    /// For a command whose records must outlive this leadership.
+    ///
+    /// # Errors
+    /// When the cluster store would drop them.
+    pub fn require_records(&self) -> Result<(), Refusal> {
+        if self.store_keeps_records {
+            return Ok(());
+        }
+        let accepted = "a cluster store that keeps records, as quotas need; see ClusterStore::keeps_records";
+        Err(Refusal::InvalidField(crate::ids::InvalidValue::new("store", "a custom store", accepted)))
     }
 
     /// The state with what was applied so far.
@@ -172,7 +194,7 @@ impl Draft {
     /// When an invariant is broken: a bug, and nothing has been written yet.
     #[must_use]
     pub fn finish(mut self) -> (ClusterState, Changes) {
-        if !self.changes.is_empty() || self.oplog_store_changed {
+        if !self.changes.is_empty() || self.oplog_store_changed || self.state.records != self.committed_records {
             self.state.revision = self.next;
         }
         // Debug builds look at everything, in case the reasoning about what a change can break is wrong.

@@ -9,6 +9,7 @@ use crate::command::{Changes, Command, Draft, Outcome};
 use crate::ids::Revision;
 use crate::leader::{BatchId, CommitFailure, Committed};
 use crate::oplog_store::OplogStoreRef;
+use crate::records::RecordChanges;
 use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use std::sync::Arc;
@@ -73,6 +74,8 @@ pub struct Due {
     pub changes: Arc<Changes>,
     /// The oplog store to remember, if the write changes it.
     pub oplog_store: Option<OplogStoreRef>,
+    /// The records that it changes.
+    pub records: RecordChanges,
 }
 
 /// A batch's end, for whoever waits for it.
@@ -127,13 +130,20 @@ pub struct Commits<W> {
     waiting: Vec<Batch<W>>,
     flight: Option<Flight<W>>,
     lost: Option<String>,
+    store_keeps_records: bool,
 }
 
 impl<W> Commits<W> {
     /// Writes on top of `committed`, which is what is stored.
     #[must_use]
     pub const fn new(committed: Arc<ClusterState>) -> Self {
-        Self { committed, waiting: Vec::new(), flight: None, lost: None }
+        Self { committed, waiting: Vec::new(), flight: None, lost: None, store_keeps_records: true }
+    }
+
+    /// Says whether the store keeps records. If not, commands that depend on that are refused.
+    #[must_use]
+    pub fn store_keeps_records(self, store_keeps_records: bool) -> Self {
+        Self { store_keeps_records, ..self }
     }
 
     /// What is known to be stored.
@@ -179,6 +189,7 @@ impl<W> Commits<W> {
             return Begun::Nothing;
         }
         let mut draft = Draft::on(&self.committed);
+        draft.store_keeps_records = self.store_keeps_records;
         let mut batches = Vec::new();
         for Batch { id, commands, to } in self.waiting.drain(..) {
             let results = commands.iter().map(|command| draft.apply(command)).collect();
@@ -189,7 +200,8 @@ impl<W> Commits<W> {
         let (state, changes) = (Arc::new(state), Arc::new(changes));
         let unchanged = next == expected;
         let oplog_store = state.oplog_store().filter(|store| Some(*store) != self.committed.oplog_store()).cloned();
-        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store };
+        let records = state.record_changes_since(&self.committed);
+        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store, records };
         self.flight = Some(Flight { batches, state, changes });
         if unchanged { Begun::Unchanged(self.end(&WriteEnd::Applied)) } else { Begun::Write(due) }
     }

@@ -12,6 +12,7 @@
 //! | [`message`], [`extras`], [`report`], [`agents`] | what the two sides say to each other, as plain values |
 //! | [`refusal`] | the error contract: every refusal with its evidence |
 //! | [`state`], [`command`] | the stored cluster state and the only ways to change it |
+//! | [`records`] | keyed records that are stored beside shards and executors |
 //! | [`rows`] | what a write changes, row by row, for stores that cannot take it whole |
 //! | [`commits`] | which commands a write carries, and what its outcome means |
 //! | [`plan`] | who should own what (least movement) |
@@ -50,6 +51,7 @@ pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
 pub mod planted;
+pub mod records;
 pub mod refusal;
 pub mod report;
 pub mod routing;

@@ -6,6 +6,7 @@ use crate::ids::{
 };
 use crate::message::{Owner, ShardTotals, Weight};
 use crate::oplog_store::OplogStoreRef;
+use crate::records::Records;
 use crate::set::Holdings;
 use crate::time::Ttl;
 use serde::{Deserialize, Serialize};
@@ -140,6 +141,7 @@ pub struct ClusterState {
     pub(crate) shards: Shards,
     pub(crate) executors: BTreeMap<ExecutorId, Arc<Executor>>,
     pub(crate) oplog_store: Option<Arc<OplogStoreRef>>,
+    pub(crate) records: Records,
 }
 
 /// A stored or computed state that breaks an invariant; says which and where.
@@ -163,6 +165,7 @@ impl ClusterState {
             shards: Shards::new(shard_count),
             executors: BTreeMap::new(),
             oplog_store: None,
+            records: Records::default(),
         }
     }
 

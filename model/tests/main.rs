@@ -7,4 +7,5 @@ mod holder;
 mod leader;
 mod lease;
 mod plan;
+mod records;
 mod values;

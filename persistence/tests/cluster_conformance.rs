@@ -28,6 +28,7 @@ mod memory {
     leasehold_persistence::cluster_store_conformance!(Memory::default();
         the_oplog_store_is_kept_until_a_write_changes_it,
         the_history_changes_only_with_a_write_and_is_read_back_in_order,
+        records_change_only_with_a_write_and_are_loaded_by_the_next_process,
     );
 }
 
@@ -54,6 +55,7 @@ mod postgres {
     leasehold_persistence::cluster_store_conformance!(Server(Postgres::start());
         the_oplog_store_is_kept_until_a_write_changes_it,
         the_history_changes_only_with_a_write_and_is_read_back_in_order,
+        records_change_only_with_a_write_and_are_loaded_by_the_next_process,
     );
 }
 
@@ -78,6 +80,7 @@ mod sqlite {
     leasehold_persistence::cluster_store_conformance!(Sqlite(tempfile::tempdir().unwrap());
         the_oplog_store_is_kept_until_a_write_changes_it,
         the_history_changes_only_with_a_write_and_is_read_back_in_order,
+        records_change_only_with_a_write_and_are_loaded_by_the_next_process,
     );
 }
 
@@ -122,5 +125,6 @@ mod etcd {
     leasehold_persistence::cluster_store_conformance!(Node::start();
         the_oplog_store_is_kept_until_a_write_changes_it,
         the_history_changes_only_with_a_write_and_is_read_back_in_order,
+        records_change_only_with_a_write_and_are_loaded_by_the_next_process,
     );
 }

@@ -509,7 +509,7 @@ async fn tables_that_are_not_ours_or_of_a_newer_build_are_refused() {
     server.sql("INSERT INTO leasehold._sqlx_migrations VALUES (4711, 'of the future', now(), TRUE, '', 0)");
     let error = open_next(&server).await.expect_err("a newer schema");
     assert!(matches!(error, Error::Incompatible(_)), "{error}");
-    says(&error, &["4711", "up to 1"]);
+    says(&error, &["4711", "up to 2"]);
     server.sql("DELETE FROM leasehold._sqlx_migrations WHERE version = 4711");
     let store = open_next(&server).await.unwrap();
     assert_eq!(load(&store).await, state);

@@ -383,7 +383,7 @@ async fn a_newer_schema_is_refused_naming_both_versions() {
     let before = fs::read(place.db()).unwrap();
     let error = place.open().await.expect_err("a newer schema");
     let Error::Incompatible(why) = &error else { panic!("{error}") };
-    assert!(why.contains("4711") && why.contains("up to 1"), "{why}");
+    assert!(why.contains("4711") && why.contains("up to 2"), "{why}");
     assert_eq!(fs::read(place.db()).unwrap(), before);
 }
 

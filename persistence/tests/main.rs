@@ -12,6 +12,7 @@ mod cluster_conformance;
 mod cluster_etcd;
 mod cluster_postgres;
 mod cluster_postgres_access;
+mod cluster_records;
 mod cluster_sqlite;
 #[cfg(feature = "etcd")]
 mod election_etcd;

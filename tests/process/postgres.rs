@@ -181,7 +181,7 @@ fn tables_of_a_newer_build_and_nonsense_in_a_row_are_refused_by_name_and_left_as
     let everything = "SELECT * FROM leasehold.shards ORDER BY shard";
     let before = server.sql(everything);
     server.sql("INSERT INTO leasehold._sqlx_migrations VALUES (4711, 'of the future', now(), TRUE, '', 0)");
-    ends(&server.url(), 78, &["has schema version 4711, this build knows up to 1: use a newer build"]);
+    ends(&server.url(), 78, &["has schema version 4711, this build knows up to 2: use a newer build"]);
     server.sql("DELETE FROM leasehold._sqlx_migrations WHERE version = 4711");
     assert_eq!(server.sql(everything), before);
     server.sql("UPDATE leasehold.shards SET executor = 'nonsense' WHERE shard = 3");

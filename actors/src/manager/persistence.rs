@@ -97,8 +97,8 @@ impl Persistence {
         let idle = tokio::sync::watch::Sender::new(true);
         let (metrics, clock) = (with.metrics.clone(), Arc::clone(&with.clock));
         Self {
+            commits: Commits::new(committed).store_keeps_records(store.keeps_records()),
             store,
-            commits: Commits::new(committed),
             patience,
             idle,
             metrics,
@@ -131,6 +131,7 @@ impl Persistence {
                 let prepared = self.history.lock().prepare(now, at_ms, self.commits.committed(), &due.changes);
                 let mut extras = WriteExtras::default();
                 (extras.oplog_store, extras.history) = (due.oplog_store, prepared.write.clone());
+                extras.records = due.records;
                 let end = write_and_learn(Arc::clone(&self.store), write, extras, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);

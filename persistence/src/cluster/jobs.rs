@@ -70,7 +70,7 @@ impl Job {
             Self::Commit { write, extras, reply } => {
                 let written = worker.commit(&write, &extras).await;
                 match &written {
-                    Ok(rows) => counters.committed(*rows, write.bytes()),
+                    Ok(rows) => counters.committed(*rows, write.bytes(&extras.records)),
                     Err(_) => Counters::add(&counters.refused, 1),
                 }
                 let _ = reply.send(written.map(drop));

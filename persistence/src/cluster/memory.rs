@@ -266,11 +266,16 @@ impl ClusterStore for MemoryClusterStore {
         let (owned, extras) = (write.clone(), extras.clone());
         self.call(Op::Commit, Some(write), move |inner| {
             inner.owned_by(token)?;
+            let bytes = owned.bytes(&extras.records);
             let rows = inner.stored.apply(&owned, extras)?;
-            counters.committed(rows, owned.bytes());
+            counters.committed(rows, bytes);
             Ok(())
         })
         .await
+    }
+
+    fn keeps_records(&self) -> bool {
+        true
     }
 
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {

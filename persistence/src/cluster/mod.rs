@@ -31,6 +31,7 @@ use async_trait::async_trait;
 use leasehold_model::command::Changes;
 use leasehold_model::history::{Entry, HistoryWrite};
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::records::RecordChanges;
 use leasehold_model::state::{ClusterState, Head, ShardState};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use std::sync::Arc;
@@ -72,7 +73,7 @@ impl Write {
     }
 
     /// About how many bytes of rows it carries, for measuring.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self, records: &RecordChanges) -> u64 {
         const HEAD: usize = 48;
         const SHARD: usize = 48;
         const EXECUTOR: usize = 96;
@@ -83,7 +84,15 @@ impl Write {
         let rows = self.changes.shards.len() * SHARD
             + self.changes.executors.len() * EXECUTOR
             + self.changes.removed.len() * ID;
-        (HEAD + rows + texts) as u64
+        let put = records.put.iter().map(|(key, value)| key.len() + value.len());
+        let records: usize = put.chain(records.delete.iter().map(String::len)).sum();
+        (HEAD + rows + texts + records) as u64
+    }
+
+    /// How many rows it changes, the head included.
+    pub(crate) fn rows(&self, records: &RecordChanges) -> u64 {
+        let changes = &self.changes;
+        (1 + changes.shards.len() + changes.executors.len() + changes.removed.len() + records.len()) as u64
     }
 }
 
@@ -95,6 +104,8 @@ pub struct WriteExtras {
     pub oplog_store: Option<OplogStoreRef>,
     /// Changes of the history. [`ClusterStore::history`] gives it back.
     pub history: HistoryWrite,
+    /// Changes of the records of quotas and gateways. [`ClusterStore::load`] gives them back by [`ClusterState::with_records`].
+    pub records: RecordChanges,
 }
 
 /// What became of a write, or of a question to the store.
@@ -178,6 +189,12 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// As [`ClusterStore::commit`].
     async fn commit_with(&self, write: &Write, _: &WriteExtras) -> Result<(), Error> {
         self.commit(write).await
+    }
+
+    /// Whether [`WriteExtras::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
+    /// to define a quota.
+    fn keeps_records(&self) -> bool {
+        false
     }
 
     /// The next few entries of the history after this revision, oldest first. Empty when there are no more.

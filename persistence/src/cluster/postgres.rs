@@ -128,6 +128,10 @@ impl ClusterStore for PostgresClusterStore {
         self.jobs.commit(write, extras).await
     }
 
+    fn keeps_records(&self) -> bool {
+        true
+    }
+
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
         self.jobs.history(after).await
     }

@@ -131,6 +131,7 @@ pub(super) struct StateReader {
     stored: bool,
     rows: StateRows,
     oplog_store: Option<OplogStoreRef>,
+    records: Vec<(String, String)>,
     executors: usize,
     shards: usize,
 }
@@ -155,7 +156,16 @@ impl StateReader {
         let stored = head.is_some();
         let empty = || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) };
         let rows = StateRows::new(head.unwrap_or_else(empty));
-        Ok(Self { store: store.to_owned(), shard_count, stored, rows, oplog_store, executors: 0, shards: 0 })
+        Ok(Self {
+            store: store.to_owned(),
+            shard_count,
+            stored,
+            rows,
+            oplog_store,
+            records: Vec::new(),
+            executors: 0,
+            shards: 0,
+        })
     }
 
     pub fn executor(&mut self, row: &dyn Columns) -> Result<(), Error> {
@@ -183,6 +193,14 @@ impl StateReader {
         Ok(())
     }
 
+    pub fn record(&mut self, row: &dyn Columns) -> Result<(), Error> {
+        let mut row = Stored { row, place: format!("{}, table records", self.store) };
+        let key = row.text("key", str::parse::<String>)?;
+        row.place = format!("{}, row {key}", row.place);
+        self.records.push((key, row.text("value", str::parse)?));
+        Ok(())
+    }
+
     pub fn finish(self) -> Result<ClusterState, Error> {
         if !self.stored && self.executors + self.shards > 0 {
             return Err(Error::Corrupt {
@@ -190,7 +208,19 @@ impl StateReader {
                 what: format!("no row, beside {} executors and {} shards", self.executors, self.shards),
             });
         }
+        if !self.stored
+            && let Some((key, _)) = self.records.first()
+        {
+            return Err(Error::Corrupt {
+                place: format!("{}, table head", self.store),
+                what: format!("no row, beside record {key}"),
+            });
+        }
         let state = self.rows.finish().map(|state| state.with_oplog_store(self.oplog_store));
-        state.map_err(|broken| Error::Corrupt { place: self.store, what: broken.to_string() })
+        let state = state.map_err(|broken| Error::Corrupt { place: self.store.clone(), what: broken.to_string() })?;
+        state.with_records(self.records).map_err(|damaged| Error::Corrupt {
+            place: format!("{}, table records, row {}", self.store, damaged.key),
+            what: damaged.what,
+        })
     }
 }

@@ -4,6 +4,10 @@ use super::Error;
 use sqlx::SqlStr;
 use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
 
+/// The version of a cluster store that has held a quota. It has no migration: the write of the first quota records it, so that
+/// older managers can use the store until then. The next migration is number 3.
+pub(super) const WITH_QUOTAS: i64 = 2;
+
 /// A store's migrations, each as version, description and SQL. Stores keep a checksum of the SQL: never edit a released one.
 ///
 /// `sqlx::migrate!` does the same, but compiles sqlx, tokio, rustls and SQLite a second time.
@@ -16,7 +20,7 @@ pub(crate) fn migrator(migrations: &[(i64, &'static str, &'static str)]) -> Migr
 
 /// Refuses a store that a newer build wrote: `newest` is the version of its tables.
 pub(super) fn refuse_newer(place: &str, newest: i64, migrations: &Migrator) -> Result<(), Error> {
-    let known = newest_known(migrations);
+    let known = newest_known(migrations).max(WITH_QUOTAS);
     if newest > known {
         return Err(Error::Incompatible(format!(
             "{place} has schema version {newest}, this build knows up to {known}: use a newer build"

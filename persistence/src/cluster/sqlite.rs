@@ -143,6 +143,10 @@ impl ClusterStore for SqliteClusterStore {
         self.jobs().commit(write, extras).await
     }
 
+    fn keeps_records(&self) -> bool {
+        true
+    }
+
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
         self.jobs().history(after).await
     }

@@ -23,6 +23,8 @@ use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use super::records::records_change_only_with_a_write_and_are_loaded_by_the_next_process;
+
 /// Access to one store, empty at first.
 #[async_trait]
 pub trait Fixture: Send + Sync {
@@ -104,7 +106,7 @@ fn register(number: u8) -> Command {
 }
 
 /// Takes the commands to `state`; a refused one is left out. Answers the write and the state after it.
-fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
+pub(super) fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
     let mut draft = Draft::on(state);
     for command in commands {
         let _ = draft.apply(command);
@@ -116,11 +118,11 @@ fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, Clust
     (Write { tag, expected: state.revision, next, changes }, after)
 }
 
-async fn open(fixture: &dyn Fixture) -> Opened {
+pub(super) async fn open(fixture: &dyn Fixture) -> Opened {
     fixture.open().await.expect("the store opens")
 }
 
-async fn load(store: &Arc<dyn ClusterStore>, shards: u32) -> ClusterState {
+pub(super) async fn load(store: &Arc<dyn ClusterStore>, shards: u32) -> ClusterState {
     store.load(&cluster(), count(shards)).await.expect("the store loads")
 }
 

@@ -4,3 +4,4 @@ pub mod blobs;
 pub mod cluster;
 pub mod layers;
 pub mod oplog;
+pub mod records;

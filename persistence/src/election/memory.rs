@@ -353,6 +353,10 @@ impl ClusterStore for Led {
         self.data.commit_with(write, extras).await
     }
 
+    fn keeps_records(&self) -> bool {
+        true
+    }
+
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
         self.data.history(after).await
     }

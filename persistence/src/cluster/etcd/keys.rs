@@ -44,6 +44,34 @@ impl Keys {
         format!("{}{:019}", self.history(), revision.0)
     }
 
+    /// The beginning of every record's key.
+    pub fn records(&self) -> String {
+        self.absolute("records/")
+    }
+
+    pub fn record(&self, key: &str) -> String {
+        self.records() + key
+    }
+
+    /// The beginning of every key of the journal.
+    pub fn journal(&self) -> String {
+        self.absolute("journal/")
+    }
+
+    /// `at` counts from 0.
+    pub fn journal_piece(&self, at: usize, pieces: usize) -> String {
+        format!("{}{:06}-of-{pieces:06}", self.journal(), at + 1)
+    }
+
+    /// One of this cluster's keys without the cluster's prefix.
+    pub fn relative<'a>(&self, key: &'a str) -> &'a str {
+        &key[self.prefix.len()..]
+    }
+
+    pub fn absolute(&self, relative: &str) -> String {
+        format!("{}{relative}", self.prefix)
+    }
+
     /// Two digits, so that they stand in order.
     pub fn chunk(&self, chunk: usize) -> String {
         format!("{}{chunk:02}", self.chunks())

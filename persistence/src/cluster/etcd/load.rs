@@ -10,7 +10,16 @@ use leasehold_model::{ClusterName, Revision, ShardCount, ShardId};
 /// How often a load begins anew when the revision that it reads at is compacted meanwhile.
 const MAX_BEGINNINGS: usize = 8;
 
-type Pairs = Vec<(String, Vec<u8>)>;
+pub(super) type Pairs = Vec<(String, Vec<u8>)>;
+
+/// A range of keys that is read page by page.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Chunks,
+    Executors,
+    Records,
+    Journal,
+}
 
 /// The state, and what the head was then.
 pub(super) async fn load(
@@ -45,8 +54,9 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
                 );
             }
         }
-        let Some(executors) = pages(wire, false, seen.at).await? else { continue };
-        let Some(chunks) = pages(wire, true, seen.at).await? else { continue };
+        let Some(executors) = pages(wire, Kind::Executors, seen.at).await? else { continue };
+        let Some(chunks) = pages(wire, Kind::Chunks, seen.at).await? else { continue };
+        let Some(records) = pages(wire, Kind::Records, seen.at).await? else { continue };
         let Page::Keys(oplog_store, _) = wire.oplog_store(seen.at).await? else { continue };
         let oplog_store = oplog_store.first().map(|(key, value)| decode_oplog_store(key, value)).transpose()?;
         let is_stored = stored.is_some();
@@ -54,10 +64,11 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
             || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) },
             super::values::HeadValue::head,
         );
-        if !is_stored && let Some((key, _)) = executors.iter().chain(&chunks).next() {
+        if !is_stored && let Some((key, _)) = executors.iter().chain(&chunks).chain(&records).next() {
             return Err(corrupt(&wire.keys.head(), format!("there is none, beside {key}")));
         }
-        return Ok((assemble(&wire.keys, head, executors, chunks)?.with_oplog_store(oplog_store), seen));
+        let state = assemble(&wire.keys, head, executors, chunks)?.with_oplog_store(oplog_store);
+        return Ok((with_records(&wire.keys, state, records)?, seen));
     }
     Err(Error::Unavailable(format!("etcd: compacted under {MAX_BEGINNINGS} attempts to read the state")))
 }
@@ -67,11 +78,18 @@ pub(super) fn not_ours() -> Error {
 }
 
 /// Everything of a kind at `revision`; nothing when that is compacted.
-async fn pages(wire: &Wire, chunks: bool, revision: i64) -> Result<Option<Pairs>, Error> {
+pub(super) async fn pages(wire: &Wire, kind: Kind, revision: i64) -> Result<Option<Pairs>, Error> {
     let mut all = Pairs::new();
-    let mut from = if chunks { wire.keys.chunks() } else { wire.keys.executors() };
+    // A chunk is at most 100 KiB, a piece of the journal 16 KiB, an executor or a record about 1 KiB.
+    let (prefix, keys_a_page) = match kind {
+        Kind::Chunks => (wire.keys.chunks(), 16),
+        Kind::Executors => (wire.keys.executors(), 512),
+        Kind::Records => (wire.keys.records(), 1024),
+        Kind::Journal => (wire.keys.journal(), 64),
+    };
+    let mut from = prefix.clone();
     loop {
-        let page = if chunks { wire.chunks(from, revision).await? } else { wire.executors(from, revision).await? };
+        let page = wire.page(&prefix, from, revision, keys_a_page).await?;
         let Page::Keys(keys, more) = page else { return Ok(None) };
         all.extend(keys);
         match all.last() {
@@ -101,6 +119,15 @@ pub(super) fn assemble(keys: &Keys, head: Head, executors: Pairs, chunks: Pairs)
         }
     }
     rows.finish().map_err(|broken| corrupt(&keys.head(), broken))
+}
+
+fn with_records(keys: &Keys, state: ClusterState, stored: Pairs) -> Result<ClusterState, Error> {
+    let prefix = keys.records().len();
+    let mut records = Vec::with_capacity(stored.len());
+    for (key, value) in stored {
+        records.push((key[prefix..].to_owned(), String::from_utf8(value).map_err(|why| corrupt(&key, why))?));
+    }
+    state.with_records(records).map_err(|damaged| corrupt(&keys.record(&damaged.key), damaged.what))
 }
 
 const CHUNK: u32 = 1024;

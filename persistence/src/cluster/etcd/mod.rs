@@ -7,6 +7,7 @@
 
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod journal;
 mod keys;
 mod load;
 mod plan;
@@ -164,7 +165,10 @@ impl EtcdClusterStore {
                 }
                 Sent::Failed(Failure::TooLarge(limit, why)) => {
                     pending.in_doubt = false;
-                    inner.limits = inner.limits.tightened(limit, part).ok_or_else(|| indivisible(limit, &why, part))?;
+                    inner.limits = inner
+                        .limits
+                        .tightened(limit, part)
+                        .ok_or_else(|| Stuck::Over(indivisible(limit, &why, part)))?;
                     let Limits { operations, bytes } = inner.limits;
                     tracing::warn!(
                         flag = limit.flag(),
@@ -172,7 +176,7 @@ impl EtcdClusterStore {
                         bytes,
                         "etcd takes less than its default; writes are split smaller"
                     );
-                    pending.planned.split_smaller(pending.landed, inner.limits);
+                    pending.planned.split_smaller(&self.wire.keys, pending.landed, inner.limits);
                 }
                 Sent::Failed(Failure::Unknown(why)) => return Err(Stuck::Unknown(why)),
                 // The server is done with it, so what is stored now says whether it was stored.
@@ -282,13 +286,12 @@ impl EtcdClusterStore {
         let Some(known) = inner.known.as_ref().filter(|known| known.rows.revision == write.expected) else {
             return Err(Error::Conflict { expected: write.expected, found });
         };
-        let changes = &write.changes;
         inner.pending = Some(Pending {
             tag: write.tag,
             expected: write.expected,
             planned: known.rows.plan(&self.wire.keys, write, extras, inner.limits),
-            rows: (1 + changes.shards.len() + changes.executors.len() + changes.removed.len()) as u64,
-            bytes: write.bytes(),
+            rows: write.rows(&extras.records),
+            bytes: write.bytes(&extras.records),
             landed: 0,
             changed_at: known.changed_at,
             before: known.head.clone(),
@@ -299,12 +302,12 @@ impl EtcdClusterStore {
 }
 
 /// A part that holds one key, and is refused for its size.
-fn indivisible(limit: Limit, why: &str, part: &Part) -> Stuck {
+fn indivisible(limit: Limit, why: &str, part: &Part) -> Error {
     let (keys, bytes) = (part.ops.len() + 1, part.ops.iter().map(plan::Op::bytes).sum::<usize>());
-    Stuck::Over(Error::Incompatible(format!(
+    Error::Incompatible(format!(
         "{why}: a write of {keys} keys and {bytes} bytes cannot be split further; raise etcd's {}",
         limit.flag()
-    )))
+    ))
 }
 
 impl Seen {
@@ -370,9 +373,12 @@ impl ClusterStore for EtcdClusterStore {
                 cluster.as_str()
             )));
         }
+        journal::recover(&self.wire, &mut inner.limits).await?;
         let (state, seen) = load::load(&self.wire, cluster, shard_count).await?;
         self.mark(state.revision, seen.changed_at);
-        inner.known = Some(Known { rows: Rows::of(&state), head: seen.head, changed_at: seen.changed_at });
+        let mut rows = Rows::of(&state);
+        rows.excludes_older_managers = seen.head.as_ref().is_some_and(HeadValue::excludes_older_managers);
+        inner.known = Some(Known { rows, head: seen.head, changed_at: seen.changed_at });
         Ok(state)
     }
 
@@ -410,6 +416,10 @@ impl ClusterStore for EtcdClusterStore {
                 Err(error)
             }
         }
+    }
+
+    fn keeps_records(&self) -> bool {
+        true
     }
 
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {

@@ -1,8 +1,9 @@
 //! The rows as they are stored, and how a change of them becomes transactions.
 //!
 //! A change that is too large for one transaction is split in an order of which every beginning is a sound state (`leasehold_model::rows`).
-//! Shards are stored in chunks: those of one chunk change together.
+//! Shards are stored in chunks: those of one chunk change together. Records have no such order: the `journal` makes them all-or-none.
 
+use super::journal;
 use super::keys::Keys;
 use super::values::{HeadValue, encode, encode_chunk, encode_executor, encode_oplog_store};
 use crate::cluster::{Write, WriteExtras, history};
@@ -11,6 +12,7 @@ use leasehold_model::rows::RowChange;
 use leasehold_model::state::{CHUNK, ClusterState, Executor, Head, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount};
 use std::collections::{BTreeMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The most that a transaction holds.
@@ -51,6 +53,7 @@ pub(super) struct Rows {
     pub cluster: ClusterName,
     pub shard_count: ShardCount,
     pub revision: Revision,
+    pub excludes_older_managers: bool,
     chunks: Vec<Arc<Vec<Shard>>>,
     executors: BTreeMap<ExecutorId, Arc<Executor>>,
 }
@@ -82,6 +85,8 @@ pub(super) struct Planned {
     pub parts: Vec<Part>,
     /// What is stored after the last.
     pub after: Rows,
+    /// Which operations of the only part need a journal if it is split.
+    atomic: Option<Range<usize>>,
 }
 
 impl Rows {
@@ -91,6 +96,7 @@ impl Rows {
             cluster: state.cluster.clone(),
             shard_count: state.shard_count,
             revision: state.revision,
+            excludes_older_managers: false,
             chunks: all.chunks(CHUNK).map(|chunk| Arc::new(chunk.to_vec())).collect(),
             executors: state.executors().map(|(id, row)| (id, Arc::clone(row))).collect(),
         }
@@ -137,6 +143,15 @@ impl Rows {
             // First, so that no executor is stored without the oplog store that it brought.
             ops.insert(0, Op { key: keys.oplog_store(), value: Some(encode_oplog_store(store)) });
         }
+        let records = &extras.records;
+        after.excludes_older_managers |= records.excludes_older_managers;
+        // An older manager would lead from the rows without finishing a journal. While one may follow, rows stay out of it.
+        let atomic_from = if after.excludes_older_managers { 0 } else { ops.len() };
+        ops.extend(
+            records.put.iter().map(|(key, value)| Op { key: keys.record(key), value: Some(value.clone().into()) }),
+        );
+        ops.extend(records.delete.iter().map(|key| Op { key: keys.record(key), value: None }));
+        let atomic = (!records.is_empty()).then_some(atomic_from..ops.len());
         // Last, so that no entry is stored without the change that it tells of.
         for entry in &extras.history.put {
             ops.push(Op { key: keys.history_entry(entry.revision), value: Some(history::encode(entry)) });
@@ -146,13 +161,18 @@ impl Rows {
             (after.cluster, after.shard_count) = (first.cluster.clone(), first.shard_count);
         }
         let head = Head { cluster: after.cluster.clone(), shard_count: after.shard_count, revision: after.revision };
-        let parts = parts_of(ops, limits, 0, &HeadValue::new(&head, write.tag, 0, 0));
-        Planned { parts, after }
+        let mut head = HeadValue::new(&head, write.tag, 0, 0);
+        if after.excludes_older_managers {
+            head.exclude_older_managers();
+        }
+        let mut planned = Planned { parts: vec![Part { ops, head }], after, atomic };
+        planned.split_smaller(keys, 0, limits);
+        planned
     }
 }
 
-/// `ops` in their order, as many to a part as the limits allow; the parts are numbered as those behind the first `landed`.
-fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Vec<Part> {
+/// `ops` in their order, as many to a transaction as the limits allow.
+pub(super) fn groups_of(ops: Vec<Op>, limits: Limits) -> Vec<Vec<Op>> {
     let mut groups = vec![Vec::new()];
     let mut bytes = HEAD_BYTES;
     for op in ops {
@@ -165,6 +185,12 @@ fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Ve
         bytes += op.bytes();
         groups.last_mut().expect("there is one at least").push(op);
     }
+    groups
+}
+
+/// `ops` as parts, numbered as those behind the first `landed`.
+fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Vec<Part> {
+    let groups = groups_of(ops, limits);
     let parts = landed + groups.len();
     let part = |(at, ops)| Part { ops, head: head.at_part(landed + at + 1, parts) };
     groups.into_iter().enumerate().map(part).collect()
@@ -172,12 +198,16 @@ fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Ve
 
 impl Planned {
     /// Splits what is behind the first `landed` parts into smaller ones. What is stored of it keeps its numbers.
-    pub fn split_smaller(&mut self, landed: usize, limits: Limits) {
+    pub fn split_smaller(&mut self, keys: &Keys, landed: usize, limits: Limits) {
         let left = self.parts.split_off(landed);
         let Some(first) = left.first() else { return };
         let head = first.head.clone();
-        let ops = left.into_iter().flat_map(|part| part.ops).collect();
-        self.parts.extend(parts_of(ops, limits, landed, &head));
+        let ops = |parts: Vec<Part>| parts.into_iter().flat_map(|part| part.ops).collect();
+        let mut parts = parts_of(ops(left), limits, landed, &head);
+        if let Some(atomic) = self.atomic.take_if(|_| parts.len() > 1) {
+            parts = parts_of(journal::around(keys, ops(parts), atomic), limits, landed, &head);
+        }
+        self.parts.extend(parts);
     }
 }
 

@@ -131,7 +131,7 @@ fn carry_out(store: &mut Store, (rows, limits): (&Rows, &mut Limits), write: &Wr
     while let Some(part) = planned.parts.get(landed) {
         if let Err(limit) = store.take(part) {
             *limits = limits.tightened(limit, part).expect("a single key is always taken here");
-            planned.split_smaller(landed, *limits);
+            planned.split_smaller(&store.keys, landed, *limits);
             continue;
         }
         landed += 1;

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 
 /// Raised with every change of a value that an older build would misread.
 const SCHEMA: u32 = 1;
+/// The head's schema once the cluster has held a quota. Managers that know no quotas refuse it.
+const HEAD_WITH_QUOTAS: u32 = 2;
 
 /// Fixed bytes as hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,14 @@ impl HeadValue {
             fenced: None,
         };
         Self { fenced: Some(tag.into()), ..before.cloned().unwrap_or_else(nothing) }
+    }
+
+    pub const fn excludes_older_managers(&self) -> bool {
+        self.schema >= HEAD_WITH_QUOTAS
+    }
+
+    pub const fn exclude_older_managers(&mut self) {
+        self.schema = HEAD_WITH_QUOTAS;
     }
 
     pub fn has(&self, tag: u128) -> bool {
@@ -293,7 +303,7 @@ pub(super) fn decode_executor(key: &str, bytes: &[u8]) -> Result<Executor, Error
 /// # Errors
 /// [`Error::Corrupt`], [`Error::Incompatible`].
 pub(super) fn decode_head(key: &str, bytes: &[u8]) -> Result<HeadValue, Error> {
-    let value: HeadValue = decode(key, bytes)?;
+    let value: HeadValue = decode_up_to(HEAD_WITH_QUOTAS, key, bytes)?;
     let sound = value.part <= value.parts && (value.revision == Revision(0)) == value.tag.is_none();
     if sound && value.revision <= Revision::MAX {
         Ok(value)
@@ -306,19 +316,23 @@ pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("maps whose keys are text or numbers")
 }
 
-/// Looks at the schema's number first: of a newer value nothing else is known.
 fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Error> {
+    decode_up_to(SCHEMA, key, bytes)
+}
+
+/// Looks at the schema's number first: of a newer value nothing else is known.
+fn decode_up_to<T: DeserializeOwned>(newest: u32, key: &str, bytes: &[u8]) -> Result<T, Error> {
     #[derive(Deserialize)]
     struct Schema {
         schema: u32,
     }
     let Schema { schema } = serde_json::from_slice(bytes).map_err(|why| corrupt(key, why))?;
-    if schema > SCHEMA {
+    if schema > newest {
         return Err(Error::Incompatible(format!(
-            "{key} has schema {schema}, this build knows schemas up to {SCHEMA}: a newer build wrote it"
+            "{key} has schema {schema}, this build knows schemas up to {newest}: a newer build wrote it"
         )));
     }
-    if schema != SCHEMA {
+    if schema < SCHEMA {
         return Err(corrupt(key, format!("schema {schema} never was")));
     }
     serde_json::from_slice(bytes).map_err(|why| corrupt(key, why))
@@ -385,7 +399,7 @@ mod tests {
 
     #[test]
     fn a_value_of_a_newer_build_is_refused_whatever_else_is_in_it() {
-        for text in [r#"{"schema":2}"#, r#"{"schema":2,"shape":"of things to come"}"#] {
+        for text in [r#"{"schema":3}"#, r#"{"schema":3,"shape":"of things to come"}"#] {
             let refusal = decode_head("/some/key", text.as_bytes()).unwrap_err();
             assert!(matches!(&refusal, Error::Incompatible(why) if why.contains("/some/key")), "{refusal}");
         }

@@ -10,9 +10,6 @@ use leasehold_model::Revision;
 use leasehold_model::history::Entry;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// How many keys a page has. A chunk is at most 100 KiB, an executor 1 KiB.
-const CHUNKS_A_PAGE: i64 = 16;
-const EXECUTORS_A_PAGE: i64 = 512;
 /// The largest answer that is accepted: far above the largest page.
 const MAX_ANSWER: usize = 16 << 20;
 
@@ -187,16 +184,6 @@ impl Wire {
         Ok(if head.unwrap_or(0) >= newest { LeaderCheck::Leads } else { LeaderCheck::Restored })
     }
 
-    /// The chunks from key `from` on, as they were at `revision`.
-    pub async fn chunks(&self, from: String, revision: i64) -> Result<Page, Error> {
-        self.page(&self.keys.chunks(), from, revision, CHUNKS_A_PAGE).await
-    }
-
-    /// The executors from key `from` on, as they were at `revision`.
-    pub async fn executors(&self, from: String, revision: i64) -> Result<Page, Error> {
-        self.page(&self.keys.executors(), from, revision, EXECUTORS_A_PAGE).await
-    }
-
     /// The next entries of the history, as they are now.
     pub async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
         let (prefix, from) = (self.keys.history(), self.keys.history_entry(after.next()));
@@ -211,7 +198,8 @@ impl Wire {
         pairs.into_iter().map(entry).collect()
     }
 
-    async fn page(&self, prefix: &str, from: String, revision: i64, limit: i64) -> Result<Page, Error> {
+    /// The keys under `prefix` from `from` on, as they were at `revision`; 0 is now.
+    pub async fn page(&self, prefix: &str, from: String, revision: i64, limit: i64) -> Result<Page, Error> {
         // Every prefix ends with '/', and '0' is the byte after it.
         let end = format!("{}0", prefix.trim_end_matches('/'));
         let options = GetOptions::new().with_range(end).with_limit(limit).with_revision(revision);
@@ -282,10 +270,10 @@ mod tests {
         let keys = Keys::of(&ClusterName::new("a").unwrap());
         let from = keys.chunks();
         let wire = Wire::new(connection, keys, None);
-        let page = wire.chunks(from.clone(), now - 1).await.unwrap();
+        let page = wire.page(&from, from.clone(), now - 1, 16).await.unwrap();
         assert!(matches!(page, Page::Keys(pairs, false) if pairs[0].1 == b"2"));
         wire.compact(now).await.unwrap();
         wire.compact(now).await.expect("compacted already");
-        assert!(matches!(wire.chunks(from, now - 1).await.unwrap(), Page::Compacted));
+        assert!(matches!(wire.page(&from, from.clone(), now - 1, 16).await.unwrap(), Page::Compacted));
     }
 }

@@ -20,6 +20,7 @@ pub(super) struct Stored {
     executors: BTreeMap<ExecutorId, Arc<Executor>>,
     oplog_store: Option<OplogStoreRef>,
     history: BTreeMap<Revision, Arc<Entry>>,
+    records: BTreeMap<String, String>,
 }
 
 /// The tag of writes by others: no writer of ours mints it.
@@ -40,7 +41,9 @@ impl Stored {
         let executors = self.executors.iter().map(|(id, row)| (*id, Executor::clone(row)));
         ClusterState::from_rows(head.clone(), shards, executors)
             .map(|state| state.with_oplog_store(self.oplog_store.clone()))
-            .map_err(|broken| Error::Corrupt { place: "memory".into(), what: broken.to_string() })
+            .map_err(|broken| Error::Corrupt { place: "memory".into(), what: broken.to_string() })?
+            .with_records(self.records.clone())
+            .map_err(|damaged| Error::Corrupt { place: format!("memory, record {}", damaged.key), what: damaged.what })
     }
 
     pub fn history(&self, after: Revision) -> Vec<Entry> {
@@ -63,12 +66,13 @@ impl Stored {
         for revision in &extras.history.delete {
             self.history.remove(revision);
         }
+        extras.records.apply_to(&mut self.records);
         self.shards.extend(&changes.shards);
         self.executors.extend(changes.executors.iter().map(|(id, row)| (*id, Arc::clone(row))));
         changes.removed.iter().for_each(|id| {
             self.executors.remove(id);
         });
-        Ok((1 + changes.shards.len() + changes.executors.len() + changes.removed.len()) as u64)
+        Ok(write.rows(&extras.records))
     }
 
     /// Somebody else commits, changing nothing but the revision; on an empty store there is nothing to change.

@@ -3,7 +3,7 @@
 use super::error::{Failed, unwritten};
 use super::lock::Title;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write, WriteExtras, history};
+use crate::cluster::{Error, Write, WriteExtras, history, schema};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -19,7 +19,9 @@ pub(super) const REJOIN: &str = "UPDATE head SET writer = $3 WHERE id = $1 AND o
 /// A whole write in one statement, which is one transaction and one round trip. Everything else depends on the row of the
 /// condition: without it nothing is changed. A row that another transaction is changing is waited for, and the
 /// condition is then asked of what that one has left (isolation level "read committed").
-const WRITE: &str = "\
+macro_rules! write_statement {
+    ($more:literal, $more_rows:literal) => {
+        concat!("\
 WITH condition AS ( \
     UPDATE head SET revision = $5, tag = $6, shard_count = coalesce($7, shard_count), \
         oplog_mark = coalesce($24, oplog_mark), oplog_location = coalesce($25, oplog_location) \
@@ -48,8 +50,26 @@ WITH condition AS ( \
     ON CONFLICT (cluster, revision) DO UPDATE SET entry = excluded.entry \
 ), forgotten AS ( \
     DELETE FROM history USING condition WHERE history.cluster = condition.id AND history.revision = ANY($28) \
-) SELECT (SELECT count(*) FROM condition) + (SELECT count(*) FROM removed) + (SELECT count(*) FROM executor) \
-    + (SELECT count(*) FROM shard)";
+)", $more, " SELECT (SELECT count(*) FROM condition) + (SELECT count(*) FROM removed) + (SELECT count(*) FROM executor) \
+    + (SELECT count(*) FROM shard)", $more_rows)
+    };
+}
+
+/// Does not name the table `records`, which a cluster without records lacks.
+const WRITE: &str = write_statement!("", "");
+const WRITE_WITH_RECORDS: &str = write_statement!(
+    ", put AS ( \
+    INSERT INTO records (cluster, key, value) \
+    SELECT condition.id, row.* FROM condition, UNNEST($29::text[], $30::text[]) AS row \
+    ON CONFLICT (cluster, key) DO UPDATE SET value = excluded.value RETURNING 1 \
+), deleted AS ( \
+    DELETE FROM records WHERE cluster = (SELECT id FROM condition) AND key IN (SELECT UNNEST($31::text[])) RETURNING 1 \
+), raised AS ( \
+    INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time) \
+    SELECT $32::bigint, 'quotas', TRUE, ''::bytea, 0 FROM condition WHERE $32 IS NOT NULL ON CONFLICT DO NOTHING \
+)",
+    " + (SELECT count(*) FROM put) + (SELECT count(*) FROM deleted)"
+);
 
 /// Writes, if the store is at the expected revision and `title` with this connection owns it; answers how many rows, 0 if not.
 pub(super) async fn write(
@@ -71,7 +91,8 @@ pub(super) async fn write(
     let flag = |of: fn(&leasehold_model::state::Executor) -> bool| -> Vec<bool> {
         executors.iter().map(|(_, row)| of(row)).collect()
     };
-    let rows = query(WRITE)
+    let records = &extras.records;
+    let mut statement = query(if records.is_empty() { WRITE } else { WRITE_WITH_RECORDS })
         .bind(title.id)
         .bind(title.owner)
         .bind(writer)
@@ -99,22 +120,34 @@ pub(super) async fn write(
         .bind(extras.oplog_store.as_ref().map(OplogStoreRef::location))
         .bind(extras.history.put.iter().map(|entry| signed(entry.revision.0)).collect::<Vec<_>>())
         .bind(extras.history.put.iter().map(|entry| history::encode(entry)).collect::<Vec<_>>())
-        .bind(extras.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>())
-        // To the end of the answer, which comes after the commit; the row alone comes before it.
-        .fetch_all(connection)
-        .await?;
+        .bind(extras.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>());
+    if !records.is_empty() {
+        let (keys, values): (Vec<&str>, Vec<&str>) = records.put.iter().map(|(key, value)| (&**key, &**value)).unzip();
+        let version = records.excludes_older_managers.then_some(schema::WITH_QUOTAS);
+        statement = statement.bind(keys).bind(values).bind(&records.delete).bind(version);
+    }
+    // To the end of the answer, which comes after the commit; the row alone comes before it.
+    let rows = statement.fetch_all(connection).await?;
     let rows: i64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
     Ok(u64::try_from(rows).unwrap_or(0))
 }
 
-/// Adds the table `history` unless it is there. This is no migration: older builds would refuse a newer schema version.
-pub(super) async fn add_history(connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-    // One transaction. The lock keeps the managers of two clusters from creating it at once, and blocks no write.
-    const ADD: &str = "LOCK TABLE _sqlx_migrations IN SHARE UPDATE EXCLUSIVE MODE; \
-        CREATE TABLE IF NOT EXISTS history (cluster INTEGER, revision BIGINT, entry BYTEA NOT NULL, \
-        PRIMARY KEY (cluster, revision))";
-    if query("SELECT 1 WHERE to_regclass('history') IS NOT NULL").fetch_all(&mut *connection).await?.is_empty() {
-        raw_sql(ADD).execute(connection).await?;
+/// A table's name and columns.
+type Table = (&'static str, &'static str);
+
+pub(super) const HISTORY: Table =
+    ("history", "cluster INTEGER, revision BIGINT, entry BYTEA NOT NULL, PRIMARY KEY (cluster, revision)");
+pub(super) const RECORDS: Table =
+    ("records", r#"cluster INTEGER, key TEXT COLLATE "C", value TEXT NOT NULL, PRIMARY KEY (cluster, key)"#);
+
+/// Adds a table unless it is there. This is no migration: older builds would refuse a newer schema version.
+pub(super) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> Result<(), sqlx::Error> {
+    if query("SELECT 1 WHERE to_regclass($1) IS NOT NULL").bind(name).fetch_all(&mut *connection).await?.is_empty() {
+        // One transaction. The lock keeps the managers of two clusters from creating it at once, and blocks no write.
+        let add = format!(
+            "LOCK TABLE _sqlx_migrations IN SHARE UPDATE EXCLUSIVE MODE; CREATE TABLE IF NOT EXISTS {name} ({columns})"
+        );
+        raw_sql(sqlx::AssertSqlSafe(add)).execute(connection).await?;
     }
     Ok(())
 }
@@ -183,6 +216,17 @@ pub(super) async fn read_state(
         state.shard(&row)?;
     }
     drop(rows);
+    // A store that has held a quota must have the table.
+    const HAS_RECORDS: &str =
+        "SELECT 1 WHERE to_regclass('records') IS NOT NULL UNION SELECT 1 FROM _sqlx_migrations WHERE version = $1";
+    let has_records = query(HAS_RECORDS).bind(schema::WITH_QUOTAS).fetch_all(&mut *connection).await;
+    if !has_records.map_err(unreadable("_sqlx_migrations"))?.is_empty() {
+        let mut rows =
+            query("SELECT key, value FROM records WHERE cluster = $1").bind(title.id).fetch(&mut *connection);
+        while let Some(row) = rows.try_next().await.map_err(unreadable("records"))? {
+            state.record(&row)?;
+        }
+    }
     raw_sql("COMMIT").execute(connection).await.map_err(unreadable("head"))?;
     state.finish()
 }

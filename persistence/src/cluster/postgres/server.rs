@@ -112,14 +112,16 @@ impl Server {
             let added = self.bounded(super::columns::add_text(connection, "head", column)).await;
             added.map_err(|failed| self.refused(&failed))?;
         }
-        self.bounded(super::rows::add_history(connection)).await.map_err(|failed| self.refused(&failed))
+        self.bounded(super::rows::add_table(connection, super::rows::HISTORY))
+            .await
+            .map_err(|failed| self.refused(&failed))
     }
 
     async fn migrate(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let newest = self.bounded(newest_version(connection)).await;
         let newest = newest.map_err(|failed| self.refused(&failed))?;
         schema::refuse_newer(&self.place, newest, &MIGRATIONS)?;
-        if newest == schema::newest_known(&MIGRATIONS) {
+        if newest >= schema::newest_known(&MIGRATIONS) {
             return Ok(());
         }
         // Two clusters may begin at once; the lock goes with the transaction.

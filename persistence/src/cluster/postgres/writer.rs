@@ -32,6 +32,8 @@ struct Writer {
     connection: Option<PgConnection>,
     /// Whether the cluster's row knows the connection.
     joined: bool,
+    /// Whether the table `records` is known to exist.
+    has_records: bool,
 }
 
 /// Gives the connection to a task, which ends when every sender of jobs is gone.
@@ -42,7 +44,8 @@ pub(super) fn spawn(
     (lock, counters): (LockHandle, Arc<Counters>),
     mut jobs: mpsc::Receiver<Job>,
 ) {
-    let mut writer = Writer { server, lock, title, writer: 0, connection: Some(connection), joined: false };
+    let mut writer =
+        Writer { server, lock, title, writer: 0, connection: Some(connection), joined: false, has_records: false };
     tokio::spawn(async move {
         while let Some(job) = jobs.recv().await {
             job.done_by(&mut writer, &counters).await;
@@ -159,6 +162,13 @@ impl Worker for Writer {
     async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error> {
         if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.server.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
+        }
+        if !self.has_records && !extras.records.is_empty() {
+            let mut connection = self.connection().await?;
+            let added = self.server.bounded(rows::add_table(&mut connection, rows::RECORDS)).await;
+            self.keep(connection, added)
+                .map_err(|failed| unwritten(&format!("{}, table records", self.server.place), &failed))?;
+            self.has_records = true;
         }
         let mut connection = self.connection().await?;
         let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write, extras)).await;

@@ -2,9 +2,10 @@
 
 use super::error::unwritten;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write, WriteExtras, history};
+use crate::cluster::{Error, Write, WriteExtras, history, schema};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
+use leasehold_model::records::RecordChanges;
 use leasehold_model::state::{ClusterState, Executor, Shard};
 use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount, ShardId};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
@@ -50,6 +51,8 @@ const HEAD: &str = "table head";
 const EXECUTORS: &str = "table executors";
 const SHARDS: &str = "table shards";
 const HISTORY: &str = "table history";
+const RECORDS: &str = "table records";
+const SCHEMA: &str = "schema";
 const COMMIT: &str = "commit";
 
 /// A whole write in one call, since each call goes to another thread and back. Immediate: a transaction that read first would be refused
@@ -97,8 +100,27 @@ fn script(write: &Write, extras: &WriteExtras) -> Script {
     for revision in &extras.history.delete {
         script.next(HISTORY).push("DELETE FROM history WHERE revision = ").push_bind(signed(revision.0));
     }
+    if !extras.records.is_empty() {
+        write_records(&mut script, &extras.records);
+    }
     script.next(COMMIT).push("COMMIT");
     script
+}
+
+/// The table is made with the first record. Lists are bound as JSON, so the statements are the same for any number of records.
+fn write_records(script: &mut Script, records: &RecordChanges) {
+    const CREATE: &str =
+        "CREATE TABLE IF NOT EXISTS records (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID";
+    const PUT: &str = "INSERT OR REPLACE INTO records (key, value) SELECT value ->> 0, value ->> 1 FROM json_each(";
+    const DELETE: &str = "DELETE FROM records WHERE key IN (SELECT list.value FROM json_each(";
+    const VERSION: &str =
+        "INSERT OR IGNORE INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES (";
+    script.next(SCHEMA).push(CREATE);
+    script.next(RECORDS).push(PUT).push_bind(serde_json::json!(records.put).to_string()).push(")");
+    script.next(RECORDS).push(DELETE).push_bind(serde_json::json!(records.delete).to_string()).push(") AS list)");
+    if records.excludes_older_managers {
+        script.next(SCHEMA).push(VERSION).push_bind(schema::WITH_QUOTAS).push(", 'quotas', TRUE, x'', 0)");
+    }
 }
 
 /// Writes everything, the condition first, and commits; answers how many rows. Whoever gets an error rolls back.
@@ -121,7 +143,7 @@ pub(super) async fn write(
                 // What a statement that changes nothing by its kind is said to have affected is the statement's before it.
                 match about.get(done) {
                     Some(&HEAD) if done == 1 => (head, rows) = (result.rows_affected(), result.rows_affected()),
-                    Some(&(EXECUTORS | SHARDS)) => rows += result.rows_affected(),
+                    Some(&(EXECUTORS | SHARDS | RECORDS)) => rows += result.rows_affected(),
                     Some(_) | None => {}
                 }
                 done += 1;
@@ -249,6 +271,16 @@ pub(super) async fn read_state(
         state.executor(&row)?;
     }
     drop(rows);
+    // A store that has held a quota must have the table.
+    const HAS_RECORDS: &str =
+        "SELECT 1 FROM sqlite_schema WHERE name = 'records' UNION SELECT 1 FROM _sqlx_migrations WHERE version = ?";
+    let has_records = query(HAS_RECORDS).bind(schema::WITH_QUOTAS).fetch_all(&mut *connection).await;
+    if !has_records.map_err(unreadable(SCHEMA))?.is_empty() {
+        let mut rows = query("SELECT key, value FROM records").fetch(&mut *connection);
+        while let Some(row) = rows.try_next().await.map_err(unreadable(RECORDS))? {
+            state.record(&row)?;
+        }
+    }
     let mut rows = query("SELECT shard, epoch, state, executor, since FROM shards ORDER BY shard").fetch(connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable(SHARDS))? {
         state.shard(&row)?;

@@ -17,8 +17,13 @@ use std::sync::Arc;
 use std::sync::LazyLock;
 use tokio::sync::mpsc;
 
-static MIGRATIONS: LazyLock<Migrator> =
-    LazyLock::new(|| schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]));
+static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
+    let mut migrator =
+        schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]);
+    // `WITH_QUOTAS` has no migration. `check_file` refuses what is newer.
+    migrator.set_ignore_missing(true);
+    migrator
+});
 
 /// `PRAGMA application_id` of our files; `migrations/cluster` sets it.
 const APPLICATION_ID: i64 = 0x4c53_4863;

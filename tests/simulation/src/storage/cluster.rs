@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Error, Write};
+use leasehold_persistence::cluster::{Error, Write, WriteExtras};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -59,14 +59,26 @@ impl ClusterStore for SimCluster {
     }
 
     async fn commit(&self, write: &Write) -> Result<(), Error> {
-        let (inner, write) = (Arc::clone(&self.inner), write.clone());
+        self.commit_with(write, &WriteExtras::default()).await
+    }
+
+    fn keeps_records(&self) -> bool {
+        true
+    }
+
+    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+        let (inner, write, extras) = (Arc::clone(&self.inner), write.clone(), extras.clone());
         let Connection { storage, host, .. } = self.connection.clone();
         let commit = async move {
             if bugs::is(Around::StaleLoad) {
                 *lock(&storage.previous) = storage.elections.data().peek();
             }
             let torn = storage.torn(&host, &write);
-            let committed = inner.commit(torn.as_ref().unwrap_or(&write)).await;
+            let committed = match &torn {
+                // As on etcd: records come last, and the next leader completes a write that changes quotas.
+                Some(torn) if !extras.records.excludes_older_managers => inner.commit(torn).await,
+                Some(_) | None => inner.commit_with(&write, &extras).await,
+            };
             match &committed {
                 Ok(()) => {
                     let state = storage.elections.data().peek().expect("something was just written");

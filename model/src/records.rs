@@ -1,0 +1,201 @@
+//! Keyed records: the part of the cluster state that quotas and membership keep beside shards and executors.
+//!
+//! A command changes a typed [`Table`] of its draft. The difference from the committed state becomes [`RecordChanges`], which
+//! a store writes in the same compare-and-swap as the rest. Stores see only keys and JSON text.
+//!
+//! The records of one write are stored all or none, however many they are. Once a store holds a record that
+//! [excludes older managers](Record::EXCLUDES_OLDER_MANAGERS), that goes for the whole of a write with records: its executors
+//! and shards too. Until then executors may come and go without their records, because an older manager ignores records.
+
+mod table;
+
+pub use table::Table;
+
+use crate::ids::ExecutorId;
+use crate::state::ClusterState;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::sync::Arc;
+
+/// The value type of a [`Table`]. It is stored as JSON under the key `TABLE/KEY`.
+pub trait Record: Clone + Debug + Eq + Hash + Serialize + DeserializeOwned {
+    /// What names one record.
+    type Key: RecordKey;
+    /// The stored name of the table. It has no `/`.
+    const TABLE: &'static str;
+    /// Whether a manager that knows no records must refuse a store that has held one of these.
+    const EXCLUDES_OLDER_MANAGERS: bool;
+}
+
+/// The key of a record, and its stored form.
+pub trait RecordKey: Clone + Debug + Ord + Hash {
+    /// The stored form. It has no NUL, and in the first half of a pair no `/`.
+    fn to_text(&self) -> String;
+    /// Reads the stored form.
+    fn from_text(text: &str) -> Option<Self>;
+}
+
+impl RecordKey for ExecutorId {
+    fn to_text(&self) -> String {
+        self.to_string()
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+}
+
+impl<A: RecordKey, B: RecordKey> RecordKey for (A, B) {
+    fn to_text(&self) -> String {
+        format!("{}/{}", self.0.to_text(), self.1.to_text())
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        let (first, second) = text.split_once('/')?;
+        Some((A::from_text(first)?, B::from_text(second)?))
+    }
+}
+
+/// What one write changes of the records. No key appears twice.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub struct RecordChanges {
+    /// New and changed records: key and JSON text.
+    pub put: Vec<(String, String)>,
+    /// The keys of deleted records.
+    pub delete: Vec<String>,
+    /// From this write on, a manager that knows no records must refuse the store.
+    pub excludes_older_managers: bool,
+}
+
+impl RecordChanges {
+    /// How many records are put or deleted.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.put.len() + self.delete.len()
+    }
+
+    /// Whether no record changes.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Applies the changes to records that are kept in a map.
+    pub fn apply_to(&self, records: &mut BTreeMap<String, String>) {
+        records.extend(self.put.iter().cloned());
+        for key in &self.delete {
+            records.remove(key);
+        }
+    }
+
+    /// Adds what differs between two versions of a table.
+    ///
+    /// # Panics
+    /// When the record's type has no JSON form.
+    pub fn add<R: Record>(&mut self, before: &Table<R>, after: &Table<R>) {
+        for (key, _, record) in after.changes_since(before) {
+            let key = stored_key::<R>(key);
+            match record {
+                Some(record) => self.put.push((key, serde_json::to_string(record).expect("a record has a JSON form"))),
+                None => self.delete.push(key),
+            }
+            self.excludes_older_managers |= R::EXCLUDES_OLDER_MANAGERS;
+        }
+    }
+}
+
+fn stored_key<R: Record>(key: &R::Key) -> String {
+    format!("{}/{}", R::TABLE, key.to_text())
+}
+
+/// A stored record that cannot be right.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("record {key}: {what}")]
+pub struct DamagedRecord {
+    /// Its stored key.
+    pub key: String,
+    /// What is wrong with it.
+    pub what: String,
+}
+
+impl DamagedRecord {
+    /// Names the record of table `R` at `key`.
+    pub fn at<R: Record>(key: &R::Key, what: impl Into<String>) -> Self {
+        Self { key: stored_key::<R>(key), what: what.into() }
+    }
+}
+
+impl<R: Record> Table<R> {
+    /// Takes this table's records out of `stored`.
+    ///
+    /// # Errors
+    /// The first record whose key or value cannot be read.
+    pub fn load(stored: &mut BTreeMap<String, String>) -> Result<Self, DamagedRecord> {
+        let mut table = Self::default();
+        // `0` is the character after `/`.
+        for (key, value) in stored.extract_if(format!("{}/", R::TABLE)..format!("{}0", R::TABLE), |_, _| true) {
+            let damaged = |what: String| DamagedRecord { key: key.clone(), what };
+            let text = &key[R::TABLE.len() + 1..];
+            // A key in another spelling could never be changed or deleted.
+            let typed = R::Key::from_text(text).filter(|typed| typed.to_text() == text);
+            let typed = typed.ok_or_else(|| damaged("the key is not valid".into()))?;
+            table.insert(typed, serde_json::from_str(&value).map_err(|error| damaged(error.to_string()))?);
+        }
+        Ok(table)
+    }
+}
+
+/// All records of a cluster. A copy shares them.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(crate) struct Records {
+    // Quotas.
+    /// Records of tables that only a newer manager knows. They stay as they are.
+    unknown: Arc<BTreeMap<String, String>>,
+    // Membership.
+}
+
+impl ClusterState {
+    /// The same state with the records that were stored beside its rows: keys and JSON text, in any order.
+    ///
+    /// # Errors
+    /// The first damaged record.
+    pub fn with_records(mut self, stored: impl IntoIterator<Item = (String, String)>) -> Result<Self, DamagedRecord> {
+        let stored: &mut BTreeMap<String, String> = &mut stored.into_iter().collect();
+        // Quotas.
+
+        // Membership.
+
+        self.records.unknown = Arc::new(std::mem::take(stored));
+        Ok(self)
+    }
+
+    /// Every record, as a store keeps it.
+    #[must_use]
+    pub fn stored_records(&self) -> BTreeMap<String, String> {
+        let mut stored = BTreeMap::clone(&self.records.unknown);
+        self.records.changes_since(&Records::default()).apply_to(&mut stored);
+        stored
+    }
+
+    /// What takes the records of `before` to those of this state.
+    #[must_use]
+    pub fn record_changes_since(&self, before: &Self) -> RecordChanges {
+        self.records.changes_since(&before.records)
+    }
+}
+
+impl Records {
+    #[allow(unused_mut, unused_variables, clippy::let_and_return, reason = "no table is listed yet")]
+    fn changes_since(&self, before: &Self) -> RecordChanges {
+        let mut changes = RecordChanges::default();
+        // Quotas.
+
+        // Membership.
+
+        changes
+    }
+}
