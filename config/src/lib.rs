@@ -32,6 +32,7 @@ mod kind;
 mod layers;
 mod leadership;
 mod manager;
+mod membership;
 mod reader;
 mod render;
 mod sections;
@@ -82,6 +83,8 @@ pub trait Configuration: Sized {
 pub struct Loaded<T> {
     /// The values.
     pub config: T,
+    /// `[membership]` of a manager.
+    pub membership: leasehold_model::membership::Settings,
     /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
     pub security: SecuritySettings,
     /// What is allowed and probably not meant; to be logged at start.
@@ -118,6 +121,7 @@ pub fn load_with_security<T: Configuration>(sources: &Sources) -> Result<Loaded<
 fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
+    let membership = membership::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
     let Reader { mut problems, warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
@@ -129,7 +133,7 @@ fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     }
     shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
     shown.extend(config.derived());
-    Ok(Loaded { config, security, warnings, shown })
+    Ok(Loaded { config, membership, security, warnings, shown })
 }
 
 #[cfg(test)]

@@ -111,6 +111,7 @@ pub async fn manage(
         cluster: cluster_name()?,
         shard_count: ShardCount::new(shards)?,
         leader: leader::Settings { lease: lease()?, settle, max_moves: 1024 },
+        membership: Default::default(),
         push_deadline: Duration::from_secs(5),
         store_patience: Duration::from_secs(60),
     };

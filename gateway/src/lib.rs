@@ -2,6 +2,7 @@
 
 pub mod http;
 pub mod lookup;
+mod presence;
 pub mod problem;
 pub mod router;
 #[cfg(test)]

@@ -15,12 +15,12 @@ use leasehold_rpc::api::ManagerApi;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The route of a manager. One that does not lead answers `NOT_LEADER`.
+/// The route of a manager, together with that for presence. One that does not lead answers `NOT_LEADER`.
 pub fn at_manager(manager: impl ManagerApi + Clone) -> axum::Router {
-    routes(move || {
+    crate::presence::at_manager(manager.clone()).merge(routes(move || {
         let manager = manager.clone();
         async move { manager.routing_table().await }
-    })
+    }))
 }
 
 /// The route of a gateway. It answers from the router's table, so also while no manager runs.

@@ -1,6 +1,7 @@
 //! The only ways to change a [`ClusterState`]. A command yields its outcome, or a refusal that leaves no trace.
 
 use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreMark};
+use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
 use crate::planted;
@@ -43,6 +44,8 @@ pub enum Command {
         /// What its claim lacks.
         shards: Vec<ShardId>,
     },
+    /// Changes gateways or tunnel records.
+    Members(Change),
     /// Records the longest lease that may be outstanding (R6).
     SetLeaseLength(ExecutorId, Ttl),
     /// Starts or ends a drain of whoever has this name.
@@ -178,7 +181,8 @@ impl Draft {
         if self.store_keeps_records {
             return Ok(());
         }
-        let accepted = "a cluster store that keeps records, as quotas need; see ClusterStore::keeps_records";
+        let accepted =
+            "a cluster store that keeps records, as quotas and tunnels need; see ClusterStore::keeps_records";
         Err(Refusal::InvalidField(crate::ids::InvalidValue::new("store", "a custom store", accepted)))
     }
 
@@ -226,6 +230,12 @@ impl Draft {
             Command::Reap(ids) => Ok(self.remove(ids, Cause::Reaped)),
             Command::Plan(plan) => self.carry_out(plan),
             Command::ConfirmRelease { executor, applied, shards } => Ok(self.confirm(*executor, *applied, shards)),
+            Command::Members(change) => {
+                if matches!(change, Change::Join(..)) {
+                    self.require_records()?;
+                }
+                self.state.change_members(change, self.next)
+            }
             Command::SetLeaseLength(id, length) => self.amend(*id, |row| row.lease_length = *length),
             Command::SetDraining(name, draining) => {
                 let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;

@@ -2,6 +2,7 @@
 
 use crate::host_report::HostReport;
 use crate::ids::ExecutorId;
+use crate::membership::SecretHash;
 use crate::oplog_store::OplogStoreRef;
 
 /// What an executor may add to its registration. The default adds nothing.
@@ -14,4 +15,6 @@ pub struct RegistrationExtras {
     pub previous_life: Option<ExecutorId>,
     /// What its host cannot serve.
     pub report: HostReport,
+    /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
+    pub tunnel_hash: Option<SecretHash>,
 }

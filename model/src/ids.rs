@@ -98,6 +98,10 @@ uuid_id! {
     /// One period in which a shard-manager process is able to serve.
     ManagerId
 }
+uuid_id! {
+    /// One gateway process; a restarted process has another.
+    GatewayId
+}
 
 /// How many shards a cluster has: `1..=65536`, fixed when a store is first written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -301,6 +305,10 @@ counter! {
 counter! {
     /// Numbers the grants that one manager process gave to one executor; `0` is "none heard yet".
     GrantSeq, "heard_grant"
+}
+counter! {
+    /// Numbers the tunnels of one executor life from 1; each attempt to open one takes the next number.
+    TunnelNumber, "tunnel_number"
 }
 
 macro_rules! text {

@@ -18,6 +18,7 @@
 //! | [`plan`] | who should own what (least movement) |
 //! | [`host_report`] | what a host cannot serve |
 //! | [`follow`] | executors that managers never dial |
+//! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`lease`] | lease arithmetic of both sides |
 //! | [`leader`] | the manager's decisions |
 //! | [`history`] | what moved, why, and how long it was not served |
@@ -46,6 +47,7 @@ pub mod host_report;
 pub mod ids;
 pub mod leader;
 pub mod lease;
+pub mod membership;
 pub mod message;
 pub mod oplog;
 pub mod oplog_store;

@@ -20,6 +20,12 @@ pub enum Bug {
     RoundsUpAnybody,
     /// A write that is stored in parts begins with its removals.
     RemovesFirst,
+    /// A claim of an older tunnel replaces the record of a newer one (G2).
+    AnyClaimWins,
+    /// A clean-up clears the executor's record, whichever tunnel the record names (G11).
+    CleansUpByName,
+    /// Clearing a record that is cleared already dates the departure anew (G5).
+    DatesDepartureTwice,
     /// A host that is unfit is still given shards (E4).
     GivesToUnfit,
     /// A shard is released for the sake of an executor that has refused it (E4).

@@ -156,6 +156,7 @@ pub(crate) struct Records {
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     // Membership.
+    pub(crate) members: crate::membership::Members,
 }
 
 impl ClusterState {
@@ -168,6 +169,7 @@ impl ClusterState {
         // Quotas.
 
         // Membership.
+        self.records.members = crate::membership::Members::load(stored)?;
 
         self.records.unknown = Arc::new(std::mem::take(stored));
         Ok(self)
@@ -189,12 +191,13 @@ impl ClusterState {
 }
 
 impl Records {
-    #[allow(unused_mut, unused_variables, clippy::let_and_return, reason = "no table is listed yet")]
     fn changes_since(&self, before: &Self) -> RecordChanges {
         let mut changes = RecordChanges::default();
         // Quotas.
 
         // Membership.
+        changes.add(&before.members.gateways, &self.members.gateways);
+        changes.add(&before.members.tunnels, &self.members.tunnels);
 
         changes
     }

@@ -1,6 +1,7 @@
 //! What `shard-manager status` shows: the leader's status, the managers, the members of their store, and who is missing.
 
 use crate::ids::{Address, ExecutorName};
+use crate::membership::{GatewayStatus, PresenceReport};
 use crate::message::ClusterStatus;
 use crate::oplog_store::OplogStoreRef;
 use serde::Serialize;
@@ -22,6 +23,10 @@ pub struct ClusterReport {
     pub oplog_store: Option<OplogStoreRef>,
     /// Executors whose lease lapsed lately and whose name has not come back.
     pub missing_executors: Vec<MissingExecutor>,
+    /// The gateways that take tunnels, by address.
+    pub gateways: Vec<GatewayStatus>,
+    /// The executors that use tunnels or did so lately, by name.
+    pub presence: Vec<PresenceReport>,
     /// The managers, the leader first. Empty in local mode.
     pub managers: Vec<ManagerStatus>,
     /// The members of etcd. Empty in local mode.
@@ -35,6 +40,8 @@ impl From<ClusterStatus> for ClusterReport {
             summary: None,
             oplog_store: None,
             missing_executors: Vec::new(),
+            gateways: Vec::new(),
+            presence: Vec::new(),
             managers: Vec::new(),
             store_members: Vec::new(),
         }

@@ -269,7 +269,12 @@ impl ClusterState {
     #[must_use]
     pub fn owner(&self, id: ExecutorId) -> Option<Owner> {
         let executor = self.executor(id)?;
-        Some(Owner { executor: id, name: executor.name.clone(), address: executor.address.clone() })
+        Some(Owner { executor: id, name: executor.name.clone(), address: self.address_of(id, executor).clone() })
+    }
+
+    /// G10: where callers reach the executor with this row. For one with a tunnel, that is its gateway.
+    pub(crate) fn address_of<'a>(&'a self, id: ExecutorId, row: &'a Executor) -> &'a Address {
+        self.members().tunnels.get(&id).and_then(|record| record.address.as_ref()).unwrap_or(&row.address)
     }
 
     /// Checks what must hold of every state by itself.

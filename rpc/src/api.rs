@@ -3,11 +3,13 @@
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -19,6 +21,17 @@ use std::time::Duration;
 
 /// The sets that `FollowShards` brings.
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
+
+/// The tables that `WatchRoutingTable` brings, each with its members.
+pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
+
+pub(crate) fn without_members(tables: BoxStream<'static, Result<Arc<RoutingTable>, CallError>>) -> Routings {
+    tables.map_ok(Routing::from).boxed()
+}
+
+pub(crate) fn no_membership() -> CallError {
+    Refusal::UnknownMethod { what: "gateway membership".to_owned() }.into()
+}
 
 /// The manager, as executors, routers and operators see it.
 #[async_trait]
@@ -77,6 +90,54 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason.
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError>;
+
+    /// `GetRoutingTable` with gateways and tunnel records. The default has none, so a wrapper must forward this method too.
+    ///
+    /// # Errors
+    /// A refusal with its reason.
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.routing_table().await.map(Routing::from)
+    }
+
+    /// `WatchRoutingTable` with gateways and tunnel records. The default has none.
+    ///
+    /// # Errors
+    /// A refusal with its reason.
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        self.watch_routing_table().await.map(without_members)
+    }
+
+    /// `JoinGateway`: committed before it is answered, and safe to repeat.
+    ///
+    /// # Errors
+    /// A refusal with its reason, or an unknown outcome; `UNKNOWN_METHOD` from a manager that knows no tunnels.
+    async fn join_gateway(&self, _: Join) -> Result<Joined, CallError> {
+        Err(no_membership())
+    }
+
+    /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat.
+    ///
+    /// # Errors
+    /// `UNKNOWN_EXECUTOR` if that membership has ended: join again, then claim again. Otherwise as [`ManagerApi::join_gateway`].
+    async fn beat_gateway(&self, _: Beat) -> Result<BeatAnswer, CallError> {
+        Err(no_membership())
+    }
+
+    /// `LeaveGateway`: ends a membership and clears its tunnel records. Succeeds if it has ended already.
+    ///
+    /// # Errors
+    /// As [`ManagerApi::join_gateway`].
+    async fn leave_gateway(&self, _: Member) -> Result<(), CallError> {
+        Err(no_membership())
+    }
+
+    /// `GetPresence`.
+    ///
+    /// # Errors
+    /// A refusal with its reason; `UNKNOWN_METHOD` from a manager that knows no tunnels.
+    async fn presence(&self, _: ExecutorName) -> Result<PresenceReport, CallError> {
+        Err(no_membership())
+    }
 
     /// `GetClusterStatus`.
     ///

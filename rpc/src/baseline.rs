@@ -81,7 +81,7 @@ impl BareClient {
     /// # Errors
     /// The status, as text.
     pub async fn routing_table(&self) -> Result<(), String> {
-        let call = self.0.clone().get_routing_table(wire::GetRoutingTableRequest {}).await;
+        let call = self.0.clone().get_routing_table(wire::GetRoutingTableRequest::default()).await;
         call.map(drop).map_err(|status| status.to_string())
     }
 }

@@ -1,12 +1,13 @@
 //! Clients: the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
 //! unreachable (nothing left this process) or unknown.
 
-use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes};
-use crate::bounds::{MAX_MESSAGE, MEANT};
+use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
+use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::wire::agent_service_client::AgentServiceClient;
 use crate::wire::executor_service_client::ExecutorServiceClient;
 use crate::wire::manager_service_client::ManagerServiceClient;
+use crate::wire::membership_service_client::MembershipServiceClient;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -16,6 +17,7 @@ use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
@@ -58,9 +60,15 @@ fn unusable(invalid: InvalidValue) -> CallError {
     CallError::Unknown(format!("the answer is not usable: {invalid}"))
 }
 
+/// A manager without `MembershipService` has refused the call, and is not to be avoided for that.
+fn no_membership(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_membership()) } else { status }
+}
+
 /// A manager, over the network.
 #[derive(Debug, Clone)]
 pub struct ManagerClient {
+    members: Arc<MembershipServiceClient<Tracked>>,
     client: ManagerServiceClient<Tracked>,
     deadline: Duration,
 }
@@ -70,6 +78,7 @@ impl ManagerClient {
     #[must_use]
     pub fn new(channel: Channel) -> Self {
         Self {
+            members: Arc::new(MembershipServiceClient::new(channel.inner.clone())),
             client: ManagerServiceClient::new(channel.inner).max_decoding_message_size(MAX_MESSAGE),
             deadline: channel.deadline,
         }
@@ -80,6 +89,24 @@ impl ManagerClient {
     pub const fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
+    }
+
+    async fn table(&self, members: bool) -> Result<Routing, CallError> {
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
+        let call = move |request| async move { client.get_routing_table(request).await };
+        let answer = send(wire::GetRoutingTableRequest { members }, self.deadline, call).await?;
+        decode::membership::routing(answer.table).map_err(unusable)
+    }
+
+    async fn tables(&self, members: bool) -> Result<Routings, CallError> {
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
+        let call = move |request| async move { client.watch_routing_table(request).await };
+        let tables = send(wire::WatchRoutingTableRequest { members }, self.deadline, call).await?;
+        let decoded = tables.map(|item| match item {
+            Ok(answer) => decode::membership::routing(answer.table).map_err(unusable),
+            Err(status) => Err(status::call_error(&status, true)),
+        });
+        Ok(decoded.boxed())
     }
 }
 
@@ -128,24 +155,44 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        let mut client = self.client.clone();
-        let message = wire::GetRoutingTableRequest {};
-        let answer =
-            send(message, self.deadline, move |request| async move { client.get_routing_table(request).await }).await?;
-        decode::routing_table(answer.table).map(Arc::new).map_err(unusable)
+        Ok(self.table(false).await?.table)
     }
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        let mut client = self.client.clone();
-        let message = wire::WatchRoutingTableRequest {};
-        let tables =
-            send(message, self.deadline, move |request| async move { client.watch_routing_table(request).await })
-                .await?;
-        let decoded = tables.map(|item| match item {
-            Ok(answer) => decode::routing_table(answer.table).map(Arc::new).map_err(unusable),
-            Err(status) => Err(status::call_error(&status, true)),
-        });
-        Ok(decoded.boxed())
+        Ok(self.tables(false).await?.map(|routing| Ok(routing?.table)).boxed())
+    }
+
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.table(true).await
+    }
+
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        self.tables(true).await
+    }
+
+    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
+        let (mut client, message) = ((*self.members).clone(), encode::membership::join(join));
+        let call = move |request| async move { client.join_gateway(request).await.map_err(no_membership) };
+        decode::membership::joined(send(message, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        let (mut client, message) = ((*self.members).clone(), encode::membership::beat(&beat));
+        let call = move |request| async move { client.beat_gateway(request).await.map_err(no_membership) };
+        decode::membership::beat_answer(send(message, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
+        let (mut client, message) =
+            ((*self.members).clone(), wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) });
+        let call = move |request| async move { client.leave_gateway(request).await.map_err(no_membership) };
+        send(message, self.deadline, call).await.map(drop)
+    }
+
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
+        let (mut client, message) = ((*self.members).clone(), wire::GetPresenceRequest { name: name.into() });
+        let call = move |request| async move { client.get_presence(request).await.map_err(no_membership) };
+        decode::membership::presence_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {

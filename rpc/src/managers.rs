@@ -17,7 +17,7 @@
 //! Nothing is retried that may have been done (R13): another one is asked after a refusal or a connection that did not come about, which prove
 //! that nothing was, and nobody twice in one call. What only reads, or sets what can be set twice, is asked of everybody in turn within one deadline.
 
-use crate::api::{ManagerApi, Pushes};
+use crate::api::{ManagerApi, Pushes, Routings};
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use async_trait::async_trait;
@@ -26,6 +26,7 @@ use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
@@ -408,6 +409,34 @@ impl ManagerApi for Managers {
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
         self.of_all(|manager| async move { manager.watch_routing_table().await }).await
+    }
+
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.of_all(|manager| async move { manager.routing().await }).await
+    }
+
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        self.of_all(|manager| async move { manager.watch_routing().await }).await
+    }
+
+    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
+        let join = &join;
+        self.of_all(|manager| async move { manager.join_gateway(join.clone()).await }).await
+    }
+
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        let beat = &beat;
+        self.of_all(|manager| async move { manager.beat_gateway(beat.clone()).await }).await
+    }
+
+    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
+        let member = &member;
+        self.of_all(|manager| async move { manager.leave_gateway(member.clone()).await }).await
+    }
+
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
+        let name = &name;
+        self.of_all(|manager| async move { manager.presence(name.clone()).await }).await
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {

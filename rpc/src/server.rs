@@ -11,6 +11,7 @@ mod connections;
 mod executor;
 mod health;
 mod manager;
+mod membership;
 mod reflection;
 mod run;
 mod undecodable;

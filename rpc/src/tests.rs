@@ -3,6 +3,7 @@
 mod golden;
 mod hostile;
 mod make;
+mod membership;
 mod other_clients;
 mod properties;
 mod rogue;

@@ -10,7 +10,7 @@ use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::page::MOVES_OF_A_SHARD;
 use crate::router::WITHIN_MOST;
-use crate::serve::manager::{self, ManagerProcess};
+use crate::serve::manager::{self, ManagerProcess, loaded_settings};
 use crate::serve::replica::{self, ReplicaProcess};
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -241,11 +241,11 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
     match &loaded.config.leadership {
-        None => serve_alone(&loaded.config, &security, &mut signals).await,
+        None => serve_alone(&loaded, &security, &mut signals).await,
         Some(leadership) => {
             // etcd may not answer for a while.
             let replica = tokio::select! {
-                replica = ReplicaProcess::start_secured(&loaded.config, leadership, &security) => replica?,
+                replica = ReplicaProcess::start_with(&loaded.config, leadership, &security, loaded_settings(&loaded)) => replica?,
                 signal = signals.recv() => {
                     tracing::info!(%signal, "stopped before it stood for leadership");
                     return Ok(Exit::Fine);
@@ -264,10 +264,14 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
 }
 
 /// Local mode.
-async fn serve_alone(config: &ManagerConfig, security: &Security, signals: &mut Signals) -> Result<Exit, Failure> {
+async fn serve_alone(
+    loaded: &leasehold_config::Loaded<ManagerConfig>,
+    security: &Security,
+    signals: &mut Signals,
+) -> Result<Exit, Failure> {
     // Its store may not answer for a while.
     let manager = tokio::select! {
-        manager = ManagerProcess::start_secured(config, security) => manager?,
+        manager = ManagerProcess::start_with(&loaded.config, security, loaded_settings(loaded)) => manager?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it led");
             return Ok(Exit::Fine);

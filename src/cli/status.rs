@@ -5,6 +5,7 @@ use super::{Exit, Failure, table};
 use crate::serve::replica;
 use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
+use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::message::ExecutorStatus;
 use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, StoreMember, span};
 use leasehold_persistence::election::Roster;
@@ -48,6 +49,12 @@ pub(crate) fn render_status(report: &ClusterReport) -> String {
     if !report.store_members.is_empty() {
         lines.extend([String::new(), render_members(&report.store_members)]);
     }
+    if !report.gateways.is_empty() {
+        lines.extend([String::new(), render_gateways(&report.gateways)]);
+    }
+    if !report.presence.is_empty() {
+        lines.extend([String::new(), render_presence(&report.presence)]);
+    }
     lines.push(String::new());
     lines.push(render_executors(&status.executors));
     if !status.troubles.is_empty() {
@@ -80,6 +87,23 @@ fn render_members(members: &[StoreMember]) -> String {
             MemberState::Unchecked => "unchecked (not in store.url)",
         };
         rows.add_row([member.name.as_deref().unwrap_or("-"), &member.endpoint, state]);
+    }
+    rows.to_string()
+}
+
+fn render_gateways(gateways: &[GatewayStatus]) -> String {
+    let mut rows = table(&["gateway", "tunnels", "lease left", "state"]);
+    for it in gateways {
+        let state = if it.leaving { "leaving" } else { "member" };
+        rows.add_row([it.address.as_str(), &it.tunnels.to_string(), &span(it.lease_remaining_ms), state]);
+    }
+    rows.to_string()
+}
+
+fn render_presence(names: &[PresenceReport]) -> String {
+    let mut rows = table(&["tunnel of", "presence"]);
+    for it in names {
+        rows.add_row([it.name.to_string(), it.presence.to_string()]);
     }
     rows.to_string()
 }

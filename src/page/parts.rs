@@ -104,6 +104,7 @@ fn head(page: &Page, Overview { report, lease_ms, .. }: &Overview) -> Value {
         "troubles": report.status.troubles,
         "missing": report.missing_executors.iter().map(|it| &it.name).collect::<Vec<_>>(),
         "managers": report.managers,
+        "gateways": report.gateways.iter().map(|it| (&it.address, it.tunnels)).collect::<Vec<_>>(),
         "store_members": report.store_members,
         "changes": page.security.has(TokenKind::Admin),
     })

@@ -10,7 +10,7 @@ use leasehold_actors::clock::GranterClock;
 use leasehold_actors::manager::{
     self, ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Surroundings,
 };
-use leasehold_config::{ManagerConfig, StorageUrl};
+use leasehold_config::{Loaded, ManagerConfig, StorageUrl};
 use leasehold_gateway::lookup;
 use leasehold_model::{Address, leader};
 use leasehold_persistence::cluster::{self, ClusterStore, Error as StoreError};
@@ -63,9 +63,15 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
             settle: config.rebalance.settle,
             max_moves: config.rebalance.max_moves_per_pass,
         },
+        membership: Default::default(),
         push_deadline: config.lease.times.attempt_deadline(),
         store_patience: lease.as_duration().max(Duration::from_secs(30)),
     }
+}
+
+/// The settings of the actors, with those that are loaded beside [`ManagerConfig`].
+pub(crate) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
+    manager::Settings { membership: loaded.membership, ..settings(&loaded.config) }
 }
 
 /// What the store said, and the exit code for it.
@@ -127,6 +133,14 @@ impl ManagerProcess {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(config: &ManagerConfig, security: &Security) -> Result<Self, Failure> {
+        Self::start_with(config, security, settings(config)).await
+    }
+
+    pub(crate) async fn start_with(
+        config: &ManagerConfig,
+        security: &Security,
+        settings: manager::Settings,
+    ) -> Result<Self, Failure> {
         configured(config)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
@@ -140,7 +154,7 @@ impl ManagerProcess {
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),
         };
-        let Running { handle, ended } = manager::start(settings(config), store, with).await.map_err(failed)?;
+        let Running { handle, ended } = manager::start(settings, store, with).await.map_err(failed)?;
         let mut servers = Servers::default();
         let not_ready = not_ready(ended.clone());
         let connections = config.limits.connections as usize;
@@ -149,7 +163,7 @@ impl ManagerProcess {
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
         let routes = http::only(
             routes.merge(lookup::at_manager(handle.clone())),
-            "/, /v1/status, /v1/may-restart, /v1/where/KEY, /livez, /readyz and /metrics",
+            "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz and /metrics",
         );
         let server = ManagerServer::new(Arc::new(handle.clone())).limits(limits(&config.limits)).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());

@@ -14,7 +14,7 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Settings, Stage,
     StopElection, Surroundings, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
@@ -129,6 +129,15 @@ impl ReplicaProcess {
         leadership: &Leadership,
         security: &Security,
     ) -> Result<Self, Failure> {
+        Self::start_with(config, leadership, security, settings(config)).await
+    }
+
+    pub(crate) async fn start_with(
+        config: &ManagerConfig,
+        leadership: &Leadership,
+        security: &Security,
+        mut manager: Settings,
+    ) -> Result<Self, Failure> {
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
@@ -144,7 +153,6 @@ impl ReplicaProcess {
         let connection = connect(config, &leadership.etcd, storing).await?;
         let roster = Arc::new(roster(config, leadership)?);
         let mut registry = Registry::default();
-        let mut manager = settings(config);
         // Longer than its own lease no leadership waits for its store.
         manager.store_patience = leadership.lease_ttl;
         // R45: a connection of its own, driven by the election's own thread.
@@ -225,7 +233,8 @@ impl ReplicaProcess {
 }
 
 /// What a 404 suggests.
-const PATHS: &str = "/, /v1/status, /v1/may-restart, /v1/where/KEY, /livez, /readyz, /leaderz and /metrics";
+const PATHS: &str =
+    "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz, /leaderz and /metrics";
 
 /// What `/readyz` goes by, besides who leads.
 #[derive(Default)]

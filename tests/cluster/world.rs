@@ -200,6 +200,7 @@ impl World {
                 settle: self.terms.settle,
                 max_moves: self.terms.max_moves,
             },
+            membership: Default::default(),
             push_deadline: Duration::from_secs(10),
             store_patience: LEASE,
         };

@@ -10,11 +10,12 @@ use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
-use leasehold_rpc::api::{ManagerApi, Pushes};
+use leasehold_rpc::api::{ManagerApi, Pushes, Routings};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -136,6 +137,30 @@ impl ManagerApi for ManagerFront {
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
         self.leadership()?.handle.watch_routing_table().await
+    }
+
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.leadership()?.handle.routing().await
+    }
+
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        self.leadership()?.handle.watch_routing().await
+    }
+
+    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
+        self.leadership()?.handle.join_gateway(join).await
+    }
+
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        self.leadership()?.handle.beat_gateway(beat).await
+    }
+
+    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
+        self.leadership()?.handle.leave_gateway(member).await
+    }
+
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
+        self.leadership()?.handle.presence(name).await
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {

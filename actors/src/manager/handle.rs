@@ -1,6 +1,7 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
 use super::history::SharedHistory;
+use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
 use super::leader::{
     Abandon, AreYouThere, AskOverview, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Stop,
@@ -14,11 +15,13 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::leader::{Overview, Published};
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
-use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes};
+use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio_stream::wrappers::WatchStream;
 
@@ -31,12 +34,16 @@ pub trait ExecutorLinks: Send + Sync + 'static {
 /// The most registrations, departures and operators' calls that may wait at a time; renewals have the rest of the mailbox to themselves (R45).
 pub const MAX_REGISTRATIONS: usize = 4096;
 
+/// The pause after each table sent to a watcher, per tunnel record: 100 ms at 10,000. Many changes then share one table.
+const PAUSE_PER_TUNNEL: Duration = Duration::from_micros(10);
+
 /// Talks to the `Leader`. Cheap to clone; works from any thread.
 #[derive(Clone)]
 pub struct ManagerHandle {
     leader: Addr<Leader>,
     published: watch::Receiver<Arc<Published>>,
     history: SharedHistory,
+    members: MembersReader,
     registrations: Arc<Semaphore>,
 }
 
@@ -45,8 +52,9 @@ impl ManagerHandle {
         leader: Addr<Leader>,
         published: watch::Receiver<Arc<Published>>,
         history: SharedHistory,
+        members: MembersReader,
     ) -> Self {
-        Self { leader, published, history, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
+        Self { leader, published, history, members, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
     }
 
     /// The last committed state, as published.
@@ -155,6 +163,41 @@ impl ManagerApi for ManagerHandle {
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
         Ok(WatchStream::new(self.published.clone()).map(|published| Ok(published.table())).boxed())
+    }
+
+    async fn routing(&self) -> Result<Routing, CallError> {
+        Ok(self.members.routing(&self.published()))
+    }
+
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        let start = (WatchStream::new(self.published.clone()), self.members.clone(), Duration::ZERO);
+        let tables = futures::stream::unfold(start, |(mut states, members, pause)| async move {
+            if pause >= Duration::from_millis(1) {
+                tokio::time::sleep(pause).await;
+            }
+            let routing = members.routing(&*states.next().await?);
+            let pause = PAUSE_PER_TUNNEL * u32::try_from(routing.members.tunnels.len()).unwrap_or(u32::MAX);
+            Some((Ok(routing), (states, members, pause)))
+        });
+        Ok(tables.boxed())
+    }
+
+    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| JoinGateway(join, reply)).await
+    }
+
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        self.ask(|reply| BeatGateway(beat, reply)).await
+    }
+
+    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| LeaveGateway(member, reply)).await
+    }
+
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
+        Ok(self.members.presence(&self.published(), name))
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {

@@ -5,6 +5,8 @@
 //! It does no I/O of its own. It does not limp on: when its core ends the leadership, or when it stops for another
 //! reason, `ended` says so and the process (local mode) exits. A panic here is fail-stop (docs/decisions/0002).
 
+pub(super) mod membership;
+
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
@@ -130,6 +132,7 @@ enum ReplyTo {
     Register(GrantReply),
     Renew(GrantReply),
     Done(DoneReply),
+    Member(membership::Waiter),
 }
 
 /// The actor; see the module.
@@ -145,6 +148,7 @@ pub struct Leader {
     /// One for all of them: each recipient of its own would be three allocations.
     for_sessions: Option<Arc<Recipient<PushAnswered>>>,
     followers: Followers,
+    membership: membership::Membership,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
     published: watch::Sender<Arc<Published>>,
@@ -167,6 +171,7 @@ impl Leader {
         (persistence, history): (Addr<Persistence>, SharedHistory),
         with: super::Surroundings,
     ) -> NewLeader {
+        let membership = membership::Membership::new(settings.membership, &with.clock, state.members());
         let mut takeover = Vec::new();
         let now = with.clock.now();
         let core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
@@ -183,6 +188,7 @@ impl Leader {
             sessions: BTreeMap::new(),
             for_sessions: None,
             followers: Followers::default(),
+            membership,
             replies: HashMap::new(),
             next_request: 0,
             published,
@@ -249,7 +255,10 @@ impl Leader {
                     }
                 }
                 Effect::Arm(at) => self.arm(at, ctx),
-                Effect::Publish(state, changes) => self.publish(state, &changes),
+                Effect::Publish(state, changes) => {
+                    self.observe_members(ctx);
+                    self.publish(state, &changes);
+                }
                 Effect::Note(note) => self.note(&note),
                 Effect::EndLeadership(why) => self.end(LeadershipEnd::Lost(why), ctx),
             }
@@ -269,13 +278,8 @@ impl Leader {
                 self.metrics.renewed(outcome(&answer));
                 let _ = to.send(answer);
             }
-            (Some(ReplyTo::Done(to)), reply) => {
-                let _ = to.send(match reply {
-                    Reply::Done | Reply::Granted(_) => Ok(()),
-                    Reply::Refused(refusal) => Err(refusal.into()),
-                    Reply::Unknown(why) => Err(CallError::Unknown(why)),
-                });
-            }
+            (Some(ReplyTo::Done(to)), reply) => drop(to.send(done(reply))),
+            (Some(ReplyTo::Member(waiter)), reply) => self.answer_member(waiter, done(reply)),
             (None, _) => {}
         }
     }
@@ -427,6 +431,14 @@ fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
     }
 }
 
+fn done(reply: Reply) -> Result<(), CallError> {
+    match reply {
+        Reply::Done | Reply::Granted(..) => Ok(()),
+        Reply::Refused(refusal) => Err(refusal.into()),
+        Reply::Unknown(why) => Err(CallError::Unknown(why)),
+    }
+}
+
 impl Actor for Leader {
     type Context = Context<Self>;
 
@@ -505,6 +517,7 @@ impl Handler<AskOverview> for Leader {
     type Result = MessageResult<AskOverview>;
     fn handle(&mut self, _: AskOverview, _: &mut Self::Context) -> Self::Result {
         let mut overview = self.core.overview(self.clock.now(), self.clock.wall_ms(), &self.history.lock());
+        self.membership.tracker.report(self.clock.now(), overview.state.members(), &mut overview.report);
         if !self.history.is_loaded() {
             overview.report.block_restarts(LOADING);
         }
@@ -525,7 +538,11 @@ impl Handler<Explain> for Leader {
     fn handle(&mut self, Explain(shard): Explain, _: &mut Self::Context) -> Self::Result {
         let accepted = self.core.state().shard_count.numbers();
         let unknown = || Refusal::InvalidField(InvalidValue::new("shard", shard, accepted));
-        self.core.explain(self.clock.now(), shard).ok_or_else(unknown)
+        let (now, members) = (self.clock.now(), self.core.state().members());
+        let mut explanation = self.core.explain(now, shard).ok_or_else(unknown)?;
+        let owner = explanation.owner.as_ref();
+        explanation.because.extend(owner.and_then(|it| self.membership.tracker.explain(now, members, it.executor)));
+        Ok(explanation)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::gate::Gate;
 use super::leader_gauge::LeaderGauge;
+use super::member_metrics::MemberMetrics;
 use super::not_served::NotServed;
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::state::ClusterState;
@@ -42,6 +43,7 @@ struct Metrics {
     executors: Gauge,
     unfit: Gauge,
     refused: Gauge,
+    members: MemberMetrics,
     shards: Family<State, Gauge>,
     renewals: Family<Outcome, Counter>,
     registrations: Family<Outcome, Counter>,
@@ -68,6 +70,7 @@ impl ManagerMetrics {
             executors: Gauge::default(),
             unfit: Gauge::default(),
             refused: Gauge::default(),
+            members: MemberMetrics::register(registry),
             shards: Family::default(),
             renewals: Family::default(),
             registrations: Family::default(),
@@ -148,6 +151,10 @@ impl ManagerMetrics {
 
     pub(super) fn not_served(&self) -> &NotServed {
         &self.0.not_served
+    }
+
+    pub(super) fn members(&self) -> &MemberMetrics {
+        &self.0.members
     }
 
     pub(super) fn mismatch(&self) {

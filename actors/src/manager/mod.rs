@@ -15,6 +15,7 @@ mod handle;
 mod history;
 mod leader;
 mod leader_gauge;
+mod member_metrics;
 mod metrics;
 mod move_log;
 mod not_served;
@@ -55,6 +56,8 @@ pub struct Settings {
     pub shard_count: ShardCount,
     /// The leader's own.
     pub leader: core::Settings,
+    /// For gateways that take tunnels.
+    pub membership: leasehold_model::membership::Settings,
     /// The deadline of a push's attempt.
     pub push_deadline: Duration,
     /// The most a store may take for one write or one confirmation, retries and look-ups included, before the leadership ends.
@@ -106,7 +109,8 @@ pub async fn start(
     let history = persistence.history.clone();
     let persistence = roomy(LEADER_MAILBOX, persistence);
     let (actor, published, ended) = Leader::new(settings, manager, state, (persistence, history.clone()), with);
-    let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published, history);
+    let members = actor.members_reader();
+    let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published, history, members);
     Ok(Running { handle, ended })
 }
 

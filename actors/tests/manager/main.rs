@@ -8,6 +8,7 @@ mod election;
 mod election_faults;
 mod following;
 mod managers;
+mod membership;
 mod own_thread;
 mod standing_still;
 mod store;

@@ -51,7 +51,7 @@ async fn a_registration_alone_waits_for_no_company() {
 }
 
 /// From now on the store takes no write, and says `why`.
-fn refuse_writes(w: &World, why: &'static str) {
+pub fn refuse_writes(w: &World, why: &'static str) {
     w.store.inject_when(move |call| match call.op {
         Op::Commit => vec![Fault::Refuse(why.to_owned())],
         _ => Vec::new(),

@@ -255,6 +255,7 @@ pub fn settings(shards: u32) -> Settings {
             settle: Duration::ZERO,
             max_moves: 10_000,
         },
+        membership: Default::default(),
         push_deadline: Duration::from_secs(10),
         store_patience: LEASE,
     }

@@ -99,6 +99,7 @@ impl Holder {
 
     fn registration_extras(&self) -> RegistrationExtras {
         RegistrationExtras {
+            tunnel_hash: None,
             oplog_store: self.identity.oplog_store.clone(),
             previous_life: self.previous_life,
             report: self.report.clone(),

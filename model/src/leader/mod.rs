@@ -184,6 +184,8 @@ pub enum Event {
     SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].
     Confirmed(Confirmation),
+    /// Gateways or tunnel records are to be changed.
+    ChangeMembers(RequestId, Vec<crate::membership::Change>),
     /// A commit ended.
     CommitEnded {
         /// Which.
@@ -371,6 +373,9 @@ impl Leader {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
+            Event::ChangeMembers(request, changes) => {
+                self.commit(Purpose::Answer(request), changes.into_iter().map(Command::Members).collect(), out);
+            }
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Timer => self.on_timer(now, out),
@@ -381,6 +386,7 @@ impl Leader {
     fn decline(event: Event, out: &mut Vec<Effect>) {
         match event {
             Event::Register { request, .. }
+            | Event::ChangeMembers(request, _)
             | Event::Renew { request, .. }
             | Event::Deregister { request, .. }
             | Event::SetOplogStore(request, _)

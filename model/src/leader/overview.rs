@@ -80,6 +80,8 @@ impl Leader {
             format!("has been silent for {}", span(millis(now.since(record.heard_at.unwrap_or(self.began)))))
         } else if executor.condition.oplog_failing_ms > 0 {
             format!("has been unable to write for {}", span(executor.condition.oplog_failing_ms))
+        } else if self.state.lacks_tunnel(executor.id) {
+            "has no tunnel".to_owned()
         } else if record.is_found() == Some(false) {
             format!("does not answer at {}", executor.address)
         } else {
@@ -159,6 +161,7 @@ fn losers(command: &Command) -> Vec<ExecutorId> {
         Command::SetOplogStore(_)
         | Command::Deregister(_)
         | Command::ConfirmRelease { .. }
+        | Command::Members(_)
         | Command::SetLeaseLength(..)
         | Command::SetDraining(..)
         | Command::RaiseEpoch { .. } => Vec::new(),

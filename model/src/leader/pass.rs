@@ -182,7 +182,7 @@ impl Leader {
     }
 
     /// Executors that may keep what they have and are given nothing: silent, lagging or unheard (case 9), or not at their address, where others
-    /// are: their callers would not find them.
+    /// are: their callers would not find them. The same goes for those that need a tunnel and have none.
     fn limits(&mut self, now: Tick) -> Limits {
         let lag_after = self.settings.lag_after();
         let half = self.settings.lease.as_duration() / 2;
@@ -193,7 +193,7 @@ impl Leader {
             let lagging = standing.lags(now, lag_after);
             let unheard = standing.unheard.is_some_and(|(_, given)| now.since(given) > half);
             let missing = some_are_found && standing.is_found() == Some(false);
-            standing.kept_only = silent || lagging || unheard || missing;
+            standing.kept_only = silent || lagging || unheard || missing || self.state.lacks_tunnel(*id);
             if standing.kept_only {
                 keep_only.insert(*id);
             }

@@ -3,7 +3,8 @@
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::Command;
 use crate::extras::RegistrationExtras;
-use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash};
+use crate::ids::{ExecutorId, GrantSeq, InvalidValue, LeaseKeyHash};
+use crate::membership::Change;
 use crate::message::Registration;
 use crate::planted;
 use crate::refusal::{Mismatch, Refusal};
@@ -29,6 +30,10 @@ impl Leader {
         }
         if registration.hash_scheme != HASH_SCHEME {
             return differs(Mismatch::HashScheme, HASH_SCHEME.to_owned(), registration.hash_scheme.clone());
+        }
+        if extras.tunnel_hash.is_some() && !registration.executor.is_follower() {
+            let accepted = "the id of a follower, because no set is pushed through a tunnel";
+            return Err(Refusal::InvalidField(InvalidValue::new("executor_id", registration.executor, accepted)));
         }
         match registration.shard_count {
             Some(other) if other != count => differs(Mismatch::ShardCount, count.to_string(), other.to_string()),
@@ -65,6 +70,12 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         if self.state.executor(id).is_some() {
+            // A leader may have died between storing the executor and storing its tunnel record.
+            if let Some(command) =
+                await_tunnel(id, &row, &extras).filter(|_| !self.state.members().tunnels.contains_key(&id))
+            {
+                return self.commit(Purpose::Register(request, id, row.name, extras.report), vec![command], out);
+            }
             return self.register_again(request, id, row.key_hash, out);
         }
         match self.predecessor(id, &row) {
@@ -160,10 +171,17 @@ impl Leader {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         }
         let name = executor.name.clone();
+        let tunnel = await_tunnel(id, &executor, &extras);
         let mut command = Command::Register { id, executor, replaces };
         if let Some(store) = extras.oplog_store {
             command = Command::WithOplogStore(store, Box::new(command));
         }
-        self.commit(Purpose::Register(request, id, name, extras.report), vec![command], out);
+        let commands = std::iter::once(command).chain(tunnel).collect();
+        self.commit(Purpose::Register(request, id, name, extras.report), commands, out);
     }
+}
+
+/// G13: the command that stores the hash of a registration's tunnel secret, if it has one.
+fn await_tunnel(executor: ExecutorId, row: &Executor, extras: &RegistrationExtras) -> Option<Command> {
+    Some(Command::Members(Change::AwaitTunnel { executor, key_hash: row.key_hash, secret_hash: extras.tunnel_hash? }))
 }

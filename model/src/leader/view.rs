@@ -143,7 +143,7 @@ impl Leader {
         ExecutorStatus {
             id,
             name: row.name.clone(),
-            address: row.address.clone(),
+            address: self.state.address_of(id, row).clone(),
             zone: row.zone.clone(),
             weight: row.weight,
             owned: standing.map_or(0, |standing| count(standing.set.len())),
@@ -231,6 +231,14 @@ impl Leader {
                 troubles.push((Severity::Wedged, told));
             }
         }
+        for ExecutorStatus { name, .. } in
+            executors.iter().filter(|it| !it.superseded && self.state.lacks_tunnel(it.id))
+        {
+            let told = format!(
+                "{name} has no tunnel and is given no new shards: check that it reaches a gateway, or drain it"
+            );
+            troubles.push((Severity::NotFound, told));
+        }
         troubles.extend(self.reported_troubles().into_iter().map(|told| (Severity::Reported, told)));
         troubles.sort_by_key(|(severity, _)| *severity);
         troubles.into_iter().map(|(_, told)| told).collect()
@@ -273,6 +281,10 @@ impl Leader {
         }
         if self.refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
             return "every executor that could take it has refused it".to_owned();
+        }
+        let mut takers = takers.filter(|(id, _)| !self.state.lacks_tunnel(*id)).peekable();
+        if takers.peek().is_none() {
+            return "no executor that could take it has a tunnel".to_owned();
         }
         if takers.all(|(id, _)| self.standings.get(&id).is_none_or(|standing| standing.kept_only)) {
             return "every executor that could take it is silent or lagging".to_owned();

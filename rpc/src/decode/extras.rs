@@ -1,6 +1,6 @@
 //! The optional parts of a registration and of a status.
 
-use super::{Decoded, Path, at_most, millis};
+use super::{Decoded, Path, at_most, membership, millis};
 use crate::bounds::MAX_LIST;
 use crate::wire;
 use leasehold_model::extras::RegistrationExtras;
@@ -16,6 +16,7 @@ use std::mem::take;
 pub(crate) fn registration_with(mut wire: wire::RegisterRequest) -> Decoded<(Registration, RegistrationExtras)> {
     let mut extras = RegistrationExtras::default();
     extras.oplog_store = wire.oplog_store.as_ref().map(oplog_store).transpose()?;
+    extras.tunnel_hash = wire.tunnel_hash.as_deref().map(|hash| membership::hash("tunnel_hash", hash)).transpose()?;
     let previous = wire.previous_executor_id.as_deref();
     extras.previous_life = previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?;
     extras.report = super::host_report(wire.report.take())?;
@@ -30,6 +31,8 @@ fn oplog_store(wire: &wire::OplogStore) -> Decoded<OplogStoreRef> {
 pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<ClusterReport> {
     let store = wire.oplog_store.as_ref().map(oplog_store).transpose()?;
     let missing = list("missing_executors", take(&mut wire.missing_executors), missing)?;
+    let gateways = list("gateways", take(&mut wire.gateways), membership::gateway_status)?;
+    let presence = list("presence", take(&mut wire.presence), membership::presence)?;
     let managers = list("managers", take(&mut wire.managers), manager)?;
     let members = list("store_members", take(&mut wire.store_members), |wire| Ok(member(wire)))?;
     let summary = wire.summary.take().map(summary);
@@ -37,6 +40,8 @@ pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<Cluste
     report.summary = summary;
     report.oplog_store = store;
     report.missing_executors = missing;
+    report.gateways = gateways;
+    report.presence = presence;
     report.managers = managers;
     report.store_members = members;
     Ok(report)

@@ -7,6 +7,7 @@ mod extras;
 mod follow;
 mod history;
 mod lease;
+pub(crate) mod membership;
 
 pub(crate) use agent::{
     agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,

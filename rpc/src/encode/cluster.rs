@@ -24,6 +24,7 @@ pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> 
         owners: table.owners.iter().map(owner).collect(),
         routes,
         epochs,
+        members: None,
     })
 }
 

@@ -12,6 +12,7 @@ use leasehold_model::report::{
 pub(crate) fn registration_with(registration: Registration, extras: &RegistrationExtras) -> wire::RegisterRequest {
     wire::RegisterRequest {
         oplog_store: extras.oplog_store.as_ref().map(oplog_store),
+        tunnel_hash: extras.tunnel_hash.map(|hash| hash.0.to_vec()),
         previous_executor_id: extras.previous_life.map(|id| id.as_bytes().to_vec()),
         report: super::host_report(extras.report.clone()),
         ..super::registration(registration)
@@ -27,6 +28,8 @@ pub(crate) fn report(report: ClusterReport) -> wire::GetClusterStatusResponse {
     wire::GetClusterStatusResponse {
         oplog_store: report.oplog_store.as_ref().map(oplog_store),
         missing_executors: report.missing_executors.into_iter().map(missing).collect(),
+        gateways: report.gateways.into_iter().map(super::membership::gateway_status).collect(),
+        presence: report.presence.into_iter().map(super::membership::presence).collect(),
         managers: report.managers.into_iter().map(manager).collect(),
         store_members: report.store_members.into_iter().map(member).collect(),
         summary: report.summary.map(summary),

@@ -45,7 +45,7 @@ impl Rule {
                 Role::Gateway => Self::Caller,
                 Role::Manager | Role::Executor => Self::Member,
             },
-            "/v1/where/{*key}" | "/v1/where/" => match role {
+            "/v1/where/{*key}" | "/v1/where/" | "/v1/presence/{name}" => match role {
                 Role::Gateway => Self::Caller,
                 Role::Manager | Role::Executor => Self::Reader,
             },
@@ -53,10 +53,14 @@ impl Rule {
             "/leasehold.v1.ManagerService/Register"
             | "/leasehold.v1.ManagerService/GetRoutingTable"
             | "/leasehold.v1.ManagerService/WatchRoutingTable"
+            | "/leasehold.v1.MembershipService/JoinGateway"
+            | "/leasehold.v1.MembershipService/BeatGateway"
+            | "/leasehold.v1.MembershipService/LeaveGateway"
             | "/leasehold.v1.ExecutorService/Inspect"
             | "/leasehold.v1.ExecutorService/ListAgents"
             | "/leasehold.v1.SecurityService/GetSecurityStatus" => Self::Member,
             "/leasehold.v1.ManagerService/GetClusterStatus"
+            | "/leasehold.v1.MembershipService/GetPresence"
             | "/leasehold.v1.ManagerService/ExplainShard"
             | "/leasehold.v1.ManagerService/GetHistory"
             | "/"

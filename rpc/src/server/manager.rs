@@ -3,13 +3,16 @@
 use super::access::Requester;
 use super::admission::{Bound, Slot};
 use super::run::{Common, answered, common, sized};
-use crate::api::ManagerApi;
+use crate::api::{ManagerApi, without_members};
+use crate::bounds::MAX_TABLE;
 use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
+use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::{decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::StoreMark;
+use leasehold_model::membership::Routing;
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -26,7 +29,7 @@ impl ManagerServer {
     /// Serves `api`.
     #[must_use]
     pub fn new(api: Arc<dyn ManagerApi>) -> Self {
-        Self { common: Common::new(&["leasehold.v1.ManagerService"]), api }
+        Self { common: Common::new(&["leasehold.v1.ManagerService", "leasehold.v1.MembershipService"]), api }
     }
 
     fn routes(self) -> Routes {
@@ -40,7 +43,11 @@ impl ManagerServer {
             followers: Bound::new("followers at once", limits.connections),
             common: self.common,
         };
-        Routes::new(sized!(ManagerServiceServer::new(handlers)))
+        let beats = Bound::new("beats at once", limits.renewals);
+        let members =
+            super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };
+        Routes::new(sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE))
+            .add_service(sized!(MembershipServiceServer::new(members)))
     }
 }
 
@@ -115,24 +122,32 @@ impl ManagerService for Handlers {
 
     async fn get_routing_table(
         &self,
-        _: Request<wire::GetRoutingTableRequest>,
+        request: Request<wire::GetRoutingTableRequest>,
     ) -> Result<Response<wire::GetRoutingTableResponse>, Status> {
         let _slot = self.call()?;
-        let outcome = self.api.routing_table().await;
-        answered(outcome, |table| wire::GetRoutingTableResponse { table: encode::routing_table(&table) })
+        let outcome = if request.get_ref().members {
+            self.api.routing().await
+        } else {
+            self.api.routing_table().await.map(Routing::from)
+        };
+        answered(outcome, |table| wire::GetRoutingTableResponse { table: encode::membership::routing(&table) })
     }
 
     async fn watch_routing_table(
         &self,
-        _: Request<wire::WatchRoutingTableRequest>,
+        request: Request<wire::WatchRoutingTableRequest>,
     ) -> Result<Response<Self::WatchRoutingTableStream>, Status> {
         let slot = self.watches.take().map_err(|refusal| refused(&refusal))?;
-        let tables = self.api.watch_routing_table().await.map_err(|error| status(&error))?;
-        let answers = tables.map(move |table| {
+        let tables = if request.get_ref().members {
+            self.api.watch_routing().await
+        } else {
+            self.api.watch_routing_table().await.map(without_members)
+        };
+        let answers = tables.map_err(|error| status(&error))?.map(move |table| {
             // The place is given back when the stream is dropped.
             let _held = &slot;
             match table {
-                Ok(table) => Ok(wire::WatchRoutingTableResponse { table: encode::routing_table(&table) }),
+                Ok(table) => Ok(wire::WatchRoutingTableResponse { table: encode::membership::routing(&table) }),
                 Err(error) => Err(status(&error)),
             }
         });

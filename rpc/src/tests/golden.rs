@@ -1,6 +1,6 @@
 //! Golden bytes: what this release writes, and that it still reads what an earlier one wrote.
 
-use super::samples;
+use super::{membership, samples};
 use crate::{decode, encode, fuzzing, wire};
 use prost::Message;
 use std::fmt::Write as _;
@@ -35,6 +35,8 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("GetRoutingTableResponse", wire::GetRoutingTableResponse { table: table() }.encode_to_vec()),
         ("WatchRoutingTableResponse", wire::WatchRoutingTableResponse { table: table() }.encode_to_vec()),
         ("GetClusterStatusResponse", encode::status(samples::status()).encode_to_vec()),
+        ("JoinGatewayRequest", encode::membership::join(membership::join()).encode_to_vec()),
+        ("BeatGatewayRequest", encode::membership::beat(&membership::beat()).encode_to_vec()),
         ("ExplainShardRequest", encode::shard(samples::explanation().shard).encode_to_vec()),
         ("ExplainShardResponse", encode::explanation(samples::explanation()).encode_to_vec()),
         ("SetDrainingRequest", encode::draining(draining, true).encode_to_vec()),
@@ -85,6 +87,8 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         GetRoutingTableResponse, w => decode::routing_table(w.table), samples::table();
         WatchRoutingTableResponse, w => decode::routing_table(w.table), samples::table();
         GetClusterStatusResponse, w => decode::status(w), samples::status();
+        JoinGatewayRequest, w => decode::membership::join(w), membership::join();
+        BeatGatewayRequest, w => decode::membership::beat(w), membership::beat();
         ExplainShardRequest, w => decode::shard(w), samples::explanation().shard;
         ExplainShardResponse, w => decode::explanation(w), samples::explanation();
         SetDrainingRequest, w => decode::draining(w), (samples::owner().name, true);

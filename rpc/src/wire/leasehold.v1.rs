@@ -67,6 +67,786 @@ pub struct Owner {
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinGatewayRequest {
+    /// The cluster it means to join; absent if it was not configured with one.
+    #[prost(string, optional, tag = "1")]
+    pub cluster: ::core::option::Option<::prost::alloc::string::String>,
+    /// This process.
+    #[prost(bytes = "vec", tag = "2")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    /// Where routers and other gateways dial it: host:port.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// Authenticates its later calls.
+    #[prost(bytes = "vec", tag = "4")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    /// Hash of the credential that it shows to other gateways.
+    #[prost(bytes = "vec", tag = "5")]
+    pub peer_hash: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinGatewayResponse {
+    /// Names this membership: the revision that began it.
+    #[prost(uint64, tag = "1")]
+    pub membership: u64,
+    /// How often to beat: 1 to 86400000.
+    #[prost(uint64, tag = "2")]
+    pub heartbeat_ms: u64,
+}
+/// Who beats or leaves: as in JoinGateway.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayMember {
+    #[prost(bytes = "vec", tag = "1")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub membership: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+}
+/// A claim of a tunnel, or its clean-up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TunnelNotice {
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    /// The executor's number for the tunnel: 1 to 2^63-1.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The secret that the tunnel showed.
+    #[prost(bytes = "vec", tag = "3")]
+    pub secret: ::prost::alloc::vec::Vec<u8>,
+    /// True for a clean-up.
+    #[prost(bool, tag = "4")]
+    pub ended: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BeatGatewayRequest {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<GatewayMember>,
+    /// It is stopping and takes no new tunnels.
+    #[prost(bool, tag = "2")]
+    pub leaving: bool,
+    /// At most 1024.
+    #[prost(message, repeated, tag = "3")]
+    pub notices: ::prost::alloc::vec::Vec<TunnelNotice>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeatGatewayResponse {
+    /// Executors whose notices were not heeded: there is no record with that secret.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub unknown: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Tables of this revision or later show what was heeded.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// How often to beat: 1 to 86400000.
+    #[prost(uint64, tag = "3")]
+    pub heartbeat_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveGatewayRequest {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<GatewayMember>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveGatewayResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPresenceRequest {
+    /// An executor's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPresenceResponse {
+    #[prost(message, optional, tag = "1")]
+    pub presence: ::core::option::Option<Presence>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Presence {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The life that the answer is about.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub executor_id: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(enumeration = "PresenceState", tag = "3")]
+    pub state: i32,
+    /// If present: the gateway, and its address.
+    #[prost(bytes = "vec", tag = "4")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "5")]
+    pub by: ::prost::alloc::string::String,
+    /// If reconnecting or gone: since when, and for how long.
+    #[prost(int64, tag = "6")]
+    pub since_ms: i64,
+    #[prost(uint64, tag = "7")]
+    pub for_ms: u64,
+}
+/// What travels beside a routing table.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Members {
+    #[prost(message, repeated, tag = "1")]
+    pub gateways: ::prost::alloc::vec::Vec<Gateway>,
+    #[prost(message, repeated, tag = "2")]
+    pub tunnels: ::prost::alloc::vec::Vec<TunnelRecord>,
+    /// How long an executor without a tunnel counts as reconnecting.
+    #[prost(uint64, tag = "3")]
+    pub reconnect_grace_ms: u64,
+    /// When this was sent.
+    #[prost(int64, tag = "4")]
+    pub sent_at_ms: i64,
+}
+/// A gateway that is a member: as in JoinGateway.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gateway {
+    #[prost(bytes = "vec", tag = "1")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub membership: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    pub key_hash: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    pub peer_hash: ::prost::alloc::vec::Vec<u8>,
+    /// The longest liveness that it has been given: 1 to 86400000.
+    #[prost(uint64, tag = "6")]
+    pub liveness_ms: u64,
+    #[prost(bool, tag = "7")]
+    pub leaving: bool,
+}
+/// Where the newest tunnel of one executor life is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TunnelRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub secret_hash: ::prost::alloc::vec::Vec<u8>,
+    /// The highest tunnel number heard of; 0 before the first.
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+    /// The address of the gateway that claimed last.
+    #[prost(string, optional, tag = "5")]
+    pub address: ::core::option::Option<::prost::alloc::string::String>,
+    /// Absent before the first tunnel.
+    #[prost(oneof = "tunnel_record::State", tags = "6, 7, 8")]
+    pub state: ::core::option::Option<tunnel_record::State>,
+}
+/// Nested message and enum types in `TunnelRecord`.
+pub mod tunnel_record {
+    /// Absent before the first tunnel.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum State {
+        /// This gateway holds it.
+        #[prost(bytes, tag = "6")]
+        GatewayId(::prost::alloc::vec::Vec<u8>),
+        /// It ended at this date.
+        #[prost(int64, tag = "7")]
+        EndedAtMs(i64),
+        /// Its gateway was removed, and was last heard at this date.
+        #[prost(int64, tag = "8")]
+        ClearedAtMs(i64),
+    }
+}
+/// One gateway as the leader sees it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayStatus {
+    #[prost(bytes = "vec", tag = "1")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// How many executors it holds the newest tunnel of.
+    #[prost(uint32, tag = "3")]
+    pub tunnels: u32,
+    /// Until it is reaped, unless it beats: at most 2^63-1.
+    #[prost(uint64, tag = "4")]
+    pub lease_remaining_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub leaving: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PresenceState {
+    /// Unknown: no tunnel is on record.
+    Unspecified = 0,
+    Present = 1,
+    Reconnecting = 2,
+    Gone = 3,
+}
+impl PresenceState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PRESENCE_STATE_UNSPECIFIED",
+            Self::Present => "PRESENCE_STATE_PRESENT",
+            Self::Reconnecting => "PRESENCE_STATE_RECONNECTING",
+            Self::Gone => "PRESENCE_STATE_GONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PRESENCE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PRESENCE_STATE_PRESENT" => Some(Self::Present),
+            "PRESENCE_STATE_RECONNECTING" => Some(Self::Reconnecting),
+            "PRESENCE_STATE_GONE" => Some(Self::Gone),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod membership_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by managers. Every call is safe to repeat.
+    #[derive(Debug, Clone)]
+    pub struct MembershipServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl MembershipServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> MembershipServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MembershipServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MembershipServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Committed before it is answered. A gateway that is a member already gets its present membership.
+        pub async fn join_gateway(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinGatewayResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/JoinGateway",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.MembershipService", "JoinGateway"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Renews a membership and commits its notices. UNKNOWN_EXECUTOR: the membership has ended; join again, then claim again.
+        pub async fn beat_gateway(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BeatGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeatGatewayResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/BeatGateway",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.MembershipService", "BeatGateway"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a membership and clears its tunnel records.
+        pub async fn leave_gateway(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeaveGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LeaveGatewayResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/LeaveGateway",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.MembershipService", "LeaveGateway"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Whether an executor has a tunnel.
+        pub async fn get_presence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPresenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPresenceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/GetPresence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.MembershipService", "GetPresence"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod membership_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MembershipServiceServer.
+    #[async_trait]
+    pub trait MembershipService: std::marker::Send + std::marker::Sync + 'static {
+        /// Committed before it is answered. A gateway that is a member already gets its present membership.
+        async fn join_gateway(
+            &self,
+            request: tonic::Request<super::JoinGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::JoinGatewayResponse>,
+            tonic::Status,
+        >;
+        /// Renews a membership and commits its notices. UNKNOWN_EXECUTOR: the membership has ended; join again, then claim again.
+        async fn beat_gateway(
+            &self,
+            request: tonic::Request<super::BeatGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeatGatewayResponse>,
+            tonic::Status,
+        >;
+        /// Ends a membership and clears its tunnel records.
+        async fn leave_gateway(
+            &self,
+            request: tonic::Request<super::LeaveGatewayRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LeaveGatewayResponse>,
+            tonic::Status,
+        >;
+        /// Whether an executor has a tunnel.
+        async fn get_presence(
+            &self,
+            request: tonic::Request<super::GetPresenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPresenceResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Served by managers. Every call is safe to repeat.
+    #[derive(Debug)]
+    pub struct MembershipServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MembershipServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MembershipServiceServer<T>
+    where
+        T: MembershipService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/leasehold.v1.MembershipService/JoinGateway" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinGatewaySvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::JoinGatewayRequest>
+                    for JoinGatewaySvc<T> {
+                        type Response = super::JoinGatewayResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinGatewayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::join_gateway(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinGatewaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.MembershipService/BeatGateway" => {
+                    #[allow(non_camel_case_types)]
+                    struct BeatGatewaySvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::BeatGatewayRequest>
+                    for BeatGatewaySvc<T> {
+                        type Response = super::BeatGatewayResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BeatGatewayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::beat_gateway(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BeatGatewaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.MembershipService/LeaveGateway" => {
+                    #[allow(non_camel_case_types)]
+                    struct LeaveGatewaySvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::LeaveGatewayRequest>
+                    for LeaveGatewaySvc<T> {
+                        type Response = super::LeaveGatewayResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LeaveGatewayRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::leave_gateway(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LeaveGatewaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.MembershipService/GetPresence" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPresenceSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::GetPresenceRequest>
+                    for GetPresenceSvc<T> {
+                        type Response = super::GetPresenceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPresenceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::get_presence(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPresenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MembershipServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "leasehold.v1.MembershipService";
+    impl<T> tonic::server::NamedService for MembershipServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A set and the time for which it may be used. Only Register and RenewShardLease answer with one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Grant {
@@ -118,6 +898,9 @@ pub struct RegisterRequest {
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
+    /// SHA-256 of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
+    #[prost(bytes = "vec", optional, tag = "70")]
+    pub tunnel_hash: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// Names an oplog store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -223,14 +1006,22 @@ pub struct DeregisterRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeregisterResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetRoutingTableRequest {}
+pub struct GetRoutingTableRequest {
+    /// Also send the gateways and the tunnel records.
+    #[prost(bool, tag = "70")]
+    pub members: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRoutingTableResponse {
     #[prost(message, optional, tag = "1")]
     pub table: ::core::option::Option<RoutingTable>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WatchRoutingTableRequest {}
+pub struct WatchRoutingTableRequest {
+    /// Also send the gateways and the tunnel records.
+    #[prost(bool, tag = "70")]
+    pub members: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchRoutingTableResponse {
     #[prost(message, optional, tag = "1")]
@@ -258,6 +1049,9 @@ pub struct RoutingTable {
     /// The cluster's name: a router that has heard of one takes no other's table.
     #[prost(string, tag = "6")]
     pub cluster: ::prost::alloc::string::String,
+    /// The gateways and the tunnel records, if they were asked for and there are any.
+    #[prost(message, optional, tag = "70")]
+    pub members: ::core::option::Option<Members>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterStatusRequest {
@@ -313,6 +1107,12 @@ pub struct GetClusterStatusResponse {
     /// How the cluster is, in short.
     #[prost(message, optional, tag = "50")]
     pub summary: ::core::option::Option<Summary>,
+    /// The gateways that take tunnels, by address.
+    #[prost(message, repeated, tag = "70")]
+    pub gateways: ::prost::alloc::vec::Vec<GatewayStatus>,
+    /// The executors that use tunnels or did so lately, by name.
+    #[prost(message, repeated, tag = "71")]
+    pub presence: ::prost::alloc::vec::Vec<Presence>,
 }
 /// An executor that was removed because its lease lapsed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -91,6 +91,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
             cluster: ClusterName::new("leasehold").unwrap(),
             shard_count: ShardCount::new(shards).unwrap(),
             leader: leader::Settings { lease, settle: Duration::ZERO, max_moves: 1024 },
+            membership: Default::default(),
             push_deadline: LEASE / 6,
             store_patience: LEASE,
         };

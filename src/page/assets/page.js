@@ -207,6 +207,7 @@ function Processes({ head, processes, leases, moves, change }) {
     ${gap(name)}<td class="text in_doubt">○ missing</td><td />
   </tr>`;
   const others = [...head.managers.map((it) => `manager ${it.address}: ${it.role}`),
+    ...head.gateways.map(([address, tunnels]) => `gateway ${address}, tunnels: ${tunnels}`),
     ...head.store_members.map((it) => `etcd ${it.name ?? it.endpoint}: ${it.state.replace('_', ' ')}`)];
   const blocker = head.summary.restart_blocker;
   return html`<section id="processes">

@@ -10,12 +10,13 @@ use leasehold_actors::manager::ExecutorLinks;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
 use std::sync::Arc;
@@ -121,6 +122,30 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
         self.inner.watch_routing_table().await
+    }
+
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.inner.routing().await
+    }
+
+    async fn watch_routing(&self) -> Result<Routings, CallError> {
+        self.inner.watch_routing().await
+    }
+
+    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
+        self.inner.join_gateway(join).await
+    }
+
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        self.inner.beat_gateway(beat).await
+    }
+
+    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
+        self.inner.leave_gateway(member).await
+    }
+
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
+        self.inner.presence(name).await
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {

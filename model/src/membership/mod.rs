@@ -1,0 +1,90 @@
+//! Gateways as members of the cluster, and the tunnels that executors hold to them.
+//!
+//! A gateway has a lease from the manager and no shards. Its beats tell the manager which tunnels it holds and which have
+//! ended. The manager stores one record per tunnelled executor life and publishes all of it beside the routing table.
+
+mod change;
+mod message;
+mod presence;
+mod record;
+mod tracker;
+mod view;
+
+pub use crate::ids::{GatewayId, TunnelNumber};
+pub use change::{Change, MAX_GATEWAYS, MembershipId};
+pub use message::{Beat, BeatAnswer, Join, Joined, MAX_NOTICES, Member, Notice, Secret, SecretHash};
+pub use presence::{Presence, PresenceReport};
+pub use record::{Gateway, TunnelRecord, TunnelState};
+pub use tracker::{Calendar, Tracker};
+pub use view::GatewayStatus;
+
+use crate::message::RoutingTable;
+use crate::records::Table;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The `membership.*` settings of a manager.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Settings {
+    /// How often a gateway beats: 5 s by default.
+    pub heartbeat: Duration,
+    /// How long a gateway stays a member without a beat: 30 s by default.
+    pub liveness: Duration,
+    /// How long an executor without a tunnel counts as reconnecting: 60 s by default.
+    pub reconnect_grace: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_secs(5),
+            liveness: Duration::from_secs(30),
+            reconnect_grace: Duration::from_secs(60),
+        }
+    }
+}
+
+impl Settings {
+    /// G7: how long a departure is kept.
+    #[must_use]
+    pub fn retention(&self) -> Duration {
+        self.liveness.saturating_mul(10).max(self.reconnect_grace.saturating_mul(5))
+    }
+}
+
+/// All gateways and tunnel records of one committed state.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Members {
+    /// The gateways that are members.
+    pub gateways: Table<Gateway>,
+    /// One record per life that registered with a tunnel secret, with or without shards. It outlasts the registration.
+    pub tunnels: Table<TunnelRecord>,
+}
+
+impl Members {
+    /// Whether the cluster uses no tunnels.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.gateways.is_empty() && self.tunnels.is_empty()
+    }
+}
+
+/// A routing table with the members of the same revision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Routing {
+    /// The table. A tunnelled executor's address in it is that of the gateway that holds its tunnel, or held it last.
+    pub table: Arc<RoutingTable>,
+    /// Empty under a manager that knows no tunnels.
+    pub members: Arc<Members>,
+    /// The manager's `membership.reconnect_grace`.
+    pub reconnect_grace: Duration,
+    /// The manager's clock when it sent this, in Unix milliseconds. Departures are dated by that clock.
+    pub sent_at_ms: i64,
+}
+
+/// A table without members.
+impl From<Arc<RoutingTable>> for Routing {
+    fn from(table: Arc<RoutingTable>) -> Self {
+        Self { table, members: Arc::default(), reconnect_grace: Duration::ZERO, sent_at_ms: 0 }
+    }
+}

@@ -1,0 +1,69 @@
+//! Gateways and presence in `status` and `explain`.
+
+use super::{Members, Presence, PresenceReport, Tracker};
+use crate::ids::{Address, ExecutorId, GatewayId};
+use crate::leader::millis;
+use crate::report::{ClusterReport, span};
+use crate::time::Tick;
+use serde::Serialize;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// One gateway as the leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct GatewayStatus {
+    /// The process.
+    pub id: GatewayId,
+    /// Where it is dialled.
+    pub address: Address,
+    /// How many executors it holds the newest tunnel of.
+    pub tunnels: u32,
+    /// Milliseconds until it is reaped, unless it beats.
+    pub lease_remaining_ms: u64,
+    /// Whether it is stopping.
+    pub leaving: bool,
+}
+
+impl Tracker {
+    /// Adds the gateways, the presence of each name, and a trouble for each silent gateway.
+    pub fn report(&self, now: Tick, members: &Members, report: &mut ClusterReport) {
+        let mut held = BTreeMap::<GatewayId, u32>::new();
+        for holder in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
+            *held.entry(holder).or_default() += 1;
+        }
+        for (id, row) in members.gateways.iter() {
+            let left = self.leases.get(&(*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
+            let (address, tunnels) = (row.address.clone(), held.get(id).copied().unwrap_or(0));
+            if left < millis(self.settings.liveness / 2) {
+                let left = span(left);
+                report.add_trouble(format!(
+                    "gateway {address} is silent and is removed in {left}: check that it runs and reaches the managers"
+                ));
+            }
+            report.gateways.push(GatewayStatus {
+                id: *id,
+                address,
+                tunnels,
+                lease_remaining_ms: left,
+                leaving: row.leaving,
+            });
+        }
+        report.gateways.sort_by(|a, b| a.address.cmp(&b.address));
+        let mut lives: Vec<_> = members.tunnels.iter().collect();
+        lives.sort_by_key(|&(id, record)| (&record.name, Reverse((record.relevance(), id))));
+        lives.dedup_by_key(|&mut (_, record)| &record.name);
+        report.presence.extend(lives.into_iter().map(|(id, record)| PresenceReport {
+            name: record.name.clone(),
+            executor: Some(*id),
+            presence: record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace),
+        }));
+    }
+
+    /// A sentence on the tunnel of a shard's `owner`, if it uses one.
+    #[must_use]
+    pub fn explain(&self, now: Tick, members: &Members, owner: ExecutorId) -> Option<String> {
+        let record = members.tunnels.get(&owner)?;
+        let presence = record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace);
+        (presence != Presence::Unknown).then(|| format!("{} is reached through a tunnel: {presence}", record.name))
+    }
+}

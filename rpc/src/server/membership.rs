@@ -1,0 +1,53 @@
+//! `MembershipService`.
+
+use super::access::Requester;
+use super::admission::Bound;
+use super::run::answered;
+use crate::api::ManagerApi;
+use crate::decode::membership as decode;
+use crate::encode::membership as encode;
+use crate::status::{invalid, refused};
+use crate::wire::{self, membership_service_server::MembershipService};
+use leasehold_model::ExecutorName;
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+type Answer<T> = Result<Response<T>, Status>;
+
+pub(super) struct Handlers {
+    pub api: Arc<dyn ManagerApi>,
+    /// Beats have a bound of their own, so that other calls cannot cost a gateway its membership.
+    pub beats: Arc<Bound>,
+    pub calls: Arc<Bound>,
+}
+
+#[tonic::async_trait]
+impl MembershipService for Handlers {
+    async fn join_gateway(&self, request: Request<wire::JoinGatewayRequest>) -> Answer<wire::JoinGatewayResponse> {
+        let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let requester = Requester::of(&request);
+        let join = decode::join(request.into_inner()).map_err(invalid)?;
+        let subject = format!("{} ({})", join.address, join.gateway);
+        answered(requester.audit("join-gateway", subject, self.api.join_gateway(join)).await, encode::joined)
+    }
+
+    async fn beat_gateway(&self, request: Request<wire::BeatGatewayRequest>) -> Answer<wire::BeatGatewayResponse> {
+        let _slot = self.beats.take().map_err(|refusal| refused(&refusal))?;
+        let beat = decode::beat(request.into_inner()).map_err(invalid)?;
+        answered(self.api.beat_gateway(beat).await, encode::beat_answer)
+    }
+
+    async fn leave_gateway(&self, request: Request<wire::LeaveGatewayRequest>) -> Answer<wire::LeaveGatewayResponse> {
+        let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let requester = Requester::of(&request);
+        let member = decode::member(request.into_inner().member).map_err(invalid)?;
+        let outcome = requester.audit("leave-gateway", member.gateway, self.api.leave_gateway(member)).await;
+        answered(outcome, |()| wire::LeaveGatewayResponse {})
+    }
+
+    async fn get_presence(&self, request: Request<wire::GetPresenceRequest>) -> Answer<wire::GetPresenceResponse> {
+        let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let name = ExecutorName::new(request.into_inner().name).map_err(invalid)?;
+        answered(self.api.presence(name).await, |it| wire::GetPresenceResponse { presence: Some(encode::presence(it)) })
+    }
+}
