@@ -1,6 +1,5 @@
 //! The manager's and the holder's actors: each turns messages into events of the pure core and performs its effects.
 
-pub mod backoff;
 pub mod clock;
 pub mod holder;
 pub mod labels;

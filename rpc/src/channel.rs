@@ -3,11 +3,13 @@
 use crate::guard::guarded;
 use crate::security::Security;
 use crate::security::client::Identity;
-use futures::future::{BoxFuture, MapOk};
+use crate::status;
+use crate::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW, Timing, Tunnel, Via};
+use futures::future::{BoxFuture, Either, MapOk};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use leasehold_model::Address;
+use leasehold_model::{Address, CallError};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -18,6 +20,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tonic::codegen::{Bytes, http};
+use tonic::transport::channel::ResponseFuture;
 use tonic::transport::{Endpoint, Uri};
 use tower::{Service, ServiceExt};
 
@@ -51,8 +54,8 @@ impl Default for ChannelSettings {
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-pub(crate) type Connected = BoxFuture<'static, io::Result<Box<dyn Io>>>;
-type Connector = Arc<dyn Fn(Uri) -> Connected + Send + Sync>;
+type Connected = BoxFuture<'static, io::Result<Box<dyn Io>>>;
+type Connector = Arc<dyn Fn(Address) -> Connected + Send + Sync>;
 
 /// Makes channels. Cheap to clone.
 #[derive(Clone)]
@@ -60,6 +63,8 @@ pub struct Dialer {
     settings: ChannelSettings,
     connector: Option<Connector>,
     identity: Identity,
+    via: Option<Arc<Via>>,
+    bulk: bool,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -72,7 +77,13 @@ impl Dialer {
     /// Dials over TCP, with TCP_NODELAY.
     #[must_use]
     pub fn tcp() -> Self {
-        Self { settings: ChannelSettings::default(), connector: None, identity: Identity::default() }
+        Self {
+            settings: ChannelSettings::default(),
+            connector: None,
+            identity: Identity::default(),
+            via: None,
+            bulk: false,
+        }
     }
 
     /// Dials with `connect`, for example into a simulated network. The connect timeout still applies.
@@ -83,15 +94,8 @@ impl Dialer {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let connector: Connector = Arc::new(move |uri: Uri| {
-            let address = uri.authority().and_then(|authority| Address::new(authority.as_str()).ok());
-            let connected = address.map(&connect);
-            async move {
-                let connected = connected.ok_or_else(|| io::Error::other(format!("{uri} names no host and port")))?;
-                Ok(Box::new(connected.await?) as Box<dyn Io>)
-            }
-            .boxed()
-        });
+        let connector: Connector =
+            Arc::new(move |address| connect(address).map_ok(|io| Box::new(io) as Box<dyn Io>).boxed());
         Self { connector: Some(connector), ..Self::tcp() }
     }
 
@@ -129,6 +133,26 @@ impl Dialer {
         self
     }
 
+    /// The same dialer for managers that only `gateways` can reach. A gateway leads to the dialled address if that is one
+    /// of its managers, and else to each of them in turn. So dial the gateways' own addresses to find the leader.
+    ///
+    /// The manager's certificate is checked against the address that the gateway names. That address must be among
+    /// `trusted`, unless `trusted` is empty.
+    #[must_use]
+    pub fn via(mut self, gateways: impl Into<Vec<Address>>, trusted: impl Into<Vec<Address>>) -> Self {
+        self.via = Some(Arc::new(Via::new(gateways.into(), trusted.into())));
+        // The steps are the connection to the gateway, the upgrade, and TLS with the manager.
+        self.settings.connect_timeout = Timing::default().step_deadline * 3;
+        self
+    }
+
+    /// The same dialer with the flow-control windows of a tunnel, for channels that relay streamed bodies.
+    #[must_use]
+    pub const fn bulk(mut self) -> Self {
+        self.bulk = true;
+        self
+    }
+
     /// The same dialer with a user and a reason for the manager's audit line of each change.
     #[must_use]
     pub fn audited(mut self, user: Option<&str>, reason: Option<&str>) -> Self {
@@ -148,32 +172,54 @@ impl Dialer {
         let endpoint = endpoint
             .connect_timeout(settings.connect_timeout)
             .tcp_nodelay(true)
+            .initial_stream_window_size(self.bulk.then_some(STREAM_WINDOW))
+            .initial_connection_window_size(self.bulk.then_some(CONNECTION_WINDOW))
             .http2_keep_alive_interval(settings.keepalive_interval)
             .keep_alive_timeout(settings.keepalive_timeout)
             .keep_alive_while_idle(true);
-        let channel = if self.connector.is_none() && self.security().settings().ca_file.is_none() {
+        let channel = if self.connector.is_none() && self.via.is_none() && self.security().settings().ca_file.is_none()
+        {
             endpoint.connect_lazy()
         } else {
-            let dialer = self.clone();
-            endpoint.connect_with_connector_lazy(tower::service_fn(move |uri| dialer.clone().connect(uri).boxed()))
+            let (dialer, address) = (self.clone(), address.clone());
+            let connect = move |_: Uri| dialer.clone().connect(address.clone()).map_ok(TokioIo::new).boxed();
+            endpoint.connect_with_connector_lazy(tower::service_fn(connect))
         };
-        Channel { inner: Tracked(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
+        Channel { inner: Tracked::Dialled(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
     }
 
-    async fn connect(self, uri: Uri) -> io::Result<TokioIo<Box<dyn Io>>> {
-        let host = uri.host().unwrap_or_default();
-        self.security().connect(host, || self.connect_plain(uri.clone())).await.map(TokioIo::new)
+    /// Adds the tokens that the request's route can use.
+    pub(crate) fn present<B>(&self, request: &mut http::Request<B>) {
+        self.identity.present(request);
     }
 
-    fn connect_plain(&self, uri: Uri) -> Connected {
-        if let Some(connector) = &self.connector {
-            return connector(uri);
+    async fn connect(self, address: Address) -> io::Result<Box<dyn Io>> {
+        match &self.via {
+            Some(via) => via.connect(&self, &address).await,
+            None => self.connect_for(b"h2", &address, self.settings.connect_timeout).await,
         }
+    }
+
+    /// A direct connection for an upgrade request.
+    pub(crate) async fn connect_http1(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
+        self.connect_for(b"http/1.1", address, within).await
+    }
+
+    async fn connect_for(&self, protocol: &[u8], address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
+        let connect = || self.connect_plain(address, within);
+        self.security().secure(address, protocol, connect().await?, connect()).await
+    }
+
+    /// A direct connection without TLS. `within` is divided among the addresses of a name, and does not bound the look-up.
+    pub(crate) async fn connect_plain(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
+        if let Some(connector) = &self.connector {
+            return connector(address.clone()).await;
+        }
+        let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
-        // It divides the time among the addresses of a name.
-        tcp.set_connect_timeout(Some(self.settings.connect_timeout));
-        tcp.oneshot(uri).map_ok(|io| Box::new(io.into_inner()) as Box<dyn Io>).map_err(io::Error::other).boxed()
+        tcp.set_connect_timeout(Some(within));
+        Ok(Box::new(tcp.oneshot(uri).await.map_err(io::Error::other)?.into_inner()))
     }
 }
 
@@ -182,6 +228,33 @@ impl Dialer {
 pub struct Channel {
     pub(crate) inner: Tracked,
     pub(crate) deadline: Duration,
+}
+
+impl Channel {
+    pub(crate) fn through(tunnel: Tunnel) -> Self {
+        Self { inner: Tracked::Tunnel(tunnel), deadline: ChannelSettings::default().deadline }
+    }
+
+    /// Sends any HTTP request and streams both bodies. It adds no token and has no deadline.
+    ///
+    /// # Errors
+    /// `Unreachable` if the request provably did not leave this process.
+    pub async fn send(&self, request: http::Request<Body>) -> Result<http::Response<Body>, CallError> {
+        let channel = match &self.inner {
+            Tracked::Dialled(channel, _) => channel.clone(),
+            Tracked::Tunnel(tunnel) => return tunnel.send(request).await,
+        };
+        channel.oneshot(request).await.map_err(|error| {
+            // Only the connector's timeout is a bare I/O error. Those of an open connection come inside hyper's.
+            let unsent = status::causes(&error).next().is_some_and(|cause| {
+                cause.is::<tonic::ConnectError>()
+                    || cause.is::<io::Error>()
+                    || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            });
+            let why = status::with_causes(error.to_string(), &error);
+            if unsent { CallError::Unreachable(why) } else { CallError::Unknown(why) }
+        })
+    }
 }
 
 /// Whether any of a request's message can have left this process. Travels in the request's extensions.
@@ -198,24 +271,42 @@ impl Sent {
 
 /// A channel that presents tokens, notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
 #[derive(Debug, Clone)]
-pub(crate) struct Tracked(tonic::transport::Channel, Arc<Identity>);
+pub(crate) enum Tracked {
+    Dialled(tonic::transport::Channel, Arc<Identity>),
+    Tunnel(Tunnel),
+}
 
 impl Service<http::Request<Body>> for Tracked {
     type Response = http::Response<Body>;
     type Error = tonic::transport::Error;
-    type Future = MapOk<tonic::transport::channel::ResponseFuture, fn(http::Response<Body>) -> http::Response<Body>>;
+    type Future = MapOk<
+        Either<ResponseFuture, BoxFuture<'static, Result<Self::Response, Self::Error>>>,
+        fn(Self::Response) -> Self::Response,
+    >;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
+        match self {
+            Self::Dialled(channel, _) => channel.poll_ready(cx),
+            Self::Tunnel(_) => Poll::Ready(Ok(())),
+        }
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        self.1.present(&mut request);
-        let request = match request.extensions_mut().remove::<Sent>() {
+        let mut request = match request.extensions_mut().remove::<Sent>() {
             Some(sent) => request.map(|inner| Body::new(Message { inner, sent })),
             None => request,
         };
-        self.0.call(request).map_ok(guarded)
+        let response = match self {
+            Self::Dialled(channel, identity) => {
+                identity.present(&mut request);
+                Either::Left(channel.call(request))
+            }
+            Self::Tunnel(tunnel) => {
+                let (tunnel, failed) = (tunnel.clone(), |error| status::status(&error).into_http());
+                Either::Right(async move { Ok(tunnel.send(request).await.unwrap_or_else(failed)) }.boxed())
+            }
+        };
+        response.map_ok(guarded)
     }
 }
 

@@ -9,12 +9,14 @@
 //! | [`security`] | TLS, tokens, and who may call each route |
 //! | `server` | serve something that implements the traits, with health and reflection (feature `server`) |
 //! | [`status`] | the only home of refusal to status and back |
+//! | [`tunnel`] | both ends of the connections that executors open to gateways |
 //! | [`bounds`] | what a message may carry at most |
 //!
 //! Decoding is total (R8): every absent, zero, negative or giant value is refused with the path of its field.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports, reason = "a client uses half of each codec"))]
 
 pub mod api;
+pub mod backoff;
 #[cfg(feature = "baseline")]
 pub mod baseline;
 pub mod bounds;
@@ -31,6 +33,7 @@ pub mod security;
 #[cfg(feature = "server")]
 pub mod server;
 pub mod status;
+pub mod tunnel;
 mod wire;
 
 #[cfg(test)]

@@ -10,9 +10,11 @@ pub use details::details;
 pub use http::{http_status, http_status_of, retry_after_secs};
 
 use crate::security::Denied;
+use crate::tunnel::Rejection;
 use leasehold_model::refusal::Credential;
 pub use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{CallError, InvalidValue, Refusal};
+use std::error::Error;
 use std::time::Duration;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
@@ -123,6 +125,12 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
         };
     }
     if !sent {
+        // A gateway that was to carry the connection may have refused the credentials.
+        let rejection =
+            causes(status).find_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref());
+        if let Some(&Rejection::Denied(denied)) = rejection {
+            return denied.into();
+        }
         return CallError::Unreachable(chain(status));
     }
     // A proxy's answer in HTTP becomes this code, too, so it is no refusal: asked elsewhere or later, the call may be known.
@@ -136,15 +144,22 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
 
 /// The status's text and what lies beneath it: "tcp connect error" alone does not say why.
 fn chain(status: &Status) -> String {
-    let mut text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
-    let mut source = std::error::Error::source(status);
-    for _ in 0..8 {
-        let Some(error) = source else { break };
+    let text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
+    with_causes(text, status)
+}
+
+/// The first few errors beneath `error`.
+pub(crate) fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&cause| cause.source()).take(8)
+}
+
+/// `text`, followed by what the causes of `error` add to it.
+pub(crate) fn with_causes(mut text: String, error: &dyn Error) -> String {
+    for error in causes(error) {
         let said = error.to_string();
         if !text.contains(&said) {
             text = format!("{text}: {said}");
         }
-        source = error.source();
     }
     details::cut(&text, crate::bounds::MAX_DETAIL).to_owned()
 }

@@ -4,4 +4,5 @@
 mod loopback;
 mod managers;
 mod support;
+mod tunnels;
 mod wire_stability;

@@ -6,11 +6,11 @@
 //! nothing is lost: the executor's next renewal carries the same set; a new session begins with the newest set.
 
 use super::metrics::ManagerMetrics;
-use crate::backoff::Backoff;
 use actix::prelude::*;
 use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::{CallError, Claim, ExecutorId, Revision};
 use leasehold_rpc::api::ExecutorApi;
+use leasehold_rpc::backoff::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -2,7 +2,8 @@
 
 use super::Security;
 use super::rules::{Role, Rule};
-use crate::channel::{Connected, Io};
+use crate::channel::Io;
+use leasehold_model::Address;
 use rustls::pki_types::ServerName;
 use std::io;
 use tokio_rustls::TlsConnector;
@@ -50,21 +51,27 @@ impl Identity {
 }
 
 impl Security {
-    /// Opens a connection to `host` with `connect`, inside TLS if `tls.ca_file` is set.
-    pub(crate) async fn connect(&self, host: &str, connect: impl Fn() -> Connected) -> io::Result<Box<dyn Io>> {
-        let Some(config) = self.0.tls.as_ref().and_then(|tls| tls.current().client.clone()) else {
-            return connect().await;
-        };
+    /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. During a transition, a peer without
+    /// TLS is reached by `reconnect`.
+    pub(crate) async fn secure(
+        &self,
+        peer: &Address,
+        protocol: &[u8],
+        io: Box<dyn Io>,
+        reconnect: impl Future<Output = io::Result<Box<dyn Io>>>,
+    ) -> io::Result<Box<dyn Io>> {
+        let Some(config) = self.0.tls.as_ref().and_then(|tls| tls.current().client.clone()) else { return Ok(io) };
+        let host = peer.as_str().rsplit_once(':').map_or("", |(host, _)| host);
         let name = self.settings().server_name.as_deref().unwrap_or_else(|| host.trim_matches(['[', ']']));
         let name = ServerName::try_from(name.to_owned())
             .map_err(|_| io::Error::other(format!("a certificate cannot name {name}; set tls.server_name")))?;
-        let error = match TlsConnector::from(config).connect(name, connect().await?).await {
+        let error = match TlsConnector::from(config).with_alpn(vec![protocol.to_vec()]).connect(name, io).await {
             Ok(stream) => return Ok(Box::new(stream)),
             Err(error) => error,
         };
         let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             // Only a peer that answers in another protocol is dialled again, never one with a bad certificate.
-            Some(rustls::Error::InvalidMessage(_)) if self.settings().transition => return connect().await,
+            Some(rustls::Error::InvalidMessage(_)) if self.settings().transition => return reconnect.await,
             Some(rustls::Error::InvalidMessage(_)) => {
                 "; the peer does not speak TLS: set tls.cert_file there, or security.transition here"
             }

@@ -56,6 +56,8 @@ impl Rule {
             | "/leasehold.v1.MembershipService/JoinGateway"
             | "/leasehold.v1.MembershipService/BeatGateway"
             | "/leasehold.v1.MembershipService/LeaveGateway"
+            | "/v1/tunnel"
+            | "/v1/tunnel/manager"
             | "/leasehold.v1.ExecutorService/Inspect"
             | "/leasehold.v1.ExecutorService/ListAgents"
             | "/leasehold.v1.SecurityService/GetSecurityStatus" => Self::Member,

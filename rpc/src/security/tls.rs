@@ -122,7 +122,6 @@ fn client(roots: Arc<RootCertStore>, identity: Option<Arc<SingleCertAndKey>>) ->
         Some(identity) => builder.with_client_cert_resolver(identity),
         None => builder.with_no_client_auth(),
     };
-    config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Arc::new(config)
 }

@@ -3,8 +3,10 @@
 use super::admission::Bound;
 use super::agent;
 use super::run::{Common, answered, common, sized};
+use super::undecodable::Undecodable;
 use crate::api::{ExecutorApi, InvokeApi};
 use crate::status::{invalid, refused};
+use crate::tunnel::TunnelService;
 use crate::wire::executor_service_server::{ExecutorService, ExecutorServiceServer};
 use crate::{decode, encode, wire};
 use std::sync::Arc;
@@ -16,6 +18,7 @@ pub struct ExecutorServer {
     common: Common,
     api: Arc<dyn ExecutorApi>,
     agents: Arc<dyn InvokeApi>,
+    takes_sets: bool,
 }
 
 common!(ExecutorServer);
@@ -24,13 +27,24 @@ impl ExecutorServer {
     /// Serves `api` and `agents`.
     #[must_use]
     pub fn new(api: Arc<dyn ExecutorApi>, agents: Arc<dyn InvokeApi>) -> Self {
-        Self { common: Common::new(&["leasehold.v1.ExecutorService", "leasehold.v1.AgentService"]), api, agents }
+        Self {
+            common: Common::new(&["leasehold.v1.ExecutorService", "leasehold.v1.AgentService"]),
+            api,
+            agents,
+            takes_sets: true,
+        }
+    }
+
+    /// The same services for a tunnel. The executor chose and verified the gateway, so no token is checked.
+    #[must_use]
+    pub fn tunnel_service(self) -> TunnelService {
+        TunnelService::http(Undecodable(Self { takes_sets: false, ..self }.routes().prepare())).of_agents()
     }
 
     fn routes(self) -> Routes {
         // Pushes have a bound of their own, so that invocations cannot keep them out (R45).
         let calls = Bound::new("calls at once", self.common.limits.calls);
-        Routes::new(sized!(ExecutorServiceServer::new(Handlers { api: self.api, calls })))
+        Routes::new(sized!(ExecutorServiceServer::new(Handlers { api: self.api, calls, takes_sets: self.takes_sets })))
             .add_service(agent::service(self.agents, &self.common.limits))
     }
 }
@@ -38,6 +52,8 @@ impl ExecutorServer {
 struct Handlers {
     api: Arc<dyn ExecutorApi>,
     calls: Arc<Bound>,
+    /// False on a tunnel: a gateway could replay a set's proof.
+    takes_sets: bool,
 }
 
 #[tonic::async_trait]
@@ -46,6 +62,9 @@ impl ExecutorService for Handlers {
         &self,
         request: Request<wire::AssignShardsRequest>,
     ) -> Result<Response<wire::AssignShardsResponse>, Status> {
+        if !self.takes_sets {
+            return Err(Status::unimplemented("shard sets are not accepted through a tunnel"));
+        }
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
         let push = decode::push(request.into_inner()).map_err(invalid)?;
         answered(self.api.assign(push).await, |answer| encode::push_answer(&answer))

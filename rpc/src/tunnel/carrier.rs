@@ -1,0 +1,113 @@
+//! The gateway's side of `executor.via`: it copies bytes between an executor and a manager.
+
+use super::dial::{in_turn, race, step};
+use super::handshake::{check_upgrade, field, value};
+use super::{Body, Rejection, accepted};
+use crate::channel::{Dialer, Io};
+use leasehold_model::Address;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::codegen::http::{HeaderMap, Response};
+
+/// In the request, the manager that the executor wants. In the answer, the one that it got.
+pub(super) const MANAGER: &str = "leasehold-manager";
+/// Which configured manager to try first if the wanted one is not configured.
+pub(super) const TURN: &str = "leasehold-manager-turn";
+
+/// Connections carried at once. An executor needs one, and a service that uses the library two.
+const MAX_CARRIED: usize = 20_000;
+const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+/// Executor and manager ping each other far more often, so a connection that is silent for this long is dead.
+const MAX_SILENCE: Duration = Duration::from_secs(30);
+/// Bytes buffered in each direction.
+const BUFFER: usize = 4096;
+
+/// Connects executors to this gateway's managers, and to nothing else. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Carrier {
+    dialer: Dialer,
+    managers: Arc<[Address]>,
+    places: Arc<Semaphore>,
+}
+
+impl Carrier {
+    /// Uses the network of `dialer`, and none of its credentials.
+    #[must_use]
+    pub fn new(dialer: Dialer, managers: impl Into<Vec<Address>>) -> Self {
+        Self { dialer, managers: managers.into().into(), places: Arc::new(Semaphore::new(MAX_CARRIED)) }
+    }
+
+    /// The same carrier with another bound on its connections than 20,000.
+    #[must_use]
+    pub fn limit(self, connections: usize) -> Self {
+        Self { places: Arc::new(Semaphore::new(connections)), ..self }
+    }
+
+    /// Connects to a manager for a request to [`MANAGER_PATH`](super::MANAGER_PATH).
+    ///
+    /// # Errors
+    /// A header is wrong, the carrier is full, or no manager takes the connection.
+    pub async fn connect(&self, headers: &HeaderMap) -> Result<Carried, Rejection> {
+        check_upgrade(headers)?;
+        let wanted: Address = field(headers, MANAGER, "host:port", |text| text.parse().ok())?;
+        let turn = field(headers, TURN, "a whole number", |text| text.parse().ok())?;
+        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Rejection::Full)?;
+        let first = self.managers.iter().position(|manager| *manager == wanted).unwrap_or(turn);
+        let connect = |index: usize| {
+            step("connection", CONNECT_DEADLINE, self.dialer.connect_plain(&self.managers[index], CONNECT_DEADLINE))
+        };
+        let (index, io) = race(&in_turn(first, self.managers.len()), connect).await.map_err(|error| {
+            tracing::debug!(%error, "no manager took an executor's connection");
+            Rejection::NoManager
+        })?;
+        Ok(Carried { manager: self.managers[index].clone(), io, _place: place })
+    }
+}
+
+/// A connection to a manager that waits for the executor's bytes.
+pub struct Carried {
+    manager: Address,
+    io: Box<dyn Io>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Carried {
+    /// The answer that upgrades the executor's connection.
+    #[must_use]
+    pub fn response(&self) -> Response<Body> {
+        let mut response = accepted();
+        response.headers_mut().insert(MANAGER, value(&self.manager));
+        response
+    }
+
+    /// Copies in both directions until either side closes or falls silent.
+    pub async fn run(self, executor: impl AsyncRead + AsyncWrite) {
+        let ((from_executor, to_executor), (from_manager, to_manager)) = (split(executor), split(self.io));
+        let ended = tokio::select! {
+            biased;
+            ended = copy(from_manager, to_executor) => ended,
+            ended = copy(from_executor, to_manager) => ended,
+        };
+        if let Err(error) = ended {
+            tracing::debug!(manager = %self.manager, %error, "a carried connection broke");
+        }
+    }
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER];
+    loop {
+        let chunk = async {
+            let length = from.read(&mut buffer).await?;
+            to.write_all(&buffer[..length]).await?;
+            to.flush().await?;
+            Ok(length)
+        };
+        if step("traffic", MAX_SILENCE, chunk).await? == 0 {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! What both ends of a tunnel do alike: bodies and pings in HTTP/2 frames.
+//!
+//! Tunnels use `h2` without `hyper` on top, which would add a queue and a task to each idle connection.
+
+use super::Body;
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
+use http_body::{Body as _, Frame};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::codegen::Bytes;
+use tonic::codegen::http::HeaderMap;
+use tonic::codegen::http::header::{CONNECTION, TE};
+
+/// Pings until the peer has not answered for two intervals. Returns why it stopped.
+pub(super) async fn keep_alive(mut pings: PingPong, interval: Duration) -> String {
+    loop {
+        sleep(interval).await;
+        match timeout(interval, pings.ping(Ping::opaque())).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => return error.to_string(),
+            Err(_) => return format!("no ping was answered for {:?}", interval * 2),
+        }
+    }
+}
+
+/// Removes the headers that concern one HTTP/1.1 connection. HTTP/2 forbids them.
+pub fn remove_connection_headers(headers: &mut HeaderMap) {
+    let lists: Vec<_> = headers.get_all(CONNECTION).iter().cloned().collect();
+    let listed = lists.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(','));
+    for name in listed.chain(["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"]) {
+        headers.remove(name.trim());
+    }
+    if headers.get_all(TE).iter().any(|value| value != "trailers") {
+        headers.remove(TE);
+    }
+}
+
+/// Sends `body` as fast as the peer reads it. A failure resets the stream, which tells both ends.
+pub(super) async fn send_body(body: Body, mut stream: SendStream<Bytes>) {
+    if let Err(error) = copy(body, &mut stream).await {
+        tracing::debug!(%error, "a body was not sent to its end");
+        stream.send_reset(Reason::CANCEL);
+    }
+}
+
+async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), tower::BoxError> {
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)) => frame.transpose()?,
+            reset = poll_fn(|cx| stream.poll_reset(cx)) => return Err(h2::Error::from(reset?).into()),
+        };
+        match frame.map(Frame::into_data) {
+            Some(Ok(data)) if body.is_end_stream() => return Ok(stream.send_data(data, true)?),
+            Some(Ok(data)) if data.is_empty() => {}
+            Some(Ok(data)) => {
+                // There is capacity only once all earlier data fits the window, so one chunk is buffered at most.
+                stream.reserve_capacity(1);
+                while stream.capacity() == 0 {
+                    poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or("the stream was reset")??;
+                }
+                stream.send_data(data, false)?;
+            }
+            Some(Err(frame)) => return Ok(stream.send_trailers(frame.into_trailers().unwrap_or_default())?),
+            None => return Ok(stream.send_data(Bytes::new(), true)?),
+        }
+    }
+}
+
+/// The body that arrives on `stream`. It keeps `guard` until it is dropped.
+pub(super) fn receive_body(stream: RecvStream, guard: impl Send + Unpin + 'static) -> Body {
+    Body::new(Received { stream, _guard: guard })
+}
+
+struct Received<G> {
+    stream: RecvStream,
+    _guard: G,
+}
+
+impl<G: Unpin> http_body::Body for Received<G> {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        let Some(data) = ready!(self.stream.poll_data(cx)?) else {
+            return Poll::Ready(ready!(self.stream.poll_trailers(cx))?.map(Frame::trailers).map(Ok));
+        };
+        self.stream.flow_control().release_capacity(data.len())?;
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.stream.is_end_stream()
+    }
+}

@@ -1,0 +1,149 @@
+//! The executor's end of one tunnel: an HTTP/2 server on a connection that it opened itself.
+
+use super::frames::{keep_alive, receive_body, remove_connection_headers, send_body};
+use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MAX_HEADERS, MOVE, STREAM_WINDOW, Serves};
+use crate::channel::Io;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use h2::server::SendResponse;
+use http_body::Body as _;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::SetOnce;
+use tokio::time::sleep;
+use tonic::codegen::Bytes;
+use tonic::codegen::http::{Request, Response};
+use tower::{BoxError, Service, ServiceExt};
+
+/// How long open calls may go on after the executor's life has ended.
+const GRACE: Duration = Duration::from_secs(5);
+/// Calls that may be cancelled before the executor has looked at them, as happens while it is paused.
+const MAX_CANCELLED_UNSEEN: usize = 16_384;
+
+type Answer = BoxFuture<'static, Response<Body>>;
+pub(super) type Connection = h2::server::Connection<Box<dyn Io>, Bytes>;
+
+/// What answers the requests that come down a tunnel. Cheap to clone.
+#[derive(Clone)]
+pub struct TunnelService {
+    pub(super) serves: Serves,
+    answer: Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>,
+}
+
+impl TunnelService {
+    /// Serves HTTP routes, such as an axum `Router`.
+    pub fn http<S, B>(service: S) -> Self
+    where
+        S: Service<Request<Body>, Response = Response<B>, Error = Infallible, Future: Send>,
+        S: Clone + Send + Sync + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let answer =
+            move |request| service.clone().oneshot(request).map(|Ok(response)| response.map(Body::new)).boxed();
+        Self { serves: Serves::Http, answer: Arc::new(answer) }
+    }
+
+    /// The same service, announced as that of `shard-executor`.
+    pub(crate) fn of_agents(self) -> Self {
+        Self { serves: Serves::Agents, ..self }
+    }
+}
+
+/// What a tunnel's task and the client that opened it tell each other.
+#[derive(Default)]
+pub(super) struct Signals {
+    /// The gateway is leaving.
+    pub(super) asked_to_move: SetOnce<()>,
+    /// A newer tunnel is open.
+    pub(super) replaced: SetOnce<()>,
+    /// Why the tunnel ended.
+    pub(super) ended: SetOnce<String>,
+}
+
+/// Starts HTTP/2 as the server.
+pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
+    let handshake = h2::server::Builder::new()
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(MAX_HEADERS)
+        // One more for the request to move.
+        .max_concurrent_streams(MAX_CALLS + 1)
+        .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
+        // Late data of cancelled calls counts as such an error, and must not end the tunnel.
+        .max_local_error_reset_streams(None)
+        .handshake(io);
+    handshake.await.map_err(io::Error::other)
+}
+
+/// Answers requests until the connection ends, or until `stop` is set and the open calls are done.
+pub(super) async fn serve(
+    mut connection: Connection,
+    service: TunnelService,
+    signals: Arc<Signals>,
+    stop: Arc<SetOnce<()>>,
+    ping_interval: Duration,
+) {
+    let pings = connection.ping_pong().expect("it is taken once");
+    let why = tokio::select! {
+        biased;
+        why = accept(&mut connection, &service, &signals, &stop) => why,
+        why = keep_alive(pings, ping_interval) => why,
+        () = stop.wait().then(|()| sleep(GRACE)) => "calls outlasted the grace".to_owned(),
+    };
+    signals.ended.set(why).ok();
+}
+
+async fn accept(
+    connection: &mut Connection,
+    service: &TunnelService,
+    signals: &Arc<Signals>,
+    stop: &SetOnce<()>,
+) -> String {
+    let mut stop = pin!(stop.wait().fuse());
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut stop => {
+                connection.graceful_shutdown();
+                continue;
+            }
+            accepted = connection.accept() => accepted,
+        };
+        let (request, reply) = match accepted {
+            Some(Ok(call)) => call,
+            Some(Err(error)) => return error.to_string(),
+            None => return "the gateway closed it".to_owned(),
+        };
+        let answer = if request.headers().contains_key(MOVE) {
+            moved(Arc::clone(signals)).boxed()
+        } else {
+            (service.answer)(request.map(|stream| receive_body(stream, ())))
+        };
+        tokio::spawn(respond(answer, reply));
+    }
+}
+
+async fn moved(signals: Arc<Signals>) -> Response<Body> {
+    signals.asked_to_move.set(()).ok();
+    signals.replaced.wait().await;
+    Response::default()
+}
+
+/// Sends the answer. Drops the work if the gateway cancels the call or the tunnel ends.
+async fn respond(answer: Answer, mut reply: SendResponse<Bytes>) {
+    let (mut head, body) = tokio::select! {
+        biased;
+        _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
+        response = answer => response.into_parts(),
+    };
+    remove_connection_headers(&mut head.headers);
+    match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
+        Ok(_) if body.is_end_stream() => {}
+        Ok(stream) => send_body(body, stream).await,
+        Err(error) => tracing::debug!(%error, "an answer was not sent"),
+    }
+}

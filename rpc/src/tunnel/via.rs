@@ -1,0 +1,80 @@
+//! The executor's side of `executor.via`: a connection to a manager inside a connection to a gateway.
+
+use super::carrier::{MANAGER, TURN};
+use super::dial::{in_turn, race, step, upgrade};
+use super::handshake::{field, upgrade_headers, value};
+use super::{MANAGER_PATH, Timing};
+use crate::channel::{Dialer, Io};
+use crate::status::with_causes;
+use leasehold_model::Address;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+/// One address may be a load balancer with a dead gateway behind it, so a short list is tried more than once.
+const LEAST_ATTEMPTS: usize = 3;
+
+/// The gateways that carry a dialer's connections.
+pub(crate) struct Via {
+    gateways: Vec<Address>,
+    /// The managers that a gateway may lead to. Empty: any.
+    trusted: Vec<Address>,
+    /// The gateway to try first.
+    next: AtomicUsize,
+    /// Counts connections, so that each leads to another manager until the leader is found.
+    turn: AtomicUsize,
+    /// Whether a gateway has ever accepted this process.
+    accepted: AtomicBool,
+}
+
+impl Via {
+    pub(crate) fn new(gateways: Vec<Address>, trusted: Vec<Address>) -> Self {
+        Self {
+            gateways,
+            trusted,
+            next: AtomicUsize::new(0),
+            turn: AtomicUsize::new(0),
+            accepted: AtomicBool::new(false),
+        }
+    }
+
+    /// G12: connects to `wanted`, or else to another manager. TLS ends at the manager, so the gateway reads nothing.
+    pub(crate) async fn connect(&self, dialer: &Dialer, wanted: &Address) -> io::Result<Box<dyn Io>> {
+        let (manager, io) = self.open(dialer, wanted).await?;
+        let again = async { Ok(self.open(dialer, &manager).await?.1) };
+        dialer.security().secure(&manager, b"h2", io, again).await
+    }
+
+    async fn open(&self, dialer: &Dialer, wanted: &Address) -> io::Result<(Address, Box<dyn Io>)> {
+        let mut headers = upgrade_headers();
+        headers.insert(MANAGER, value(wanted));
+        headers.insert(TURN, self.turn.fetch_add(1, Ordering::Relaxed).into());
+        let (headers, within) = (&headers, Timing::default().step_deadline);
+        let attempt = |index: usize| async move {
+            let gateway = &self.gateways[index];
+            let io = step("connection to a gateway", within, dialer.connect_http1(gateway, within)).await?;
+            let upgraded = upgrade(dialer, io, gateway, MANAGER_PATH, headers.clone());
+            let (answer, io) = step("answer from a gateway", within, upgraded).await?;
+            let manager = field(&answer, MANAGER, "host:port", |text| text.parse().ok()).map_err(io::Error::other)?;
+            if self.trusted.is_empty() || self.trusted.contains(&manager) {
+                return Ok((manager, io));
+            }
+            let why = format!("gateway {gateway} leads to {manager}, which is not among the configured managers");
+            Err(io::Error::other(format!("{why}; spell them as in the gateway's route.managers")))
+        };
+        let count = self.gateways.len();
+        let mut order = in_turn(self.next.fetch_add(1, Ordering::Relaxed), count).repeat(LEAST_ATTEMPTS);
+        order.truncate(count.max(LEAST_ATTEMPTS));
+        let (index, opened) = race(&order, attempt).await.map_err(|error| {
+            // Refused credentials end an executor. One misconfigured gateway must not do that to a running one.
+            if self.accepted.load(Ordering::Relaxed) {
+                io::Error::other(with_causes(error.to_string(), &error))
+            } else {
+                error
+            }
+        })?;
+        self.accepted.store(true, Ordering::Relaxed);
+        // The next connection is needed when this one has failed, perhaps because of its gateway.
+        self.next.store(index + 1, Ordering::Relaxed);
+        Ok(opened)
+    }
+}
