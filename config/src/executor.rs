@@ -267,7 +267,9 @@ fn read_identity(reader: &mut Reader, lease: &Lease, listen: &Listen) -> Identit
             .warnings
             .push("executor.zone is only shown in `status --json`: shards are not spread over zones yet".into());
     }
-    show_identity(reader, &identity, listen.grpc);
+    if !crate::uplink::is_set(reader) {
+        show_identity(reader, &identity, listen.grpc);
+    }
     check_timing(reader, &identity, lease);
     identity
 }

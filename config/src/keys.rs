@@ -504,6 +504,8 @@ pub(crate) static EXECUTOR: &[&Key] = &[
     &EXECUTOR_NAME,
     &EXECUTOR_ADDRESS,
     &EXECUTOR_MANAGERS,
+    &crate::uplink::VIA,
+    &crate::uplink::GATEWAYS,
     &ZONE,
     &WEIGHT,
     &HANDOFF_GRACE,

@@ -40,6 +40,7 @@ mod security;
 mod show;
 mod source;
 pub mod text;
+mod uplink;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;
@@ -55,6 +56,7 @@ pub use sections::{Lease, Limits, Listen, Log, LogFormat, LogLevel};
 pub use security::find_security;
 pub use show::ShownValue;
 pub use source::{ENV_PREFIX, Source, Sources};
+pub use uplink::Uplink;
 
 use layers::Layers;
 use leasehold_model::security::SecuritySettings;
@@ -89,6 +91,8 @@ pub struct Loaded<T> {
     pub security: SecuritySettings,
     /// What is allowed and probably not meant; to be logged at start.
     pub warnings: Vec<String>,
+    /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
+    pub uplink: Option<Uplink>,
     shown: Vec<ShownValue>,
 }
 
@@ -107,6 +111,9 @@ impl<T> Loaded<T> {
 /// or tokens: `T` does not hold those, so they would be ignored.
 pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
     let loaded = load_with_security(sources)?;
+    if let Some(uplink) = &loaded.uplink {
+        return Err(uplink::not_applied(uplink));
+    }
     if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
 }
 
@@ -122,6 +129,7 @@ fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
     let membership = membership::read(&mut reader, T::keys());
+    let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
     let Reader { mut problems, warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
@@ -133,7 +141,7 @@ fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     }
     shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, security, warnings, shown })
+    Ok(Loaded { config, membership, security, warnings, uplink, shown })
 }
 
 #[cfg(test)]

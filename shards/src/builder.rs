@@ -4,8 +4,11 @@ use crate::holder::LeaseThread;
 use crate::host::Host;
 use crate::identity_file::IdentityFile;
 use crate::member::Member;
-use crate::{Error, Handler, Shards};
+use crate::{Error, Handler, RequestBody, Shards, tunnel};
+use bytes::Bytes;
+use http::{Request, Response};
 use leasehold_actors::clock::{HolderClock, SharedClock};
+use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
 use leasehold_model::lease::Allowance;
@@ -13,18 +16,24 @@ use leasehold_model::message::Weight;
 use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ShardCount};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{Security, SecuritySettings};
+use leasehold_rpc::tunnel::{TunnelClient, TunnelService};
+use rand::seq::SliceRandom;
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tower::{BoxError, Service, ServiceExt};
 
 pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 /// Begins to join the cluster of `managers`: their gRPC addresses as `host:port`, separated by commas.
 pub fn join(managers: impl Display) -> Builder {
     Builder {
-        managers: managers.to_string(),
+        managers: Some(managers.to_string()),
+        gateways: None,
+        via: false,
         address: None,
         name: None,
         cluster: "leasehold".to_owned(),
@@ -40,13 +49,28 @@ pub fn join(managers: impl Display) -> Builder {
     }
 }
 
+/// Begins to join a cluster of which this process reaches only `gateways`: their tunnel addresses as `host:port`, separated
+/// by commas, or one load balancer. They carry its connections to their managers.
+pub fn join_via(gateways: impl Display) -> Builder {
+    Builder { managers: None, ..join("").via(gateways) }
+}
+
+fn addresses(option: &str, list: &str) -> Result<Vec<Address>, InvalidValue> {
+    let invalid = |text| InvalidValue::new(option, text, "host:port without a scheme, separated by commas");
+    list.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
+}
+
 /// The options of [`join`]. Set at least [`address`](Self::address) or [`name`](Self::name).
 ///
 /// [`start`](Self::start) checks the values. The manager sets the length of the lease.
 #[derive(Debug, Clone)]
 #[must_use = "nothing happens until `start` is awaited"]
 pub struct Builder {
-    managers: String,
+    /// `None`: whichever managers the gateways lead to.
+    managers: Option<String>,
+    gateways: Option<String>,
+    /// Whether the gateways carry the connections to the managers.
+    via: bool,
     address: Option<String>,
     name: Option<String>,
     cluster: String,
@@ -67,6 +91,18 @@ impl Builder {
     /// A process without callers may leave it out, and is then listed at `NAME.invalid:1`.
     pub fn address(self, address: impl Display) -> Self {
         Self { address: Some(address.to_string()), ..self }
+    }
+
+    /// Where [`start_tunnelled`](Self::start_tunnelled) opens its tunnel: the gateways' tunnel addresses as `host:port`,
+    /// separated by commas, or one load balancer.
+    pub fn gateways(self, gateways: impl Display) -> Self {
+        Self { gateways: Some(gateways.to_string()), ..self }
+    }
+
+    /// Like [`gateways`](Self::gateways), and reaches the managers through them too. Unlike with [`join_via`], a gateway
+    /// can lead only to the managers given to [`join`].
+    pub fn via(self, gateways: impl Display) -> Self {
+        Self { via: true, ..self.gateways(gateways) }
     }
 
     /// A name that is unique in the cluster and survives restarts: 1 to 128 letters, digits, `.`, `_` or `-`.
@@ -154,8 +190,53 @@ impl Builder {
     /// # Panics
     /// Outside a tokio runtime with timers.
     pub async fn start<H: Handler>(self, handler: H) -> Result<Shards<H>, Error> {
+        if self.gateways.is_some() && !self.via {
+            return Err(Error::InvalidOption("gateways is set, but only start_tunnelled opens a tunnel".to_owned()));
+        }
         let dialer = Dialer::tcp().secured(&self.load_security()?);
-        let thread = self.prepare(handler, dialer, Arc::new(HolderClock)).await?;
+        self.register(handler, dialer, CurrentLife::default()).await
+    }
+
+    /// Like [`start`](Self::start), for a process that nobody can dial. It serves the service that `routes` returns, such as
+    /// an axum `Router`, through a tunnel, and returns once that is open. Callers send their requests to any gateway, with
+    /// the key in the header `Leasehold-Key`.
+    ///
+    /// It needs a [`name`](Self::name) and gateways. Keep the returned handle: the one that `routes` gets does not keep
+    /// the process in the cluster.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start), or no gateway accepts a tunnel within [`join_timeout`](Self::join_timeout).
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with timers and I/O.
+    pub async fn start_tunnelled<H, S, B>(
+        self,
+        handler: H,
+        routes: impl FnOnce(Shards<H>) -> S,
+    ) -> Result<Shards<H>, Error>
+    where
+        H: Handler,
+        S: Service<Request<RequestBody>, Response = Response<B>, Error = Infallible, Future: Send>,
+        S: Clone + Send + Sync + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let gateways = self.gateway_addresses().map_err(Error::invalid)?;
+        if self.name.is_none() || self.address.is_some() {
+            let why = "start_tunnelled needs a name and no address: callers use the gateway's address";
+            return Err(Error::InvalidOption(why.to_owned()));
+        }
+        let (dialer, within) = (Dialer::tcp().secured(&self.load_security()?), self.join_timeout);
+        let (life, lives) = CurrentLife::tunnelled();
+        let shards = self.address(&gateways[0]).register(handler, dialer.clone(), life).await?;
+        let wrap = |request: Request<_>| request.map(RequestBody);
+        let service = TunnelService::http(routes(shards.weak()).map_request(wrap));
+        let client = TunnelClient::new(dialer, gateways, rand::random());
+        tunnel::open(&shards.host.member, client, lives, service, within).await?;
+        Ok(shards)
+    }
+
+    async fn register<H: Handler>(self, handler: H, dialer: Dialer, life: CurrentLife) -> Result<Shards<H>, Error> {
+        let thread = self.prepare(handler, dialer, Arc::new(HolderClock), life).await?;
         let host = Arc::clone(&thread.host);
         thread.spawn()?;
         Shards::joined(host).await
@@ -166,8 +247,9 @@ impl Builder {
         handler: H,
         dialer: Dialer,
         clock: SharedClock,
+        life: CurrentLife,
     ) -> Result<LeaseThread<H>, Error> {
-        let managers = self.manager_addresses().map_err(Error::invalid)?;
+        let (dialer, managers) = self.manager_link(dialer).map_err(Error::invalid)?;
         let identity = self.identity().map_err(Error::invalid)?;
         let settings = self.settings().map_err(Error::invalid)?;
         let identity_file = match &self.identity_file {
@@ -175,7 +257,7 @@ impl Builder {
             None => None,
         };
         let keeper = FenceKeeper::new();
-        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock), self.grace);
+        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace);
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
     }
 
@@ -190,9 +272,22 @@ impl Builder {
         Ok(security)
     }
 
-    fn manager_addresses(&self) -> Result<Vec<Address>, InvalidValue> {
-        let invalid = |text| InvalidValue::new("managers", text, "host:port without a scheme, separated by commas");
-        self.managers.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
+    /// How to reach the leader, and what to dial.
+    fn manager_link(&self, dialer: Dialer) -> Result<(Dialer, Vec<Address>), InvalidValue> {
+        let managers =
+            self.managers.as_deref().map(|list| addresses("managers", list)).transpose()?.unwrap_or_default();
+        if !self.via {
+            return Ok((dialer, managers));
+        }
+        let mut gateways = self.gateway_addresses()?;
+        // Processes with the same options spread over the gateways.
+        gateways.shuffle(&mut rand::rng());
+        let dialled = if managers.is_empty() { gateways.clone() } else { managers.clone() };
+        Ok((dialer.via(gateways, managers), dialled))
+    }
+
+    fn gateway_addresses(&self) -> Result<Vec<Address>, InvalidValue> {
+        addresses("gateways", self.gateways.as_deref().unwrap_or_default())
     }
 
     pub(crate) fn identity(&self) -> Result<Identity, InvalidValue> {
@@ -230,7 +325,7 @@ impl Builder {
             registration_patience: bounded("join_timeout", self.join_timeout)?,
             allowance: Allowance::from_ppm(self.allowance_ppm)
                 .map_err(|error| InvalidValue { field: "clock_allowance_ppm".to_owned(), ..error })?,
-            managers: self.managers.clone(),
+            managers: self.managers.clone().or_else(|| self.gateways.clone()).unwrap_or_default(),
         })
     }
 }

@@ -36,6 +36,7 @@
 //! | join a cluster | [`join`], [`Builder`] |
 //! | load, flush and drop a shard's state | [`Handler`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
+//! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
 //! | fence writes, stop background work | [`Lease`] |
 //! | test a handler without a manager | [`testkit`] |
 //!
@@ -57,17 +58,19 @@ mod routing;
 mod shards;
 mod slots;
 pub mod testkit;
+mod tunnel;
 
 #[cfg(test)]
 mod tests;
 
-pub use builder::{Builder, join};
+pub use builder::{Builder, join, join_via};
 pub use error::Error;
 pub use handler::{Handler, Lost, Refusal};
 pub use lease::{Lease, Over, WriteError};
 pub use not_mine::{NotMine, Owner};
 pub use shards::Shards;
 pub use slots::Entry;
+pub use tunnel::RequestBody;
 
 /// Locks a mutex whose value stays valid when a thread panics.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -5,12 +5,14 @@ use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::Fence;
 use leasehold_model::holder::Identity;
-use leasehold_model::message::{Condition, RoutingTable};
-use leasehold_model::{ExecutorId, ShardEpoch, ShardId, Tick};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::Condition;
+use leasehold_model::{ShardEpoch, ShardId, Tick};
+use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, watch};
 
@@ -25,7 +27,9 @@ pub(crate) struct Member {
     pub(crate) life: CurrentLife,
     pub(crate) fence: Fence,
     pub(crate) clock: SharedClock,
-    pub(crate) table: Mutex<Option<Arc<RoutingTable>>>,
+    pub(crate) routing: Mutex<Option<Routing>>,
+    /// Set if calls arrive through a tunnel.
+    pub(crate) tunnel: OnceLock<watch::Receiver<TunnelStatus>>,
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
@@ -64,14 +68,14 @@ impl Failures {
 }
 
 impl Member {
-    pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock) -> Self {
+    pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock, life: CurrentLife) -> Self {
         Self {
             identity,
-            // The lease holder sets the real id before it assigns anything.
-            life: CurrentLife::new(ExecutorId::from_u128(0)),
+            life,
             fence,
             clock,
-            table: Mutex::default(),
+            routing: Mutex::default(),
+            tunnel: OnceLock::new(),
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             leaving: SetOnce::new(),
@@ -90,12 +94,12 @@ impl Member {
         self.fence.deadline().since(self.clock.now())
     }
 
-    pub(crate) fn table(&self) -> Option<Arc<RoutingTable>> {
-        lock(&self.table).clone()
+    pub(crate) fn routing(&self) -> Option<Routing> {
+        lock(&self.routing).clone()
     }
 
-    pub(crate) fn set_table(&self, table: Arc<RoutingTable>) {
-        *lock(&self.table) = Some(table);
+    pub(crate) fn set_routing(&self, routing: Routing) {
+        *lock(&self.routing) = Some(routing);
         self.changed.notify_waiters();
     }
 

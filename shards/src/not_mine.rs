@@ -3,8 +3,9 @@
 use crate::member::Member;
 use http::{Response, StatusCode, header};
 use leasehold_model::fence::Closed;
-use leasehold_model::message::{self, Route};
-use leasehold_model::{Refusal, ShardCount, ShardEpoch, ShardId};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::Route;
+use leasehold_model::{Refusal, ShardCount, ShardId};
 use leasehold_rpc::status::{details, http_status, retry_after_secs};
 use serde_json::json;
 use std::fmt;
@@ -19,11 +20,15 @@ pub struct Owner {
     pub address: String,
     /// The epoch under which it owns the shard.
     pub epoch: u64,
+    /// Whether `address` is that of its gateway. Then a request needs the header `Leasehold-Key`.
+    pub tunnelled: bool,
 }
 
 impl Owner {
-    pub(crate) fn new((owner, epoch): (&message::Owner, ShardEpoch)) -> Self {
-        Self { name: owner.name.to_string(), address: owner.address.to_string(), epoch: epoch.get() }
+    pub(crate) fn of(routing: &Routing, shard: ShardId) -> Option<Self> {
+        let (owner, epoch) = routing.table.owner(shard)?;
+        let tunnelled = routing.members.tunnels.get(&owner.executor).is_some();
+        Some(Self { name: owner.name.to_string(), address: owner.address.to_string(), epoch: epoch.get(), tunnelled })
     }
 }
 
@@ -53,11 +58,17 @@ impl NotMine {
             return refused(Refusal::InvalidField(invalid));
         }
         let Err(closed) = member.fence.admit(member.clock.now(), shard) else { return moving("it is loading here") };
-        let Some(table) = member.table() else { return not_ready() };
-        // Never redirect to this address, even if the table names an earlier process there.
-        if let Some(found) = table.owner(shard).filter(|(owner, _)| owner.address != member.identity.address) {
-            let refusal = Refusal::WrongOwner { shard, owner: Some(found.0.clone()), revision: table.revision };
-            return Self { owner: Some(Owner::new(found)), ..refused(refusal) };
+        let Some(routing) = member.routing() else { return not_ready() };
+        let (table, me) = (&routing.table, &member.identity);
+        // Never redirect to this process, even if the table names an earlier one in its place. Tunnels share addresses.
+        let is_me =
+            |it: &Owner| if it.tunnelled { it.name == me.name.as_str() } else { it.address == me.address.as_str() };
+        if let Some(found) = Owner::of(&routing, shard).filter(|owner| !is_me(owner)) {
+            let owner = table.owner(shard).map(|(owner, _)| owner.clone());
+            return Self {
+                owner: Some(found),
+                ..refused(Refusal::WrongOwner { shard, owner, revision: table.revision })
+            };
         }
         match (table.routes.get(shard.index()), closed) {
             (Some(Route::Unassigned), _) => {
@@ -110,8 +121,9 @@ impl NotMine {
 impl fmt::Display for NotMine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.owner {
-            Some(Owner { name, address, epoch }) => {
-                write!(f, "shard {} is owned by {name} at epoch {epoch}; send the call to {address}", self.shard)
+            Some(Owner { name, address, epoch, tunnelled }) => {
+                let how = if *tunnelled { " with the header Leasehold-Key" } else { "" };
+                write!(f, "shard {} is owned by {name} at epoch {epoch}; send the call to {address}{how}", self.shard)
             }
             None => self.refusal.fmt(f),
         }
@@ -127,7 +139,7 @@ impl<B: From<String>> From<NotMine> for Response<B> {
             .status(not_mine.status())
             .header(header::CONTENT_TYPE, "application/problem+json")
             .header("leasehold-shard", not_mine.shard());
-        if let Some(Owner { name, address, epoch }) = not_mine.owner {
+        if let Some(Owner { name, address, epoch, .. }) = not_mine.owner {
             response = response.header("leasehold-owner", format!("{name} {address}")).header("leasehold-epoch", epoch);
         }
         if let Some(seconds) = retry_after_secs(&(*not_mine.refusal).into()) {

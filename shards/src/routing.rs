@@ -2,9 +2,9 @@
 
 use crate::member::Member;
 use futures::StreamExt;
-use leasehold_actors::backoff::Backoff;
 use leasehold_model::CallError;
 use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::managers::Managers;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,13 +19,14 @@ pub(crate) async fn follow(member: &Member, managers: Managers) -> Infallible {
     let mut warned = false;
     loop {
         let watch = async {
-            let mut tables = managers.watch_routing_table().await?;
-            while let Some(table) = tables.next().await.transpose()? {
+            let mut tables = managers.watch_routing().await?;
+            while let Some(routing) = tables.next().await.transpose()? {
+                let table = &routing.table;
                 if table.cluster != member.identity.cluster {
                     managers.pass_over();
                     return Err(CallError::Unreachable(format!("a manager of cluster {} answered", table.cluster)));
                 }
-                member.set_table(table);
+                member.set_routing(routing);
                 backoff.reset();
                 warned = false;
             }

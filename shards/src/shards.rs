@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::member::Member;
-use crate::{Entry, Error, Handler, Lease, NotMine, Owner, lock};
+use crate::{Entry, Error, Handler, Lease, NotMine, Owner, lock, tunnel};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
@@ -19,7 +19,8 @@ const JOIN_POLL: Duration = Duration::from_millis(2);
 pub struct Shards<H: Handler> {
     pub(crate) host: Arc<Host<H>>,
     count: ShardCount,
-    membership: Arc<Membership>,
+    /// `None` in the handle of a tunnel's routes, which live for as long as the membership.
+    membership: Option<Arc<Membership>>,
 }
 
 /// Leaves the cluster when dropped.
@@ -34,12 +35,17 @@ impl Drop for Membership {
 
 impl<H: Handler> Shards<H> {
     pub(crate) fn new(host: Arc<Host<H>>, count: ShardCount) -> Self {
-        Self { membership: Arc::new(Membership(Arc::clone(&host.member))), host, count }
+        Self { membership: Some(Arc::new(Membership(Arc::clone(&host.member)))), host, count }
+    }
+
+    /// A handle that does not keep the process in the cluster.
+    pub(crate) fn weak(&self) -> Self {
+        Self { membership: None, ..self.clone() }
     }
 
     /// Waits for the first lease. The process leaves the cluster if this is cancelled.
     pub(crate) async fn joined(host: Arc<Host<H>>) -> Result<Self, Error> {
-        let membership = Arc::new(Membership(Arc::clone(&host.member)));
+        let membership = Some(Arc::new(Membership(Arc::clone(&host.member))));
         loop {
             if let Some(Err(error)) = host.member.left.get() {
                 return Err(error.clone());
@@ -106,7 +112,7 @@ impl<H: Handler> Shards<H> {
     /// `None` while the shard is moving or has no owner, and until the first table arrives.
     #[must_use]
     pub fn owner_of(&self, key: &str) -> Option<Owner> {
-        self.host.member.table()?.owner(ShardId(self.shard_of(key))).map(Owner::new)
+        Owner::of(&self.host.member.routing()?, ShardId(self.shard_of(key)))
     }
 
     /// Says that this process cannot serve. Its shards are handed over in order, and it gets none until [`fit`](Self::fit).
@@ -123,11 +129,14 @@ impl<H: Handler> Shards<H> {
         self.host.member.unfit.send_if_modified(|current| std::mem::replace(current, why) != *current);
     }
 
-    /// For a readiness probe: the lease is live, and the process is neither unfit nor leaving.
+    /// For a readiness probe: the lease is live, the process is neither unfit nor leaving, and its tunnel, if any, is open.
     #[must_use]
     pub fn ready(&self) -> bool {
         let member = &self.host.member;
-        !member.lease_left().is_zero() && member.unfit.borrow().is_none() && !member.leaving.initialized()
+        !member.lease_left().is_zero()
+            && member.unfit.borrow().is_none()
+            && !member.leaving.initialized()
+            && member.tunnel.get().is_none_or(|status| status.borrow().gateway.is_some())
     }
 
     /// Your handler.
@@ -163,13 +172,14 @@ impl<H: Handler> Shards<H> {
     /// The process had to leave earlier, or could not hand over.
     pub async fn leave(&self) -> Result<(), Error> {
         self.host.member.leaving.set(()).ok();
+        tunnel::closed(&self.host.member).await;
         self.host.member.left.wait().await.clone()
     }
 }
 
 impl<H: Handler> Clone for Shards<H> {
     fn clone(&self) -> Self {
-        Self { host: Arc::clone(&self.host), count: self.count, membership: Arc::clone(&self.membership) }
+        Self { host: Arc::clone(&self.host), count: self.count, membership: self.membership.clone() }
     }
 }
 

@@ -82,15 +82,16 @@ impl<H: Handler> TestShards<H> {
         let identity = |name: &str| join("").name(name).identity().expect("the name is valid");
         let owner = |Identity { name, address, .. }| Owner { executor: lease_key::fresh().0, name, address };
         let owners = vec![owner(identity("test")), owner(identity("other"))];
-        let member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock));
+        let member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock), Default::default());
         member.life.begin(owners[0].executor);
-        member.set_table(Arc::new(RoutingTable {
+        let table = Arc::new(RoutingTable {
             cluster: member.identity.cluster.clone(),
             manager: ManagerId::from_u128(1),
             revision: Revision(1),
             owners,
             routes: count.shards().map(|_| Route::Unassigned).collect(),
-        }));
+        });
+        member.set_routing(table.into());
         let host = Host::new(handler, member, grace);
         let shards = Shards::new(Arc::clone(&host), count);
         tokio::spawn(async move {
@@ -189,7 +190,7 @@ impl<H: Handler> TestShards<H> {
 
     fn route(&self, shard: ShardId, route: Route) {
         let member = &self.shards.host.member;
-        if let Some(table) = lock(&member.table).as_mut() {
+        if let Some(table) = lock(&member.routing).as_mut().map(|routing| &mut routing.table) {
             Arc::make_mut(table).routes[shard.index()] = route;
         }
         member.changed.notify_waiters();

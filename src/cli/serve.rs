@@ -23,7 +23,7 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     let mut signals = Signals::for_server()?;
     // Its stores may not answer for a while.
     let executor = tokio::select! {
-        executor = ExecutorProcess::start_secured(&loaded.config, AgentTypes::new(shipped()), &security) => executor?,
+        executor = ExecutorProcess::start_with_uplink(&loaded.config, AgentTypes::new(shipped()), &security, loaded.uplink.as_ref()) => executor?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it registered");
             return Ok(Exit::Fine);

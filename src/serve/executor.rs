@@ -2,38 +2,38 @@
 
 use super::archive::{self, Layers};
 use super::servers::Servers;
+use super::uplink::{self, ManagerLink};
 use super::{aside, bind, limits, store_url};
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
 use leasehold_actors::clock::HolderClock;
 use leasehold_actors::holder::lease_holder::Crash;
-use leasehold_actors::holder::message::CurrentLife;
-use leasehold_actors::lease_key;
 use leasehold_agents::agent_core::AgentLimits;
 use leasehold_agents::agent_host::{HostLimits, HostQueue};
 use leasehold_agents::agent_type::{AgentType, AgentTypes};
 use leasehold_agents::assembly::{Executor, ExecutorParts};
 use leasehold_agents::front::ExecutorFront;
 use leasehold_agents::message::Pulse;
-use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl};
-use leasehold_model::ExecutorName;
+use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl, Uplink};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder;
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::{Address, ExecutorName};
 use leasehold_persistence::oplog::{self, Error as OplogError};
-use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ExecutorServer};
+use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::registry::Registry;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An executor that serves, or tries to register.
@@ -67,11 +67,24 @@ impl ExecutorProcess {
         types: AgentTypes,
         security: &Security,
     ) -> Result<Self, Failure> {
+        Self::start_with_uplink(config, types, security, None).await
+    }
+
+    /// As [`Self::start_secured`]. With an `uplink`, calls arrive through a tunnel and nobody needs to dial the executor.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_uplink(
+        config: &ExecutorConfig,
+        types: AgentTypes,
+        security: &Security,
+        uplink: Option<&Uplink>,
+    ) -> Result<Self, Failure> {
         let types = configured(types, config).await?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Executor, security, grpc, http);
-        let resolved = config.executor.resolve(grpc);
+        let resolved = uplink::resolve(&config.executor, uplink, grpc);
         let (name, address) = resolved.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let opened = config.clone();
         let (layers, oplog_store) = aside(async move { open_oplogs(&opened).await }).await??;
@@ -85,14 +98,16 @@ impl ExecutorProcess {
             oplog_store: Some(oplog_store),
         };
         let mut registry = Registry::default();
-        let actors = start_actors(config, Dialer::tcp().secured(security), identity, layers, (types, &mut registry))?;
+        let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security));
+        let actors = start_actors(config, link, identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
         let mut servers = Servers::default();
-        let routes = http::operations(Operations { not_ready: not_ready(&front), registry });
+        let server = || ExecutorServer::new(front.clone(), front.clone()).limits(limits(&config.limits));
+        let tunnel = tunnel.map(|tunnel| tunnel.serve(server().tunnel_service(), &mut servers, &mut registry));
+        let routes = http::operations(Operations { not_ready: not_ready(&front, tunnel), registry });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
-        let server = ExecutorServer::new(Arc::clone(&front) as Arc<dyn ExecutorApi>, front);
         let connections = config.limits.connections as usize;
-        let calls = server.limits(limits(&config.limits)).access(&access).serve(grpc_listener, servers.shutdown());
+        let calls = server().access(&access).serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
         servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
@@ -262,19 +277,19 @@ fn which_store(url: &StorageUrl) -> u64 {
 /// Starts the actors with the real clock and network.
 fn start_actors(
     config: &ExecutorConfig,
-    dialer: Dialer,
+    ManagerLink { dialer, addresses: managers, life, mint }: ManagerLink,
     identity: holder::Identity,
     layers: Layers,
     (types, registry): (AgentTypes, &mut Registry),
 ) -> Result<Executor, Failure> {
     let parts = ExecutorParts {
-        settings: holder_settings(config),
+        settings: holder_settings(config, &managers),
         identity,
-        mint: Box::new(lease_key::fresh_life),
+        mint: Box::new(mint),
         wrap_host: Box::new(|host| host),
         seed: rand::random(),
         keeper: FenceKeeper::new(),
-        life: CurrentLife::default(),
+        life,
         clock: Arc::new(HolderClock),
         types,
         store: layers.store,
@@ -283,15 +298,14 @@ fn start_actors(
         limits: host_limits(config),
         queue: HostQueue::new(config.limits.calls as usize),
     };
-    let managers = config.executor.managers.clone();
     let dial = move || Managers::dial(dialer, &managers).without_deadline();
     parts
         .start(registry, move || Arc::new(dial()))
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))
 }
 
-fn holder_settings(config: &ExecutorConfig) -> holder::Settings {
-    let managers: Vec<String> = config.executor.managers.iter().map(ToString::to_string).collect();
+fn holder_settings(config: &ExecutorConfig, managers: &[Address]) -> holder::Settings {
+    let managers: Vec<String> = managers.iter().map(ToString::to_string).collect();
     holder::Settings {
         handoff_grace: config.executor.handoff_grace,
         call_deadline_floor: config.lease.times.floor(),
@@ -312,8 +326,11 @@ fn host_limits(config: &ExecutorConfig) -> HostLimits {
     HostLimits { agents: config.agents.max_in_memory, idle_after, agent, ..HostLimits::default() }
 }
 
-/// An executor is ready while it holds a live lease and is not leaving.
-fn not_ready(front: &Arc<ExecutorFront>) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
+/// An executor is ready while it holds a live lease, is not leaving, and has its tunnel if it needs one.
+fn not_ready(
+    front: &Arc<ExecutorFront>,
+    tunnel: Option<watch::Receiver<TunnelStatus>>,
+) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
     let front = Arc::clone(front);
     Box::new(move || {
         if front.draining.begun() {
@@ -321,7 +338,7 @@ fn not_ready(front: &Arc<ExecutorFront>) -> Box<dyn Fn() -> Option<String> + Sen
         } else if front.clock.now() >= front.fence.deadline() {
             Some("no live lease".to_owned())
         } else {
-            None
+            tunnel.as_ref()?.borrow().not_ready()
         }
     })
 }

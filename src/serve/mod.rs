@@ -7,6 +7,7 @@ pub(crate) mod gateway;
 pub mod manager;
 pub mod replica;
 mod servers;
+mod uplink;
 
 use crate::cli::{Exit, Failure};
 use crate::http;

@@ -17,6 +17,7 @@ use super::change_log::{Change, ChangeLog};
 use super::host::{HostWork, ShardHost};
 use super::lease_metrics::LeaseMetrics;
 use super::message::{Assign, Cleared, CurrentLife, Fenced, FromHost, Inspect, Recover, Sweep};
+use super::tunnel::TunnelLives;
 use crate::clock::SharedClock;
 use crate::labels::{Outcome, Reason};
 use crate::lease_key::{key_hash, same_hash};
@@ -105,6 +106,7 @@ pub struct LeaseHolder {
     keeper: FenceKeeper,
     clock: SharedClock,
     current: CurrentLife,
+    tunnel: TunnelLives,
     host: Box<dyn ShardHost>,
     metrics: LeaseMetrics,
     exit: watch::Sender<Option<Exit>>,
@@ -136,6 +138,7 @@ impl LeaseHolder {
             seed,
             keeper,
             clock,
+            tunnel: current.take_tunnel(),
             current,
             host,
             metrics,
@@ -323,6 +326,7 @@ impl LeaseHolder {
             }
             Effect::AnswerPush { answer, .. } => self.answer = Some(answer),
             Effect::AskIdentity => {
+                self.tunnel.publish(None);
                 let life = (self.mint)();
                 self.key_hash = key_hash(&life.lease_key);
                 if !planted::is(Bug::LifeNotRenewed) {
@@ -341,10 +345,14 @@ impl LeaseHolder {
         let manager = Arc::clone(&self.manager);
         let gone = !self.host.is_alive();
         let handle = match request {
-            Request::Register(registration, extras) => {
+            Request::Register(registration, mut extras) => {
+                extras.tunnel_hash = self.tunnel.hash(self.core.life());
                 let answer = timed(within, async move { manager.register_with(registration, *extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
+                    if result.is_ok() {
+                        holder.tunnel.publish(Some(holder.core.life()));
+                    }
                     holder.follow(&result, within, ctx);
                     holder.step(Event::Answered { attempt, result }, ctx);
                 }))

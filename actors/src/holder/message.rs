@@ -1,11 +1,14 @@
 //! What a `LeaseHolder` sends and receives.
 
+use super::tunnel::TunnelLives;
 use actix::{Message, Recipient};
 use leasehold_model::holder::{HostEvent, WorkId};
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::{CallError, ExecutorId, ShardEpoch, ShardId};
-use std::sync::{Arc, PoisonError, RwLock};
+use leasehold_rpc::tunnel::TunnelLife;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// `LeaseHolder` to its host: these shards are not held any more at these epochs. Admission for them is closed already.
 /// Running calls may finish for at most `grace`. Done when the host has let go of all of them.
@@ -66,7 +69,11 @@ pub struct Inspect;
 /// The executor life in force (R16: a process that registers anew is a new one). Written by the `LeaseHolder` before it
 /// opens the fence for that life, read by the host: it is the writer's identity in storage.
 #[derive(Debug, Clone)]
-pub struct CurrentLife(Arc<RwLock<ExecutorId>>);
+pub struct CurrentLife {
+    id: Arc<RwLock<ExecutorId>>,
+    /// Waits here until the `LeaseHolder` takes it.
+    tunnel: Arc<Mutex<TunnelLives>>,
+}
 
 impl Default for CurrentLife {
     /// The nil id, which the `LeaseHolder` replaces when it is made.
@@ -79,18 +86,30 @@ impl CurrentLife {
     /// Begins with `life`.
     #[must_use]
     pub fn new(life: ExecutorId) -> Self {
-        Self(Arc::new(RwLock::new(life)))
+        Self { id: Arc::new(RwLock::new(life)), tunnel: Arc::default() }
+    }
+
+    /// For an executor behind a tunnel, whose lives must be followers. The `LeaseHolder` registers each life's tunnel
+    /// secret and then sends it to the receiver. The channel closes when the holder ends.
+    #[must_use]
+    pub fn tunnelled() -> (Self, watch::Receiver<Option<TunnelLife>>) {
+        let (sender, lives) = watch::channel(None);
+        (Self { tunnel: Arc::new(Mutex::new(TunnelLives(Some(sender)))), ..Self::default() }, lives)
+    }
+
+    pub(super) fn take_tunnel(&self) -> TunnelLives {
+        std::mem::take(&mut self.tunnel.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Who this process is now.
     #[must_use]
     pub fn read(&self) -> ExecutorId {
-        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+        *self.id.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This process is `life` from now on.
     pub fn begin(&self, life: ExecutorId) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = life;
+        *self.id.write().unwrap_or_else(PoisonError::into_inner) = life;
     }
 }
 

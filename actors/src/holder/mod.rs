@@ -5,3 +5,4 @@ pub mod host;
 pub mod lease_holder;
 pub mod lease_metrics;
 pub mod message;
+pub mod tunnel;

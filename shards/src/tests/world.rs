@@ -130,7 +130,7 @@ impl World {
         });
         let service = Service { name, journal: Arc::clone(&self.journal), script: Arc::new(Mutex::new(script)) };
         let builder = options(join("manager.invalid:1").name(name).grace(GRACE));
-        let thread = builder.prepare(service, dialer, Arc::new(VirtualClock::start())).await?;
+        let thread = builder.prepare(service, dialer, Arc::new(VirtualClock::start()), Default::default()).await?;
         let host = Arc::clone(&thread.host);
         let thread = spawn_local(pausable(frozen.clone(), async { LocalSet::new().run_until(thread.run()).await }));
         Ok(Process { shards: Shards::joined(host).await?, cut, frozen, thread })

@@ -1,0 +1,87 @@
+//! The keys of an executor that dials out to gateways.
+
+use crate::error::{ConfigError, Problem};
+use crate::key::{Default, Key};
+use crate::keys::{EXECUTOR_ADDRESS, EXECUTOR_MANAGERS, EXECUTOR_NAME, key};
+use crate::kind::{self, Kind};
+use crate::reader::Reader;
+use leasehold_model::Address;
+
+key!(
+    VIA,
+    "executor.via",
+    Kind::Addresses,
+    unset "managers are dialled directly" e.g. "gateway.example.com:7492",
+    "The gateways' tunnel addresses, or one load balancer. Calls arrive through a tunnel, and managers are reached through the gateways."
+);
+key!(
+    GATEWAYS,
+    "executor.gateways",
+    Kind::Addresses,
+    unset "callers dial executor.address" e.g. "gateway.example.com:7492",
+    "Like executor.via, for an executor that can dial executor.managers itself."
+);
+
+/// How an executor that nobody can dial takes part.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Uplink {
+    /// Where it opens its tunnel: 1 to 16 addresses.
+    pub gateways: Vec<Address>,
+    /// Whether the gateways also carry its connection to the managers.
+    pub via: bool,
+    /// Whether `executor.managers` was set. Then a gateway may lead to no other manager.
+    pub managers_named: bool,
+}
+
+/// Whether either key is set.
+pub(crate) fn is_set(reader: &Reader) -> bool {
+    reader.is_set(&VIA) || reader.is_set(&GATEWAYS)
+}
+
+/// Reads the keys, if they are among `known`.
+pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink> {
+    if !known.contains(&&VIA) {
+        return None;
+    }
+    let [via, gateways] = [&VIA, &GATEWAYS].map(|key| {
+        let addresses = reader.optional(key, kind::addresses);
+        reader.show_unset(key, "", "unset");
+        addresses
+    });
+    if via.is_some() && gateways.is_some() {
+        reader.contradiction(&GATEWAYS, "executor.via names the gateways already; set only one of the two".to_owned());
+    }
+    let managers_named = reader.is_set(&EXECUTOR_MANAGERS);
+    let uplink = Uplink { via: via.is_some(), gateways: via.or(gateways)?, managers_named };
+    if reader.is_set(&EXECUTOR_ADDRESS) {
+        reader.warnings.push("executor.address has no effect: callers reach this executor through its gateway".into());
+    }
+    reader.show_unset(&EXECUTOR_ADDRESS, "", "that of the gateway that holds the tunnel");
+    reader.show_unset(&EXECUTOR_NAME, "", "from the host's name and the port of listen.grpc");
+    Some(uplink)
+}
+
+/// The error for a program that is given these keys and would not apply them.
+pub(crate) fn not_applied(uplink: &Uplink) -> ConfigError {
+    let key = if uplink.via { VIA.path } else { GATEWAYS.path };
+    let arithmetic =
+        "this program would open no tunnel: it must call load_with_security and start_with_uplink".to_owned();
+    ConfigError { problems: vec![Problem::Contradiction { key, arithmetic }] }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::flags;
+    use crate::{ExecutorConfig, load, load_with_security};
+
+    #[test]
+    fn a_tunnel_takes_one_setting_that_is_never_ignored() {
+        let sources = flags(&["executor.via=g1:7492,g2:7492", "listen.grpc=0.0.0.0:7480"]);
+        let uplink = load_with_security::<ExecutorConfig>(&sources).unwrap().uplink.unwrap();
+        assert_eq!((uplink.gateways.len(), uplink.via, uplink.managers_named), (2, true, false));
+        assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("executor.via"));
+        let both = flags(&["executor.via=g1:7492", "executor.gateways=g2:7492"]);
+        assert!(load_with_security::<ExecutorConfig>(&both).unwrap_err().to_string().contains("only one"));
+    }
+}

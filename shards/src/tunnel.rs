@@ -1,0 +1,60 @@
+//! Serves a service's HTTP routes through a tunnel to a gateway.
+
+use crate::member::Member;
+use crate::{Error, lock};
+use bytes::Bytes;
+use http_body::Frame;
+use leasehold_actors::holder::tunnel::register_metrics;
+use leasehold_rpc::tunnel::{Body, TunnelClient, TunnelLife, TunnelService};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The streamed body of a request that came through a tunnel.
+#[derive(Debug)]
+pub struct RequestBody(pub(crate) Body);
+
+impl http_body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.0).poll_frame(cx).map_err(io::Error::other)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}
+
+/// Runs `client` on the service's runtime, so that no request delays a renewal, and waits for its first tunnel.
+pub(crate) async fn open(
+    member: &Member,
+    client: TunnelClient,
+    lives: watch::Receiver<Option<TunnelLife>>,
+    service: TunnelService,
+    within: Duration,
+) -> Result<(), Error> {
+    let mut status = member.tunnel.get_or_init(|| client.status()).clone();
+    register_metrics(&mut lock(&member.metrics), status.clone());
+    tokio::spawn(client.run(lives, service));
+    let opened = timeout(within, async { status.wait_for(|status| status.opened > 0).await.is_ok() }).await;
+    match opened {
+        Ok(true) => Ok(()),
+        Ok(false) => member.left.wait().await.clone(),
+        Err(_) => {
+            let why = status.borrow().last_error.clone().unwrap_or_else(|| "none answered".to_owned());
+            Err(Error::Unreachable(format!("no gateway accepted a tunnel within {within:?}: {why}")))
+        }
+    }
+}
+
+/// Waits until the last answers are sent and the tunnel is closed, if there is one.
+pub(crate) async fn closed(member: &Member) {
+    if let Some(mut status) = member.tunnel.get().cloned() {
+        while status.changed().await.is_ok() {}
+    }
+}
