@@ -6,6 +6,7 @@ use crate::key::{Default, Key};
 use crate::keys::BINARIES;
 use crate::kind::bare;
 use crate::source::{ENV_PREFIX, OF_COMMAND_LINE, Source, Sources};
+use crate::{Configuration as _, ManagerConfig, quota};
 use figment::value::{Dict, Map};
 use figment::{Figment, Metadata, Profile, Provider};
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub(crate) struct Layers {
     keys: &'static [&'static Key],
     /// Where each key stands, by the name of the layer and the key.
     places: BTreeMap<(String, String), Source>,
+    pub quotas: quota::Sections,
     pub problems: Vec<Problem>,
     pub warnings: Vec<String>,
 }
@@ -87,6 +89,7 @@ impl Layers {
             passed_over: None,
             keys,
             places: BTreeMap::new(),
+            quotas: quota::Sections::default(),
             problems: Vec::new(),
             warnings: Vec::new(),
         }
@@ -113,6 +116,7 @@ impl Layers {
             let place = Source::File { path: path.to_owned(), line };
             match text {
                 Some(text) => values.push((key, text, place)),
+                None if quota::is_key(&key) => self.add_quota(&key, None, place),
                 None if self.keys.iter().any(|known| known.is_in(&key)) => {}
                 None if self.passed_over.is_some() && owner_of(|known| known.is_in(&key)).is_some() => {}
                 None => self.unknown(&key, place),
@@ -177,12 +181,30 @@ impl Layers {
             if self.knows(&key) {
                 self.places.insert((layer.to_owned(), key.clone()), place);
                 values.push((flat(&key), text));
+            } else if quota::is_key(&key) {
+                self.add_quota(&key, Some(text), place);
             } else {
                 self.unknown(&key, place);
             }
         }
         let figment = std::mem::take(&mut self.figment);
         self.figment = figment.merge(Layer { name: layer.to_owned(), values });
+    }
+
+    /// Only a manager reads quotas. Other commands treat them like its other keys.
+    fn add_quota(&mut self, key: &str, text: Option<String>, place: Source) {
+        let (owner, binary) = (ManagerConfig::BINARY, self.binary);
+        if self.passed_over.is_some() {
+            return;
+        }
+        if binary == owner {
+            self.problems.extend(self.quotas.add(key, text, place).err());
+        } else if let Source::Environment(variable) = &place {
+            self.warnings.push(format!("{variable} is a setting of {owner}: not used by {binary}"));
+        } else {
+            let hint = format!("it is a setting of {owner}, not of {binary}");
+            self.problems.push(Problem::UnknownKey { key: key.to_owned(), found_in: place, hint });
+        }
     }
 
     fn knows(&self, key: &str) -> bool {

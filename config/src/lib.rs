@@ -33,6 +33,7 @@ mod layers;
 mod leadership;
 mod manager;
 mod membership;
+mod quota;
 mod reader;
 mod render;
 mod sections;
@@ -93,6 +94,8 @@ pub struct Loaded<T> {
     pub warnings: Vec<String>,
     /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
     pub uplink: Option<Uplink>,
+    /// `[quota.NAME]` of a manager. Only [`load_with_security`] returns any.
+    pub quotas: leasehold_model::quota::Definitions,
     shown: Vec<ShownValue>,
 }
 
@@ -114,6 +117,9 @@ pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigErro
     if let Some(uplink) = &loaded.uplink {
         return Err(uplink::not_applied(uplink));
     }
+    if !loaded.quotas.is_empty() {
+        return Err(quota::not_applied());
+    }
     if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
 }
 
@@ -125,7 +131,8 @@ pub fn load_with_security<T: Configuration>(sources: &Sources) -> Result<Loaded<
     finish(Layers::read(T::BINARY, T::keys(), sources))
 }
 
-fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
+fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError> {
+    let quotas = std::mem::take(&mut layers.quotas);
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
     let membership = membership::read(&mut reader, T::keys());
@@ -136,12 +143,13 @@ fn finish<T: Configuration>(layers: Layers) -> Result<Loaded<T>, ConfigError> {
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
         problems.retain(|problem| !matches!(problem, Problem::Contradiction { .. }));
     }
+    shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
+    let quotas = quotas.read(&mut problems, &mut shown);
     if !problems.is_empty() {
         return Err(ConfigError { problems });
     }
-    shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, security, warnings, uplink, shown })
+    Ok(Loaded { config, membership, security, warnings, uplink, quotas, shown })
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! The sample files and the reference, made from the list of keys.
 
-use crate::Configuration;
 use crate::key::{Default, Key};
 use crate::keys::BINARIES;
 use crate::kind::show_duration;
 use crate::sections::Lease;
+use crate::{Configuration, ManagerConfig, quota};
 use leasehold_model::lease::{Allowance, Profile};
 use std::fmt::Write as _;
 
@@ -35,6 +35,9 @@ pub fn render_default<T: Configuration>() -> String {
             }
         }
     }
+    if T::BINARY == ManagerConfig::BINARY {
+        out.push_str(quota::SAMPLE);
+    }
     out
 }
 
@@ -50,6 +53,7 @@ pub fn render_reference() -> String {
         }
         out.push('\n');
     }
+    out.push_str(quota::REFERENCE);
     out.push_str("## What follows from a lease profile\n\n");
     out.push_str("| value | wan | lan | fast | computed as | meaning |\n| --- | --- | --- | --- | --- | --- |\n");
     let of = |profile: Profile| {

@@ -112,6 +112,7 @@ pub async fn manage(
         shard_count: ShardCount::new(shards)?,
         leader: leader::Settings { lease: lease()?, settle, max_moves: 1024 },
         membership: Default::default(),
+        quotas: Default::default(),
         push_deadline: Duration::from_secs(5),
         store_patience: Duration::from_secs(60),
     };

@@ -5,6 +5,7 @@ use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
 use crate::planted;
+use crate::quota::QuotaCommand;
 use crate::records::Records;
 use crate::refusal::{Credential, Refusal};
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
@@ -46,6 +47,8 @@ pub enum Command {
     },
     /// Changes gateways or tunnel records.
     Members(Change),
+    /// Changes the quota ledger.
+    Quota(QuotaCommand),
     /// Records the longest lease that may be outstanding (R6).
     SetLeaseLength(ExecutorId, Ttl),
     /// Starts or ends a drain of whoever has this name.
@@ -236,6 +239,7 @@ impl Draft {
                 }
                 self.state.change_members(change, self.next)
             }
+            Command::Quota(command) => self.change_quotas(command),
             Command::SetLeaseLength(id, length) => self.amend(*id, |row| row.lease_length = *length),
             Command::SetDraining(name, draining) => {
                 let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
@@ -285,6 +289,13 @@ impl Draft {
         Ok(Outcome::Changed)
     }
 
+    fn change_quotas(&mut self, command: &QuotaCommand) -> Result<Outcome, Refusal> {
+        self.require_records()?;
+        let before = self.state.quotas().clone();
+        command.apply(&mut self.state, self.next).map_err(Refusal::InvalidField)?;
+        Ok(if *self.state.quotas() == before { Outcome::Unchanged } else { Outcome::Changed })
+    }
+
     fn remember(&mut self, store: &OplogStoreRef) {
         if self.state.oplog_store() != Some(store) {
             self.state.oplog_store = Some(Arc::new(store.clone()));
@@ -294,6 +305,9 @@ impl Draft {
 
     /// Frees what the removed held, in one pass over the shards however many they are.
     fn remove(&mut self, ids: &[ExecutorId], cause: Cause) -> Outcome {
+        for (id, row) in ids.iter().filter_map(|id| self.state.executors.get_key_value(id)) {
+            self.state.records.quotas.remove_executor(*id, row, self.next);
+        }
         let gone: BTreeSet<ExecutorId> =
             ids.iter().copied().filter(|id| self.state.executors.remove(id).is_some()).collect();
         if gone.is_empty() {

@@ -3,6 +3,7 @@
 //! Reports steer placement only. A shard is still freed by a claim or by the end of a lease, never by a report.
 
 use crate::ids::{ShardEpoch, ShardId};
+use crate::quota::QuotaReport;
 use std::collections::BTreeMap;
 
 /// The longest reason, in bytes.
@@ -54,11 +55,13 @@ impl HostReport {
 pub struct RenewalExtras {
     /// What the host cannot serve.
     pub report: HostReport,
+    /// What it uses and wants of quotas. `None` from an executor without quota support.
+    pub quotas: Option<QuotaReport>,
 }
 
 impl From<HostReport> for RenewalExtras {
     fn from(report: HostReport) -> Self {
-        Self { report }
+        Self { report, ..Self::default() }
     }
 }
 

@@ -30,6 +30,7 @@
 //! | [`fence`] | admission on the executor |
 //! | [`oplog`] | who may write an oplog |
 //! | [`oplog_store`] | which oplog store a cluster uses |
+//! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard |
 //! | [`planted`] | bugs for the checker to find; none without the feature |
 
@@ -53,6 +54,7 @@ pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
 pub mod planted;
+pub mod quota;
 pub mod records;
 pub mod refusal;
 pub mod report;

@@ -26,6 +26,28 @@ pub enum Bug {
     CleansUpByName,
     /// Clearing a record that is cleared already dates the departure anew (G5).
     DatesDepartureTwice,
+    /// A lowered share is given away before it is confirmed (Q1).
+    QuotaShareFreedEarly,
+    /// The store keeps a lowered share before it is confirmed (Q2).
+    QuotaStoresLowerShare,
+    /// A grant that was heard from another manager confirms this one's shares (Q2).
+    QuotaForeignHeardCounts,
+    /// An increase of an allotment is told before it is stored (Q1).
+    QuotaToldBeforeStored,
+    /// Returns are added up, so a doubled renewal counts twice (Q2).
+    QuotaReturnsAreAmounts,
+    /// The leader takes totals that belong to another allotment (Q2).
+    QuotaTotalsOfAnyNumber,
+    /// Capacity that a lapsed executor may have spent is handed out again (Q4).
+    QuotaLapseReturnsCapacity,
+    /// A clean stop does not give back what was not spent (Q4).
+    QuotaStopReturnsNothing,
+    /// A new leader begins with a full bucket (Q6).
+    QuotaFreshBurst,
+    /// A redefinition forgets what former executors spent (Q7).
+    QuotaRedefinitionRefills,
+    /// A limit below what is out does not stop grants (Q7).
+    QuotaGrantsInDeficit,
     /// A host that is unfit is still given shards (E4).
     GivesToUnfit,
     /// A shard is released for the sake of an executor that has refused it (E4).

@@ -12,6 +12,7 @@ mod table;
 pub use table::Table;
 
 use crate::ids::ExecutorId;
+use crate::quota::Ledger;
 use crate::state::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -152,7 +153,7 @@ impl<R: Record> Table<R> {
 /// All records of a cluster. A copy shares them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Records {
-    // Quotas.
+    pub(crate) quotas: Ledger,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     // Membership.
@@ -166,7 +167,7 @@ impl ClusterState {
     /// The first damaged record.
     pub fn with_records(mut self, stored: impl IntoIterator<Item = (String, String)>) -> Result<Self, DamagedRecord> {
         let stored: &mut BTreeMap<String, String> = &mut stored.into_iter().collect();
-        // Quotas.
+        self.records.quotas = Ledger::load(stored, &self)?;
 
         // Membership.
         self.records.members = crate::membership::Members::load(stored)?;
@@ -193,7 +194,7 @@ impl ClusterState {
 impl Records {
     fn changes_since(&self, before: &Self) -> RecordChanges {
         let mut changes = RecordChanges::default();
-        // Quotas.
+        self.quotas.add_changes(&before.quotas, &mut changes);
 
         // Membership.
         changes.add(&before.members.gateways, &self.members.gateways);

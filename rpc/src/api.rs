@@ -14,6 +14,7 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
@@ -46,8 +47,8 @@ pub trait ManagerApi: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`ManagerApi::register`].
-    async fn register_with(&self, registration: Registration, _: RegistrationExtras) -> Result<Grant, CallError> {
-        self.register(registration).await
+    async fn register_with(&self, registration: Registration, _: RegistrationExtras) -> Result<Granted, CallError> {
+        self.register(registration).await.map(Granted::from)
     }
 
     /// `RenewShardLease`.
@@ -56,12 +57,12 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// A refusal with its reason, or an unknown outcome.
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError>;
 
-    /// `RenewShardLease` with the host's report. The default drops the report, so a wrapper must forward this method too.
+    /// `RenewShardLease` with its optional parts. The default drops them, so a wrapper must forward this method too.
     ///
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
-    async fn renew_with(&self, renewal: Renewal, _: RenewalExtras) -> Result<Grant, CallError> {
-        self.renew(renewal).await
+    async fn renew_with(&self, renewal: Renewal, _: RenewalExtras) -> Result<Granted, CallError> {
+        self.renew(renewal).await.map(Granted::from)
     }
 
     /// `FollowShards`: a follower's set now, then again after each change (newest wins). Ends with the leadership, with the
@@ -78,6 +79,15 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError>;
+
+    /// `Deregister` with the final quota totals. Without them, capacity that the executor holds is written off. The default
+    /// drops them, so a wrapper must forward this method too.
+    ///
+    /// # Errors
+    /// As [`ManagerApi::deregister`].
+    async fn deregister_with(&self, deregistration: Deregistration, _: Option<QuotaReport>) -> Result<(), CallError> {
+        self.deregister(deregistration).await
+    }
 
     /// `GetRoutingTable`: the committed owners.
     ///
@@ -161,6 +171,22 @@ pub trait ManagerApi: Send + Sync + 'static {
         Err(Refusal::UnknownMethod { what: "setting the oplog store".to_owned() }.into())
     }
 
+    /// `GetQuotas`: the named resource with its holders, or all resources without them.
+    ///
+    /// # Errors
+    /// `INVALID_FIELD` for an unknown name; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn quotas(&self, _: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        Err(no_quotas())
+    }
+
+    /// `ChangeQuota`: committed before it is answered, and safe to repeat.
+    ///
+    /// # Errors
+    /// A refusal with its reason, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn change_quota(&self, _: QuotaChange) -> Result<(), CallError> {
+        Err(no_quotas())
+    }
+
     /// `ExplainShard`.
     ///
     /// # Errors
@@ -190,6 +216,10 @@ pub trait ManagerApi: Send + Sync + 'static {
     }
 }
 
+pub(crate) fn no_quotas() -> CallError {
+    Refusal::UnknownMethod { what: "quotas at this manager".to_owned() }.into()
+}
+
 /// An executor, as its manager sees it.
 #[async_trait]
 pub trait ExecutorApi: Send + Sync + 'static {
@@ -198,6 +228,15 @@ pub trait ExecutorApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError>;
+
+    /// `AssignShards` with the hint to renew at once. The default drops the hint. A follower needs no such call: it renews
+    /// after every set on its stream.
+    ///
+    /// # Errors
+    /// As [`ExecutorApi::assign`].
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        self.assign(push).await
+    }
 
     /// `Inspect`: what this process holds. Never refused.
     ///

@@ -8,6 +8,7 @@ use crate::wire::agent_service_client::AgentServiceClient;
 use crate::wire::executor_service_client::ExecutorServiceClient;
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::wire::membership_service_client::MembershipServiceClient;
+use crate::wire::quota_service_client::QuotaServiceClient;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -22,6 +23,7 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
@@ -55,6 +57,11 @@ where
     }
 }
 
+/// A manager without `QuotaService` has refused the call.
+fn no_quotas(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_quotas()) } else { status }
+}
+
 /// What was answered cannot be used: the call was handled, how is not known.
 fn unusable(invalid: InvalidValue) -> CallError {
     CallError::Unknown(format!("the answer is not usable: {invalid}"))
@@ -70,6 +77,7 @@ fn no_membership(status: Status) -> Status {
 pub struct ManagerClient {
     members: Arc<MembershipServiceClient<Tracked>>,
     client: ManagerServiceClient<Tracked>,
+    quotas: Arc<QuotaServiceClient<Tracked>>,
     deadline: Duration,
 }
 
@@ -79,6 +87,7 @@ impl ManagerClient {
     pub fn new(channel: Channel) -> Self {
         Self {
             members: Arc::new(MembershipServiceClient::new(channel.inner.clone())),
+            quotas: Arc::new(QuotaServiceClient::new(channel.inner.clone())),
             client: ManagerServiceClient::new(channel.inner).max_decoding_message_size(MAX_MESSAGE),
             deadline: channel.deadline,
         }
@@ -113,27 +122,34 @@ impl ManagerClient {
 #[async_trait]
 impl ManagerApi for ManagerClient {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let mut client = self.client.clone();
         let message = encode::registration_with(registration, &extras);
         let answer = send(message, self.deadline, move |request| async move { client.register(request).await }).await?;
-        decode::grant(answer.grant).map_err(unusable)
+        decode::quota::granted(answer.grant).map_err(unusable)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.renew_with(renewal, RenewalExtras::default()).await
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
     }
 
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let mut client = self.client.clone();
-        let message =
-            wire::RenewShardLeaseRequest { report: encode::host_report(extras.report), ..encode::renewal(&renewal) };
+        let message = wire::RenewShardLeaseRequest {
+            report: encode::host_report(extras.report),
+            quotas: extras.quotas.as_ref().map(encode::quota::report),
+            ..encode::renewal(&renewal)
+        };
         let answer =
             send(message, self.deadline, move |request| async move { client.renew_shard_lease(request).await }).await?;
-        decode::grant(answer.grant).map_err(unusable)
+        decode::quota::granted(answer.grant).map_err(unusable)
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
@@ -149,8 +165,17 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
         let mut client = self.client.clone();
-        let message = encode::deregistration(&deregistration);
+        let quotas = quotas.as_ref().map(encode::quota::report);
+        let message = wire::DeregisterRequest { quotas, ..encode::deregistration(&deregistration) };
         send(message, self.deadline, move |request| async move { client.deregister(request).await }).await.map(drop)
     }
 
@@ -228,6 +253,18 @@ impl ManagerApi for ManagerClient {
         decode::history(answer).map_err(unusable)
     }
 
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        let (mut client, message) = ((*self.quotas).clone(), wire::GetQuotasRequest { resource: name.map(Into::into) });
+        let call = move |request| async move { client.get_quotas(request).await.map_err(no_quotas) };
+        decode::quota::statuses(send(message, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
+        let mut client = (*self.quotas).clone();
+        let call = move |request| async move { client.change_quota(request).await.map_err(no_quotas) };
+        send(encode::quota::change(change), self.deadline, call).await.map(drop)
+    }
+
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         let mut client = self.client.clone();
         let message = encode::shard(shard);
@@ -265,16 +302,24 @@ impl ExecutorClient {
         self.deadline = deadline;
         self
     }
+
+    async fn push(&self, push: &Push, renew_now: bool) -> Result<PushAnswer, CallError> {
+        let mut client = self.client.clone();
+        let message = wire::AssignShardsRequest { renew_now, ..encode::push(push) };
+        let answer =
+            send(message, self.deadline, move |request| async move { client.assign_shards(request).await }).await?;
+        decode::push_answer(&answer).map_err(unusable)
+    }
 }
 
 #[async_trait]
 impl ExecutorApi for ExecutorClient {
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
-        let mut client = self.client.clone();
-        let message = encode::push(&push);
-        let answer =
-            send(message, self.deadline, move |request| async move { client.assign_shards(request).await }).await?;
-        decode::push_answer(&answer).map_err(unusable)
+        self.push(&push, false).await
+    }
+
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        self.push(&push, true).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

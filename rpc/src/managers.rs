@@ -28,6 +28,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
@@ -373,19 +374,23 @@ impl Drop for Waiting<'_> {
 #[async_trait]
 impl ManagerApi for Managers {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let (registration, extras) = (&registration, &extras);
         self.once(|manager| async move { manager.register_with(registration.clone(), extras.clone()).await }).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.renew_with(renewal, RenewalExtras::default()).await
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
     }
 
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let (renewal, extras) = (&renewal, &extras);
         self.once(|manager| async move { manager.renew_with(renewal.clone(), extras.clone()).await }).await
     }
@@ -399,8 +404,16 @@ impl ManagerApi for Managers {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        let deregistration = &deregistration;
-        self.once(|manager| async move { manager.deregister(deregistration.clone()).await }).await
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
+        let (deregistration, quotas) = (&deregistration, &quotas);
+        self.once(|manager| async move { manager.deregister_with(deregistration.clone(), quotas.clone()).await }).await
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -465,6 +478,16 @@ impl ManagerApi for Managers {
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
         let query = &query;
         self.of_all(|manager| async move { manager.history(query.clone()).await }).await
+    }
+
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        let name = &name;
+        self.of_all(|manager| async move { manager.quotas(name.clone()).await }).await
+    }
+
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
+        let change = &change;
+        self.of_all(|manager| async move { manager.change_quota(change.clone()).await }).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

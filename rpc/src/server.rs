@@ -12,6 +12,7 @@ mod executor;
 mod health;
 mod manager;
 mod membership;
+mod quota;
 mod reflection;
 mod run;
 mod undecodable;

@@ -4,7 +4,10 @@ use super::config::ConfigOptions;
 use super::dev_tls::Transport;
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, number, say, show};
 use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
+use leasehold_config::{ManagerConfig, Sources, load_with_security};
+use leasehold_model::quota::QuotaChange;
 use leasehold_model::{Address, ExecutorName};
+use leasehold_rpc::api::ManagerApi;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -23,6 +26,9 @@ pub struct DevOptions {
     /// How many shards
     #[arg(long, default_value_t = 64, value_parser = number::<u32>(1, 65_536))]
     shards: u32,
+    /// Define a quota by the keys of the configuration, such as api.rate=600/min (may be repeated)
+    #[arg(long, value_name = "NAME.KEY=VALUE")]
+    quota: Vec<String>,
     /// Keep the data here [default: a temporary folder, removed at the end]
     #[arg(long, value_name = "FOLDER")]
     keep: Option<PathBuf>,
@@ -107,6 +113,8 @@ fn render(executor: &ExecutorName, killed: &Killed) -> String {
 
 async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let began = Instant::now();
+    let overrides = options.quota.iter().map(|setting| format!("quota.{setting}")).collect();
+    let quotas = load_with_security::<ManagerConfig>(&Sources { overrides, ..Sources::default() })?.quotas;
     let temporary = tempfile::Builder::new()
         .prefix("leasehold-dev-")
         .tempdir()
@@ -122,6 +130,12 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
         cluster = Cluster::start_secured(&plan, &transport.security) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
+    for (name, definition) in quotas {
+        if let Err(error) = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await {
+            cluster.stop().await;
+            return Err(Failure::from(error).about("--quota"));
+        }
+    }
     let (banner, manager) = (banner(&plan, &cluster, &transport, began), cluster.manager.grpc);
     let cluster = Arc::new(Mutex::new(Some(cluster)));
     let _control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await?;

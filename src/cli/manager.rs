@@ -1,5 +1,7 @@
 //! The command line of `shard-manager`.
 
+mod quota;
+
 use super::config::{self, ConfigCommand, ConfigOptions, load_security};
 use super::credentials::{self, TlsCommand, TokenArgs};
 use super::history;
@@ -100,6 +102,9 @@ enum Command {
         #[command(flatten)]
         ask: Change,
     },
+    /// Limits that all executors share
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Make certificates for TLS
     #[command(subcommand)]
     Tls(TlsCommand),
@@ -212,6 +217,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
         Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
+        Command::Quota(command) => quota::run(command, &cli.config).await,
         Command::Tls(command) => credentials::tls(command),
         Command::Token(args) => credentials::token(&args),
         Command::Config(command) => {

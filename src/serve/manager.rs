@@ -64,6 +64,7 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
             max_moves: config.rebalance.max_moves_per_pass,
         },
         membership: Default::default(),
+        quotas: Default::default(),
         push_deadline: config.lease.times.attempt_deadline(),
         store_patience: lease.as_duration().max(Duration::from_secs(30)),
     }
@@ -71,7 +72,7 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
 
 /// The settings of the actors, with those that are loaded beside [`ManagerConfig`].
 pub(crate) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
-    manager::Settings { membership: loaded.membership, ..settings(&loaded.config) }
+    manager::Settings { membership: loaded.membership, quotas: loaded.quotas.clone(), ..settings(&loaded.config) }
 }
 
 /// What the store said, and the exit code for it.

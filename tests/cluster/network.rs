@@ -8,10 +8,12 @@ use leasehold_actors::manager::{ExecutorLinks, ManagerHandle};
 use leasehold_agents::front::ExecutorFront;
 use leasehold_model::Refusal;
 use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
+use leasehold_model::quota::{Granted, QuotaReport};
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, ShardEpoch, ShardId, ShardSet};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
 use leasehold_rpc::managers::Managers;
@@ -225,25 +227,41 @@ impl ToManager {
 #[async_trait]
 impl ManagerApi for ToManager {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let id = registration.executor;
         let grant = self.ask("register", move |m| async move { m.register_with(registration, extras).await }).await?;
-        self.network.told(id, &grant.set);
+        self.network.told(id, &grant.grant.set);
         Ok(grant)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
+    }
+
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let id = renewal.executor;
-        let grant = self.ask("renew", move |m| async move { m.renew(renewal).await }).await?;
-        self.network.told(id, &grant.set);
+        let grant = self.ask("renew", move |m| async move { m.renew_with(renewal, extras).await }).await?;
+        self.network.told(id, &grant.grant.set);
         Ok(grant)
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.ask("deregister", move |m| async move { m.deregister(deregistration).await }).await
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
+        self.ask("deregister", move |m| async move { m.deregister_with(deregistration, quotas).await }).await
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -304,6 +322,11 @@ impl ExecutorApi for ToExecutor {
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
         self.network.told(push.executor, &push.set);
         self.ask("push", move |front| async move { front.assign(push).await }).await
+    }
+
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        self.network.told(push.executor, &push.set);
+        self.ask("hint", move |front| async move { front.assign_and_renew(push).await }).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

@@ -201,6 +201,7 @@ impl World {
                 max_moves: self.terms.max_moves,
             },
             membership: Default::default(),
+            quotas: Default::default(),
             push_deadline: Duration::from_secs(10),
             store_patience: LEASE,
         };

@@ -347,7 +347,8 @@ impl LeaseHolder {
         let handle = match request {
             Request::Register(registration, mut extras) => {
                 extras.tunnel_hash = self.tunnel.hash(self.core.life());
-                let answer = timed(within, async move { manager.register_with(registration, *extras).await });
+                let answer =
+                    timed(within, async move { Ok(manager.register_with(registration, *extras).await?.grant) });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
                     if result.is_ok() {
@@ -359,7 +360,7 @@ impl LeaseHolder {
             }
             Request::Renew(mut renewal, extras) => {
                 renewal.condition = self.host.condition(attempt.noted);
-                let answer = timed(within, async move { manager.renew_with(renewal, extras).await });
+                let answer = timed(within, async move { Ok(manager.renew_with(renewal, *extras).await?.grant) });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);
                     let result = result.map(|grant| anchored(grant, holder.clock.now().since(attempt.noted)));

@@ -20,6 +20,11 @@ use tokio::time::timeout;
 #[rtype(result = "()")]
 pub struct Deliver(pub Push);
 
+/// Ask the executor to renew at once. A failed hint is not repeated: the next renewal does the same.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Hint(pub Push);
+
 /// The executor has applied this revision: nothing up to it need be repeated.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -48,6 +53,9 @@ pub struct ExecutorSession {
     leader: Arc<Recipient<PushAnswered>>,
     newest: Option<Push>,
     in_flight: bool,
+    /// A hint that waits for the one in flight. Boxed, because there seldom is one.
+    next_hint: Option<Box<Push>>,
+    hinting: bool,
     backoff: Backoff,
     timer: Option<SpawnHandle>,
     metrics: ManagerMetrics,
@@ -67,7 +75,19 @@ impl ExecutorSession {
         metrics: ManagerMetrics,
     ) -> Self {
         let backoff = Backoff::new(Self::FIRST_PAUSE, deadline);
-        Self { executor, link, deadline, leader, newest: None, in_flight: false, backoff, timer: None, metrics }
+        Self {
+            executor,
+            link,
+            deadline,
+            leader,
+            newest: None,
+            in_flight: false,
+            next_hint: None,
+            hinting: false,
+            backoff,
+            timer: None,
+            metrics,
+        }
     }
 
     fn push(&mut self, ctx: &mut Context<Self>) {
@@ -116,6 +136,20 @@ impl ExecutorSession {
         }
     }
 
+    fn hint(&mut self, ctx: &mut Context<Self>) {
+        let Some(push) = self.next_hint.take_if(|_| !self.hinting) else { return };
+        self.hinting = true;
+        let (link, deadline) = (Arc::clone(&self.link), self.deadline);
+        let answer = async move { timeout(deadline, link.assign_and_renew(*push)).await };
+        ctx.spawn(answer.into_actor(self).map(|answer, actor, ctx| {
+            if !matches!(answer, Ok(Ok(_))) {
+                tracing::debug!(executor = %actor.executor, ?answer, "a hint to renew failed");
+            }
+            actor.hinting = false;
+            actor.hint(ctx);
+        }));
+    }
+
     fn done_up_to(&mut self, revision: Revision) {
         if self.newest.as_ref().is_some_and(|newest| newest.set.revision <= revision) {
             self.newest = None;
@@ -141,6 +175,14 @@ impl Handler<Deliver> for ExecutorSession {
             self.newest = Some(push);
         }
         self.push(ctx);
+    }
+}
+
+impl Handler<Hint> for ExecutorSession {
+    type Result = ();
+    fn handle(&mut self, Hint(push): Hint, ctx: &mut Self::Context) {
+        self.next_hint = Some(Box::new(push));
+        self.hint(ctx);
     }
 }
 

@@ -12,6 +12,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
@@ -90,7 +91,7 @@ impl ManagerFront {
 
 impl Leadership {
     /// A grant leaves only while the leadership lasts, however long it took to come about.
-    fn still(&self, answer: Result<Grant, CallError>) -> Result<Grant, CallError> {
+    fn still(&self, answer: Result<Granted, CallError>) -> Result<Granted, CallError> {
         match answer {
             Ok(_) if !self.gate.is_open() => {
                 Err(CallError::Unknown("the leadership ended before it answered".to_owned()))
@@ -103,19 +104,23 @@ impl Leadership {
 #[async_trait]
 impl ManagerApi for ManagerFront {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let leadership = self.leadership()?;
         leadership.still(leadership.handle.register_with(registration, extras).await)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.renew_with(renewal, RenewalExtras::default()).await
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
     }
 
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let leadership = self.leadership()?;
         leadership.still(leadership.handle.renew_with(renewal, extras).await)
     }
@@ -128,7 +133,15 @@ impl ManagerApi for ManagerFront {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.leadership()?.handle.deregister(deregistration).await
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
+        self.leadership()?.handle.deregister_with(deregistration, quotas).await
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -195,6 +208,14 @@ impl ManagerApi for ManagerFront {
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
         self.leadership()?.handle.history(query).await
+    }
+
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        self.leadership()?.handle.quotas(name).await
+    }
+
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
+        self.leadership()?.handle.change_quota(change).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

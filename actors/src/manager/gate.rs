@@ -75,13 +75,24 @@ struct GatedLink {
     gate: Gate,
 }
 
+impl GatedLink {
+    fn while_leading(&self) -> Result<&dyn ExecutorApi, CallError> {
+        if self.gate.is_open() {
+            Ok(&*self.executor)
+        } else {
+            Err(CallError::Unreachable("the leadership is over".to_owned()))
+        }
+    }
+}
+
 #[async_trait]
 impl ExecutorApi for GatedLink {
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
-        if !self.gate.is_open() {
-            return Err(CallError::Unreachable("the leadership is over".to_owned()));
-        }
-        self.executor.assign(push).await
+        self.while_leading()?.assign(push).await
+    }
+
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        self.while_leading()?.assign_and_renew(push).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

@@ -2,6 +2,7 @@
 
 use super::history::SharedHistory;
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
+use super::leader::quotas::{AskQuotas, ChangeQuota};
 use super::leader::{
     Abandon, AreYouThere, AskOverview, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Stop,
@@ -17,6 +18,7 @@ use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::leader::{Overview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
@@ -131,19 +133,23 @@ fn closed(_: MailboxError) -> CallError {
 #[async_trait]
 impl ManagerApi for ManagerHandle {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let _room = self.room()?;
         self.ask(|reply| Register(registration, extras, reply)).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.renew_with(renewal, RenewalExtras::default()).await
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
     }
 
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         self.ask(|reply| Renew(renewal, extras, reply)).await
     }
 
@@ -153,8 +159,16 @@ impl ManagerApi for ManagerHandle {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
         let _room = self.room()?;
-        self.ask(|reply| Deregister(deregistration, reply)).await
+        self.ask(|reply| Deregister(deregistration, quotas, reply)).await
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -220,6 +234,16 @@ impl ManagerApi for ManagerHandle {
             self.published().state.shard_count.shard(shard.0).map_err(Refusal::InvalidField)?;
         }
         Ok(query.page(&self.history.wait_for_entries().await?))
+    }
+
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        let _room = self.room()?;
+        Ok(self.leader.send(AskQuotas(name)).await.map_err(closed)??)
+    }
+
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| ChangeQuota(change, reply)).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -6,6 +6,8 @@
 //! reason, `ended` says so and the process (local mode) exits. A panic here is fail-stop (docs/decisions/0002).
 
 pub(super) mod membership;
+mod notes;
+pub(super) mod quotas;
 
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
 use super::followers::Followers;
@@ -22,11 +24,12 @@ use leasehold_model::command::Changes;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::{self, Effect, Event, Note, Overview, Published, RenewalFacts, Reply, RequestId};
+use leasehold_model::leader::{self, Effect, Event, Overview, Published, RenewalFacts, Reply, RequestId};
 use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
+use leasehold_model::quota::{Granted, QuotaReport};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
-    Address, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
+    Address, CallError, ExecutorId, ExecutorName, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
 };
 use leasehold_rpc::api::Pushes;
 use std::collections::{BTreeMap, HashMap};
@@ -41,12 +44,8 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 /// Mailbox of an `ExecutorSession`: only the `Leader` sends to it, by `do_send`, and a newer set replaces an older one.
 const SESSION_MAILBOX: usize = 64;
 
-/// What is said of a standstill; `in_full` counts those heard since the last one.
-const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
-    no lease ended meanwhile, and those of executors it had heard are taken as running in full from now";
-
 /// Where the answer to a registration or a renewal goes.
-pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
+pub type GrantReply = oneshot::Sender<Result<Granted, CallError>>;
 /// Where the answer to another request goes.
 pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 
@@ -68,7 +67,7 @@ pub struct Follow(pub Subscription);
 /// An executor leaves.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Deregister(pub Deregistration, pub DoneReply);
+pub struct Deregister(pub Deregistration, pub Option<QuotaReport>, pub DoneReply);
 
 /// An operator asks an executor to leave, or to stay.
 #[derive(Debug, Message)]
@@ -154,6 +153,7 @@ pub struct Leader {
     published: watch::Sender<Arc<Published>>,
     ended: watch::Sender<Option<LeadershipEnd>>,
     timer: Option<SpawnHandle>,
+    quota_gauges: Option<SpawnHandle>,
     metrics: ManagerMetrics,
     /// Of passes that failed: they are tried every half second.
     failed_passes: Throttle,
@@ -174,7 +174,9 @@ impl Leader {
         let membership = membership::Membership::new(settings.membership, &with.clock, state.members());
         let mut takeover = Vec::new();
         let now = with.clock.now();
-        let core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
+        let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
+        core.step(now, Event::Utc(with.clock.wall_ms()), &mut takeover);
+        core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
         let (published, publications) = watch::channel(Arc::new(Published::new(manager, state)));
         let (ended, end) = watch::channel(None);
         let leader = Self {
@@ -194,6 +196,7 @@ impl Leader {
             published,
             ended,
             timer: None,
+            quota_gauges: None,
             metrics: with.metrics,
             failed_passes: Throttle::default(),
         };
@@ -245,6 +248,7 @@ impl Leader {
                     self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
+                Effect::Hint(push) => self.hint(push),
                 Effect::Delivered(executor, revision) => {
                     let now = self.clock.now();
                     for (from, gap) in self.history.lock().acknowledge(now, executor, revision) {
@@ -257,6 +261,7 @@ impl Leader {
                 Effect::Arm(at) => self.arm(at, ctx),
                 Effect::Publish(state, changes) => {
                     self.observe_members(ctx);
+                    self.watch_quotas(ctx);
                     self.publish(state, &changes);
                 }
                 Effect::Note(note) => self.note(&note),
@@ -329,6 +334,7 @@ impl Leader {
         let after = at.since(self.clock.now());
         self.timer = Some(ctx.run_later(after, |actor, ctx| {
             actor.timer = None;
+            actor.step(Event::Utc(actor.clock.wall_ms()), ctx);
             actor.step(Event::Timer, ctx);
         }));
     }
@@ -337,71 +343,6 @@ impl Leader {
         self.metrics.published(&state, changes);
         super::move_log::log_moves(&state, &changes.moves);
         self.published.send_replace(Arc::new(Published::new(self.core.manager(), state)));
-    }
-
-    fn whereabouts(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
-        let row = self.core.state().executor(executor);
-        (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
-    }
-
-    fn note(&mut self, note: &Note) {
-        match note {
-            Note::ClaimMismatch(executor) => {
-                self.metrics.mismatch();
-                tracing::warn!(%executor, "a claim had to be corrected: pushes to this executor are not landing");
-            }
-            Note::Lapsed(executors) => {
-                self.metrics.lapsed(executors.len());
-                for executor in executors {
-                    let name = self.core.state().executor(*executor).map(|row| row.name.to_string());
-                    tracing::warn!(%executor, name, "a lease has ended; its shards go to others");
-                }
-            }
-            Note::Passed { released, granted } => {
-                self.metrics.passed("committed");
-                tracing::debug!(released, granted, "a pass ended");
-            }
-            Note::PassFailed(why) => {
-                self.metrics.passed("failed");
-                if let Some(suppressed) = self.failed_passes.admit(self.clock.now()) {
-                    tracing::warn!(why, suppressed, "a pass could not be committed; it will be tried again");
-                }
-            }
-            Note::FloorRefused(executor, shard, floor) => {
-                let (shard, floor) = (shard.0, floor.get());
-                tracing::error!(%executor, shard, floor, "an epoch floor is out of range; check the oplog store");
-            }
-            Note::StoresDiffer(executor, other) => {
-                tracing::error!(%executor, %other, "these executors keep oplogs in different stores: agents that move between them lose their state; give all executors one oplog.url");
-            }
-            Note::Displaced(executor, by) => {
-                let (name, address) = self.whereabouts(*executor);
-                tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each an executor.name of its own");
-            }
-            Note::StaysDrained(executor) => {
-                let (name, _) = self.whereabouts(*executor);
-                tracing::warn!(%executor, name, "this executor's name was drained before it started, and stays so: it is given no shards until `shard-manager undrain` names it");
-            }
-            Note::NotFound(executor) => {
-                let (name, address) = self.whereabouts(*executor);
-                tracing::warn!(%executor, name, address, "this executor renews its lease, but does not answer at its address: callers will not reach it; check executor.address, and what is between");
-            }
-            Note::Unheard(executor) => {
-                tracing::warn!(%executor, "grants to this executor go unheard; it is granted no more");
-            }
-            Note::StoodStill { span, in_full } => {
-                self.metrics.stood_still();
-                let stood_still_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-                let executors = self.core.state().executors().len();
-                tracing::warn!(stood_still_ms, executors, in_full, "{STOOD_STILL}");
-            }
-            Note::Reported { executor, unfit, refusals } => {
-                let (name, _) = self.whereabouts(*executor);
-                tracing::info!(%executor, name, unfit, refusals, "a host reports what it cannot serve");
-            }
-            Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),
-            Note::Settling => tracing::info!("the first executor registered; waiting for others before assigning"),
-        }
     }
 
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {
@@ -415,16 +356,16 @@ impl Leader {
     }
 }
 
-fn granted(reply: Reply) -> Result<Grant, CallError> {
+fn granted(reply: Reply) -> Result<Granted, CallError> {
     match reply {
-        Reply::Granted(grant) => Ok(grant),
+        Reply::Granted(grant, quotas) => Ok(Granted::new(grant, quotas)),
         Reply::Refused(refusal) => Err(refusal.into()),
         Reply::Unknown(why) => Err(CallError::Unknown(why)),
         Reply::Done => unreachable!("the core answers a registration or a renewal with a grant or a refusal"),
     }
 }
 
-fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
+fn outcome(answer: &Result<Granted, CallError>) -> &'static str {
     match answer {
         Ok(_) => "granted",
         Err(error) => error.reason(),
@@ -473,7 +414,8 @@ impl Handler<Renew> for Leader {
         let request = self.request(ReplyTo::Renew(reply));
         let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
         let key_hash = key_hash(&lease_key);
-        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report: extras.report };
+        let RenewalExtras { report, quotas, .. } = extras;
+        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report, quotas };
         self.step(Event::Renew { request, facts }, ctx);
     }
 }
@@ -488,10 +430,10 @@ impl Handler<Follow> for Leader {
 
 impl Handler<Deregister> for Leader {
     type Result = ();
-    fn handle(&mut self, Deregister(deregistration, reply): Deregister, ctx: &mut Self::Context) {
+    fn handle(&mut self, Deregister(deregistration, quotas, reply): Deregister, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Done(reply));
         let key_hash = key_hash(&deregistration.lease_key);
-        self.step(Event::Deregister { request, id: deregistration.executor, key_hash }, ctx);
+        self.step(Event::Deregister { request, id: deregistration.executor, key_hash, quotas }, ctx);
     }
 }
 

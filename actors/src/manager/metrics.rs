@@ -4,6 +4,7 @@ use super::gate::Gate;
 use super::leader_gauge::LeaderGauge;
 use super::member_metrics::MemberMetrics;
 use super::not_served::NotServed;
+use super::quota_metrics::QuotaMetrics;
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::state::ClusterState;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -54,6 +55,7 @@ struct Metrics {
     pushes: Family<Outcome, Counter>,
     not_served: NotServed,
     repairs: Counter,
+    quotas: QuotaMetrics,
     commits: Family<Outcome, Counter>,
     commit_commands: Histogram,
     commit_seconds: Histogram,
@@ -81,6 +83,7 @@ impl ManagerMetrics {
             pushes: Family::default(),
             not_served: NotServed::default(),
             repairs: Counter::default(),
+            quotas: QuotaMetrics::new(registry),
             commits: Family::default(),
             commit_commands: Histogram::new(exponential_buckets(1.0, 2.0, 12)),
             commit_seconds: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
@@ -116,6 +119,7 @@ impl ManagerMetrics {
         self.0.is_leader.set_running(leads);
         // Reports last as long as a leadership.
         self.unable(0, 0);
+        self.0.quotas.show(&[]);
     }
 
     pub(super) fn unable(&self, unfit: usize, refused: usize) {
@@ -155,6 +159,10 @@ impl ManagerMetrics {
 
     pub(super) fn members(&self) -> &MemberMetrics {
         &self.0.members
+    }
+
+    pub(super) fn quotas(&self) -> &QuotaMetrics {
+        &self.0.quotas
     }
 
     pub(super) fn mismatch(&self) {

@@ -20,6 +20,7 @@ mod metrics;
 mod move_log;
 mod not_served;
 mod persistence;
+mod quota_metrics;
 mod stage;
 
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
@@ -40,6 +41,7 @@ pub use LeaderStatus as Standing;
 use crate::clock::SharedClock;
 use actix::{Actor, Addr, Context};
 use leasehold_model::leader as core;
+use leasehold_model::quota::Definitions;
 use leasehold_model::{ClusterName, ManagerId, ShardCount};
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::Error as StoreError;
@@ -58,6 +60,8 @@ pub struct Settings {
     pub leader: core::Settings,
     /// For gateways that take tunnels.
     pub membership: leasehold_model::membership::Settings,
+    /// The quotas of the configuration. A leader applies those that changed since they were last applied.
+    pub quotas: Definitions,
     /// The deadline of a push's attempt.
     pub push_deadline: Duration,
     /// The most a store may take for one write or one confirmation, retries and look-ups included, before the leadership ends.

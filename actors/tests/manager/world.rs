@@ -256,6 +256,7 @@ pub fn settings(shards: u32) -> Settings {
             max_moves: 10_000,
         },
         membership: Default::default(),
+        quotas: Default::default(),
         push_deadline: Duration::from_secs(10),
         store_patience: LEASE,
     }

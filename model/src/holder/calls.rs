@@ -70,7 +70,7 @@ impl Holder {
         self.asked = true;
         let request = match self.following {
             None => Request::Register(self.registration(), Box::new(self.registration_extras())),
-            Some(following) => Request::Renew(self.renewal(following), self.report.clone().into()),
+            Some(following) => Request::Renew(self.renewal(following), Box::new(self.report.clone().into())),
         };
         out.push(Effect::Call { attempt, request, within: self.within() });
     }

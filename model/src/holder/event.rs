@@ -144,7 +144,7 @@ pub enum Request {
     /// Introduces this life.
     Register(Registration, Box<RegistrationExtras>),
     /// Claims and asks for more time. The shell fills in the condition.
-    Renew(Renewal, RenewalExtras),
+    Renew(Renewal, Box<RenewalExtras>),
     /// Gives everything back.
     Deregister(Deregistration),
 }

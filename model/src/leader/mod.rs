@@ -3,6 +3,7 @@
 //! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The shell (the
 //! `Leader` actor) performs them and brings results back as events.
 
+mod event;
 mod followers;
 mod handovers;
 mod hosts;
@@ -10,26 +11,26 @@ mod missing;
 mod note;
 mod overview;
 mod pass;
+mod quotas;
 mod registration;
 mod renewal;
 mod standing;
 mod standstill;
 mod view;
 
+pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, RenewalFacts, Reply, RequestId};
 pub use note::Note;
 pub use overview::Overview;
 pub(crate) use view::millis;
 pub use view::{Published, routing_table};
 
-use crate::command::{Changes, Command, Outcome};
-use crate::extras::RegistrationExtras;
+use crate::command::{Command, Outcome};
 use crate::host_report::HostReport;
-use crate::ids::{
-    Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardEpoch, ShardId, StoreMark,
-};
-use crate::message::{Condition, Push, Registration};
+use crate::ids::{ExecutorId, ExecutorName, LeaseKeyHash, ManagerId};
+use crate::quota::allocator::Allocator;
+use crate::quota::{QuotaReport, ResourceName};
 use crate::refusal::Refusal;
-use crate::set::{Claim, Grant, ShardSet};
+use crate::set::ShardSet;
 use crate::state::{ClusterState, Executor};
 use crate::time::{Tick, Ttl};
 use registration::Knocking;
@@ -69,203 +70,14 @@ impl Settings {
     }
 }
 
-/// Ties a reply to the request that waits for it. Minted by the shell, unique within one leadership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
-
-/// Ties the outcome of a commit to its cause. Minted by the core.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct BatchId(pub u64);
-
-/// The facts of a renewal. The key has been hashed by the shell.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RenewalFacts {
-    /// Who.
-    pub executor: ExecutorId,
-    /// Hash of the key that was presented.
-    pub key_hash: LeaseKeyHash,
-    /// What it says it holds.
-    pub claim: Claim,
-    /// The last grant it heard.
-    pub heard: GrantSeq,
-    /// Epochs recorded by storage above what it was told.
-    pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
-    /// How it is doing.
-    pub condition: Condition,
-    /// What its host cannot serve.
-    pub report: HostReport,
-}
-
-/// What a commit came to.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Committed {
-    /// The state after it.
-    pub state: Arc<ClusterState>,
-    /// What the whole write changed; shared by all batches of one write.
-    pub changes: Arc<Changes>,
-    /// One per command, in order.
-    pub results: Vec<Result<Outcome, Refusal>>,
-}
-
-/// Why a commit was not made.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum CommitFailure {
-    /// Provably nothing was written; it may be tried again.
-    Unavailable(String),
-    /// This process does not own the store any more, or cannot know any more.
-    Lost(String),
-}
-
-/// The answer of the store to "do we still lead?".
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Confirmation {
-    /// Yes, as of a check that began after it was asked for.
-    Leads,
-    /// No, or it could not be confirmed in time (R7).
-    Lost(String),
-}
-
-/// What happened.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// `Register` arrived.
-    Register {
-        /// Who waits.
-        request: RequestId,
-        /// What it said.
-        registration: Registration,
-        /// What it added.
-        extras: RegistrationExtras,
-        /// Hash of its key.
-        key_hash: LeaseKeyHash,
-        /// Unix milliseconds, for showing only.
-        at_ms: i64,
-    },
-    /// The address of a registering life was asked who is there (R35).
-    Probed {
-        /// Whose registration waits for this.
-        request: RequestId,
-        /// Who answered there, if anybody did.
-        answered_by: Option<ExecutorId>,
-    },
-    /// An answer to [`Effect::Look`].
-    Looked {
-        /// For whom.
-        executor: ExecutorId,
-        /// Whether it was there.
-        found: bool,
-    },
-    /// `RenewShardLease` arrived.
-    Renew {
-        /// Who waits.
-        request: RequestId,
-        /// What it said.
-        facts: RenewalFacts,
-    },
-    /// `Deregister` arrived.
-    Deregister {
-        /// Who waits.
-        request: RequestId,
-        /// Who leaves.
-        id: ExecutorId,
-        /// Hash of the key that was presented.
-        key_hash: LeaseKeyHash,
-    },
-    /// An operator asks an executor to leave, or to stay.
-    SetDraining {
-        /// Who waits.
-        request: RequestId,
-        /// Which executor.
-        name: ExecutorName,
-        /// To leave?
-        draining: bool,
-    },
-    /// An operator moves the cluster to the oplog store with this mark.
-    SetOplogStore(RequestId, StoreMark),
-    /// The store answered [`Effect::Confirm`].
-    Confirmed(Confirmation),
-    /// Gateways or tunnel records are to be changed.
-    ChangeMembers(RequestId, Vec<crate::membership::Change>),
-    /// A commit ended.
-    CommitEnded {
-        /// Which.
-        batch: BatchId,
-        /// How.
-        result: Result<Committed, CommitFailure>,
-    },
-    /// An executor answered a push with its claim.
-    PushAnswered {
-        /// Who.
-        executor: ExecutorId,
-        /// What it holds.
-        claim: Option<Claim>,
-    },
-    /// The time armed with [`Effect::Arm`] has come.
-    Timer,
-}
-
-/// An answer to a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reply {
-    /// To `Register` and `RenewShardLease`.
-    Granted(Grant),
-    /// To the others.
-    Done,
-    /// Nothing was done.
-    Refused(Refusal),
-    /// It may or may not have been done: the leadership ended before the write's outcome was known.
-    Unknown(String),
-}
-
-/// What should happen.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
-    /// Write these as one unit, in order; answered by [`Event::CommitEnded`].
-    Commit {
-        /// Names the batch in the answer.
-        batch: BatchId,
-        /// In order.
-        commands: Vec<Command>,
-    },
-    /// Check that this process still leads; answered by [`Event::Confirmed`]. One at a time (R7).
-    Confirm,
-    /// Answer a request.
-    Reply(RequestId, Reply),
-    /// Ask `address` who is there; answered by [`Event::Probed`] within a bounded time.
-    Probe {
-        /// Whose registration waits.
-        request: RequestId,
-        /// Whom to call.
-        address: Address,
-    },
-    /// See whether this executor answers at its address; answered by [`Event::Looked`] within a bounded time.
-    Look(ExecutorId, Address),
-    /// An executor has entered: keep a session with it. Never for a follower.
-    OpenSession(ExecutorId, Address),
-    /// An executor is gone: end its session.
-    CloseSession(ExecutorId),
-    /// The newest set of an executor: deliver it, whatever was to be delivered before (R27).
-    Push(Push),
-    /// The executor has been seen to have applied this revision: nothing older need be repeated.
-    Delivered(ExecutorId, Revision),
-    /// Send [`Event::Timer`] at this time; replaces an earlier one.
-    Arm(Tick),
-    /// A new committed state, with what changed: publish and log it.
-    Publish(Arc<ClusterState>, Arc<Changes>),
-    /// Forget history up to here; failure is harmless.
-    Compact(Revision),
-    /// A fact for logs and metrics.
-    Note(Note),
-    /// This leadership is over.
-    EndLeadership(String),
-}
-
 /// A request that waits for a grant.
 #[derive(Debug, Clone, Copy, Hash)]
 struct Waiting {
     request: RequestId,
     executor: ExecutorId,
     since: Tick,
+    /// The version of its quota catalog, if it is to be told of quotas.
+    catalog: Option<u64>,
 }
 
 /// Why a batch was committed: what to do when it ends.
@@ -274,6 +86,7 @@ enum Purpose {
     Register(RequestId, ExecutorId, ExecutorName, HostReport),
     Answer(RequestId),
     Reap(Vec<ExecutorId>),
+    Quota(ResourceName),
     Pass { released: usize, granted: usize },
 }
 
@@ -302,6 +115,7 @@ pub struct Leader {
     pass: pass::Pass,
     refused: hosts::Refused,
     handovers: handovers::Handovers,
+    quotas: Allocator,
     armed: Tick,
     /// Where looking for executors goes on, if there were too many to look for at once.
     sought_up_to: Option<ExecutorId>,
@@ -318,6 +132,7 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) -> Self {
         let mut leader = Self {
+            quotas: Allocator::take_over(now, settings.lease.as_duration(), &state),
             settings,
             manager,
             began: now,
@@ -365,7 +180,12 @@ impl Leader {
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
             Event::Renew { request, facts } => self.on_renew(now, request, facts, out),
-            Event::Deregister { request, id, key_hash } => self.on_deregister(request, id, key_hash, out),
+            Event::Deregister { request, id, key_hash, quotas } => {
+                self.on_deregister(request, (id, key_hash), quotas, out)
+            }
+            Event::Quota(request, change) => self.change_quota(now, request, change, out),
+            Event::ConfigureQuotas(definitions) => self.quotas.configure(&self.state, definitions),
+            Event::Utc(at_ms) => self.quotas.set_utc(now, at_ms),
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
             }
@@ -380,6 +200,7 @@ impl Leader {
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Timer => self.on_timer(now, out),
         }
+        self.plan_quotas(now, out);
     }
 
     /// After the end of a leadership nobody is left waiting.
@@ -388,6 +209,7 @@ impl Leader {
             Event::Register { request, .. }
             | Event::ChangeMembers(request, _)
             | Event::Renew { request, .. }
+            | Event::Quota(request, _)
             | Event::Deregister { request, .. }
             | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {
@@ -398,6 +220,8 @@ impl Leader {
             | Event::Confirmed(_)
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }
+            | Event::ConfigureQuotas(_)
+            | Event::Utc(_)
             | Event::Timer => {}
         }
     }
@@ -416,9 +240,18 @@ impl Leader {
         }
     }
 
-    fn on_deregister(&mut self, request: RequestId, id: ExecutorId, key_hash: LeaseKeyHash, out: &mut Vec<Effect>) {
+    fn on_deregister(
+        &mut self,
+        request: RequestId,
+        (id, key_hash): (ExecutorId, LeaseKeyHash),
+        quotas: Option<QuotaReport>,
+        out: &mut Vec<Effect>,
+    ) {
         match self.authenticated(id, key_hash) {
-            Ok(_) => self.commit(Purpose::Answer(request), vec![Command::Deregister(id)], out),
+            Ok(_) => {
+                let totals = self.quotas.close(id, quotas).into_iter().map(Command::Quota);
+                self.commit(Purpose::Answer(request), totals.chain([Command::Deregister(id)]).collect(), out);
+            }
             Err(refusal) => Self::refuse(request, refusal, out),
         }
     }
@@ -428,6 +261,7 @@ impl Leader {
         // Also while nobody renews: a leadership that is over must not be noticed by chance.
         self.confirm_now(out);
         self.look_around(now, out);
+        self.quotas.review_all();
         self.want_pass(now, out);
         let next = self.next_deadline(now).min(now.plus(self.settings.pass_interval()));
         self.arm(next, out);
@@ -491,12 +325,16 @@ impl Leader {
                 }
                 self.hear_report(id, report, out);
                 self.settle_if_cold(now, out);
-                self.await_confirmation(request, id, out);
+                self.await_confirmation(request, id, Some(0), out);
                 self.want_pass(now, out);
             }
             (Purpose::Answer(request), None) => {
                 out.push(Effect::Reply(request, Reply::Done));
                 self.want_pass(now, out);
+            }
+            (Purpose::Quota(name), refusal) => {
+                out.extend(refusal.map(|refusal| Effect::Note(Note::QuotaRefused(name.clone(), refusal))));
+                self.quotas.written(now, name, true);
             }
             (Purpose::Reap(_), _) => self.plan(now, out),
             (Purpose::Pass { released, granted }, _) => self.passed(now, released, granted, out),
@@ -509,6 +347,10 @@ impl Leader {
                 // Who asked was told that it was not done, and repeats it; the manager must not.
                 self.pass.refused = Some((now, why.clone()));
                 Self::refuse(request, Refusal::StoreUnavailable { why }, out);
+            }
+            Purpose::Quota(name) => {
+                self.pass.refused = Some((now, why));
+                self.quotas.written(now, name, false);
             }
             Purpose::Reap(ids) => {
                 self.unpark(&ids, out);
@@ -525,6 +367,7 @@ impl Leader {
         }
         self.track_missing(now, &committed.state, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
+        self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
         self.state = Arc::clone(&committed.state);
         let changes = &committed.changes;
         for id in &changes.removed {
@@ -552,7 +395,7 @@ impl Leader {
             .into_values()
             .filter_map(|purpose| match purpose {
                 Purpose::Register(request, ..) | Purpose::Answer(request) => Some(request),
-                Purpose::Reap(_) | Purpose::Pass { .. } => None,
+                Purpose::Quota(_) | Purpose::Reap(_) | Purpose::Pass { .. } => None,
             })
             .collect();
         out.extend(writing.into_iter().map(|request| Effect::Reply(request, unknown.clone())));

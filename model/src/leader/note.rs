@@ -1,6 +1,8 @@
 //! What the leader has to say to logs and metrics.
 
 use crate::ids::{Address, ExecutorId, ShardEpoch, ShardId};
+use crate::quota::ResourceName;
+use crate::refusal::Refusal;
 use std::time::Duration;
 
 /// A fact for logs and metrics.
@@ -47,6 +49,8 @@ pub enum Note {
         /// Shards that every executor that could take them has refused.
         refused: usize,
     },
+    /// The configured definition of this resource cannot be applied.
+    QuotaRefused(ResourceName, Refusal),
     /// A cold cluster waits for more executors (R33).
     Settling,
     /// This leader took no step for so long that it cannot know who was silent meanwhile: no lease ended by that.

@@ -162,6 +162,7 @@ fn losers(command: &Command) -> Vec<ExecutorId> {
         | Command::Deregister(_)
         | Command::ConfirmRelease { .. }
         | Command::Members(_)
+        | Command::Quota(_)
         | Command::SetLeaseLength(..)
         | Command::SetDraining(..)
         | Command::RaiseEpoch { .. } => Vec::new(),

@@ -72,7 +72,8 @@ impl Leader {
         if !news.is_empty() {
             out.push(Effect::Note(Note::Lapsed(news)));
         }
-        self.commit(Purpose::Reap(lapsed.clone()), vec![Command::Reap(lapsed)], out);
+        let commands = self.after_last_totals(&lapsed, Command::Reap(lapsed.clone()));
+        self.commit(Purpose::Reap(lapsed), commands, out);
     }
 
     /// Who has let its lease end. Nobody has that renews in vain because the store is slow to confirm (L2).

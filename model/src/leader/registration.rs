@@ -99,7 +99,11 @@ impl Leader {
     fn predecessor(&self, id: ExecutorId, row: &Executor) -> Option<ExecutorId> {
         let entering = self.batches.values().rev().find_map(|purpose| match purpose {
             Purpose::Register(_, entering, name, _) if *entering != id && *name == row.name => Some(*entering),
-            Purpose::Register(..) | Purpose::Answer(_) | Purpose::Reap(_) | Purpose::Pass { .. } => None,
+            Purpose::Register(..)
+            | Purpose::Answer(_)
+            | Purpose::Quota(_)
+            | Purpose::Reap(_)
+            | Purpose::Pass { .. } => None,
         });
         entering.or_else(|| self.state.named(&row.name).map(|(id, _)| id))
     }
@@ -107,7 +111,7 @@ impl Leader {
     /// Nothing is written, so a late copy cannot bring back a life whose removal is being written.
     fn register_again(&mut self, request: RequestId, id: ExecutorId, key_hash: LeaseKeyHash, out: &mut Vec<Effect>) {
         match self.authenticated(id, key_hash) {
-            Ok(_) => self.await_confirmation(request, id, out),
+            Ok(_) => self.await_confirmation(request, id, Some(0), out),
             Err(refusal) => Self::refuse(request, refusal, out),
         }
     }
@@ -176,7 +180,8 @@ impl Leader {
         if let Some(store) = extras.oplog_store {
             command = Command::WithOplogStore(store, Box::new(command));
         }
-        let commands = std::iter::once(command).chain(tunnel).collect();
+        let mut commands = self.after_last_totals(replaces.as_slice(), command);
+        commands.extend(tunnel);
         self.commit(Purpose::Register(request, id, name, extras.report), commands, out);
     }
 }

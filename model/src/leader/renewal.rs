@@ -16,6 +16,7 @@ impl Leader {
         if let Err(refusal) = self.authenticated(id, facts.key_hash) {
             return Self::refuse(request, refusal, out);
         }
+        let catalog = self.hear_quotas(now, &facts);
         self.note_mismatch(now, id, &facts.claim, out);
         let released = self.hear_claim(now, id, &facts.claim, out);
         let Some(standing) = self.standings.get_mut(&id) else {
@@ -34,7 +35,7 @@ impl Leader {
         }
         let floors = self.hear_floors(id, &facts.epoch_floors, out);
         let reported = self.hear_report(id, facts.report, out);
-        self.await_confirmation(request, id, out);
+        self.await_confirmation(request, id, catalog, out);
         if released || woke || floors || reported {
             self.want_pass(now, out);
         }
@@ -88,8 +89,14 @@ impl Leader {
     }
 
     /// A grant waits for a confirmation that begins after its request arrived.
-    pub(super) fn await_confirmation(&mut self, request: RequestId, executor: ExecutorId, out: &mut Vec<Effect>) {
-        self.go_on_waiting(Waiting { request, executor, since: self.active }, out);
+    pub(super) fn await_confirmation(
+        &mut self,
+        request: RequestId,
+        executor: ExecutorId,
+        catalog: Option<u64>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.go_on_waiting(Waiting { request, executor, since: self.active, catalog }, out);
     }
 
     pub(super) fn go_on_waiting(&mut self, waiting: Waiting, out: &mut Vec<Effect>) {
@@ -146,7 +153,7 @@ impl Leader {
 
     /// R5: the deadline is moved, never back, before the answer leaves. R6: never longer than what is stored. R46: not to one that cannot hear.
     fn grant(&mut self, now: Tick, waiting: Waiting, out: &mut Vec<Effect>) {
-        let Waiting { request, executor: id, since } = waiting;
+        let Waiting { request, executor: id, since, catalog } = waiting;
         let late = now.since(since) >= self.settings.lag_after() && !planted::is(planted::Bug::LateGrantsCount);
         let row = self.state.executor(id).map(|row| (row, self.ttl(row)));
         let (Some((row, ttl)), Some(standing)) = (row, self.standings.get_mut(&id)) else {
@@ -177,7 +184,8 @@ impl Leader {
         let seq = standing.granted;
         let deadline = standing.deadline;
         let grant = Grant { set: self.set_of(id), ttl, seq };
-        out.push(Effect::Reply(request, Reply::Granted(grant)));
+        let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
+        out.push(Effect::Reply(request, Reply::Granted(grant, quotas)));
         self.arm(deadline, out);
     }
 }

@@ -86,7 +86,7 @@ fn until_a_longer_lease_is_stored_the_stored_length_is_granted() {
     core.step(now, Event::Renew { request, facts }, &mut out);
     core.step(now, Event::Confirmed(Confirmation::Leads), &mut out);
     let ttl = out.iter().find_map(|effect| match effect {
-        leasehold_model::leader::Effect::Reply(_, Reply::Granted(grant)) => Some(grant.ttl.as_ms()),
+        leasehold_model::leader::Effect::Reply(_, Reply::Granted(grant, _)) => Some(grant.ttl.as_ms()),
         _ => None,
     });
     assert_eq!(ttl, Some(60_000));
@@ -180,7 +180,7 @@ fn without_the_lease_key_nobody_renews_or_deregisters_for_another() {
     let renewal = w.renew_with(facts);
     assert!(matches!(w.refusal(renewal), Refusal::BadCredential(_)));
     let request = leasehold_model::leader::RequestId(900);
-    w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2) });
+    w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2), quotas: None });
     assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
     assert_eq!((w.deadline(1), Arc::clone(&w.stored)), before);
 }
@@ -200,7 +200,7 @@ fn grants_that_go_unheard_for_a_lease_are_not_given_any_more() {
         w.renew(2);
         let request = w.renew_with(w.facts(1, claim.clone(), 0));
         match w.replies.get(&request) {
-            Some(Reply::Granted(_)) => {
+            Some(Reply::Granted(..)) => {
                 assert_eq!(refused_at, None, "once refused, always refused");
                 last_deadline = w.deadline(1);
             }
@@ -542,7 +542,7 @@ fn a_grant_unheard_for_exactly_a_lease_is_the_last() {
         w.now = w.now.minus(LEASE / 2).plus(waits);
         let third = w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
         w.confirm();
-        assert_eq!(matches!(w.replies[&third], Reply::Granted(_)), granted);
+        assert_eq!(matches!(w.replies[&third], Reply::Granted(..)), granted);
         assert_eq!(w.noted(&Note::Unheard(executor(1))), usize::from(!granted));
     }
 }
@@ -557,7 +557,7 @@ fn hearing_any_grant_since_the_first_unheard_one_is_hearing() {
         w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
         w.pass_time(LEASE / 2);
         let request = w.renew_with(w.facts(1, w.up_to_date_claim(1), heard));
-        assert_eq!(matches!(w.replies[&request], Reply::Granted(_)), granted, "heard {heard}");
+        assert_eq!(matches!(w.replies[&request], Reply::Granted(..)), granted, "heard {heard}");
     }
 }
 

@@ -251,6 +251,7 @@ impl World {
             epoch_floors: Vec::new(),
             condition: Condition::default(),
             report: Default::default(),
+            quotas: None,
         }
     }
 
@@ -273,7 +274,7 @@ impl World {
 
     pub fn deregister(&mut self, n: u128) -> RequestId {
         let request = self.request();
-        self.step(Event::Deregister { request, id: executor(n), key_hash: key_hash(n) });
+        self.step(Event::Deregister { request, id: executor(n), key_hash: key_hash(n), quotas: None });
         request
     }
 
@@ -289,7 +290,7 @@ impl World {
 
     pub fn grant(&self, request: RequestId) -> &Grant {
         match self.replies.get(&request) {
-            Some(Reply::Granted(grant)) => grant,
+            Some(Reply::Granted(grant, _)) => grant,
             other => panic!("no grant but {other:?}"),
         }
     }

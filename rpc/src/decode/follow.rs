@@ -37,5 +37,5 @@ pub(crate) fn subscription(wire: &wire::FollowShardsRequest) -> Decoded<Subscrip
 /// One item of the stream of `FollowShards`.
 pub(crate) fn followed(wire: wire::FollowShardsResponse) -> Decoded<Push> {
     let wire::FollowShardsResponse { executor_id, key_hash, set } = wire;
-    super::push(wire::AssignShardsRequest { executor_id, key_hash, set })
+    super::push(wire::AssignShardsRequest { executor_id, key_hash, set, renew_now: false })
 }

@@ -8,6 +8,7 @@ mod follow;
 mod history;
 mod lease;
 pub(crate) mod membership;
+pub(crate) mod quota;
 
 pub(crate) use agent::{
     agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,

@@ -25,6 +25,6 @@ pub(crate) fn subscription(Subscription { executor, lease_key }: &Subscription) 
 
 /// One item of the stream of `FollowShards`.
 pub(crate) fn followed(push: &Push) -> wire::FollowShardsResponse {
-    let wire::AssignShardsRequest { executor_id, key_hash, set } = super::push(push);
+    let wire::AssignShardsRequest { executor_id, key_hash, set, .. } = super::push(push);
     wire::FollowShardsResponse { executor_id, key_hash, set }
 }

@@ -24,7 +24,7 @@ fn claim(claim: &Claim) -> wire::Claim {
 /// The answer to a registration or a renewal.
 pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
     let ttl_ms = i64::try_from(grant.ttl.as_ms()).expect("a ttl is at most 24 h");
-    Some(wire::Grant { set: Some(set(&grant.set)), ttl_ms, seq: grant.seq.0 })
+    Some(wire::Grant { set: Some(set(&grant.set)), ttl_ms, seq: grant.seq.0, quotas: None })
 }
 
 /// `Register`.
@@ -55,6 +55,7 @@ pub(crate) fn renewal(renewal: &Renewal) -> wire::RenewShardLeaseRequest {
         floor_shards,
         floor_epochs,
         report: None,
+        quotas: None,
     }
 }
 
@@ -63,6 +64,7 @@ pub(crate) fn deregistration(deregistration: &Deregistration) -> wire::Deregiste
     wire::DeregisterRequest {
         executor_id: deregistration.executor.as_bytes().to_vec(),
         lease_key: deregistration.lease_key.0.to_vec(),
+        quotas: None,
     }
 }
 
@@ -72,6 +74,7 @@ pub(crate) fn push(push: &Push) -> wire::AssignShardsRequest {
         executor_id: push.executor.as_bytes().to_vec(),
         key_hash: push.key_hash.0.to_vec(),
         set: Some(set(&push.set)),
+        renew_now: false,
     }
 }
 

@@ -65,15 +65,17 @@ impl Rule {
             | "/leasehold.v1.MembershipService/GetPresence"
             | "/leasehold.v1.ManagerService/ExplainShard"
             | "/leasehold.v1.ManagerService/GetHistory"
+            | "/leasehold.v1.QuotaService/GetQuotas"
             | "/"
             | "/v1/status"
             | "/v1/may-restart"
             | "/v1/events"
             | "/v1/explain"
             | "/v1/drain-plan" => Self::Reader,
-            "/leasehold.v1.ManagerService/SetDraining" | "/leasehold.v1.ManagerService/SetOplogStore" | "/v1/drain" => {
-                Self::Admin
-            }
+            "/leasehold.v1.ManagerService/SetDraining"
+            | "/leasehold.v1.ManagerService/SetOplogStore"
+            | "/leasehold.v1.QuotaService/ChangeQuota"
+            | "/v1/drain" => Self::Admin,
             "/metrics"
             | "/page/{file}"
             | "/grpc.health.v1.Health/Watch"

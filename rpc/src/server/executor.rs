@@ -66,8 +66,10 @@ impl ExecutorService for Handlers {
             return Err(Status::unimplemented("shard sets are not accepted through a tunnel"));
         }
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let renew_now = request.get_ref().renew_now;
         let push = decode::push(request.into_inner()).map_err(invalid)?;
-        answered(self.api.assign(push).await, |answer| encode::push_answer(&answer))
+        let outcome = if renew_now { self.api.assign_and_renew(push) } else { self.api.assign(push) };
+        answered(outcome.await, |answer| encode::push_answer(&answer))
     }
 
     async fn inspect(&self, _: Request<wire::InspectRequest>) -> Result<Response<wire::InspectResponse>, Status> {

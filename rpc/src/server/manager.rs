@@ -8,10 +8,12 @@ use crate::bounds::MAX_TABLE;
 use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::wire::membership_service_server::MembershipServiceServer;
+use crate::wire::quota_service_server::QuotaServiceServer;
 use crate::{decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::StoreMark;
+use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::Routing;
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -29,7 +31,14 @@ impl ManagerServer {
     /// Serves `api`.
     #[must_use]
     pub fn new(api: Arc<dyn ManagerApi>) -> Self {
-        Self { common: Common::new(&["leasehold.v1.ManagerService", "leasehold.v1.MembershipService"]), api }
+        Self {
+            common: Common::new(&[
+                "leasehold.v1.ManagerService",
+                "leasehold.v1.MembershipService",
+                "leasehold.v1.QuotaService",
+            ]),
+            api,
+        }
     }
 
     fn routes(self) -> Routes {
@@ -43,11 +52,13 @@ impl ManagerServer {
             followers: Bound::new("followers at once", limits.connections),
             common: self.common,
         };
+        let quotas = super::quota::Handlers { api: Arc::clone(&handlers.api), calls: Arc::clone(&handlers.calls) };
         let beats = Bound::new("beats at once", limits.renewals);
         let members =
             super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };
         Routes::new(sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE))
             .add_service(sized!(MembershipServiceServer::new(members)))
+            .add_service(sized!(QuotaServiceServer::new(quotas)))
     }
 }
 
@@ -80,7 +91,7 @@ impl ManagerService for Handlers {
         let (registration, extras) = decode::registration_with(request.into_inner()).map_err(invalid)?;
         let subject = format!("{} ({})", registration.name, registration.executor);
         let outcome = requester.audit("register", subject, self.api.register_with(registration, extras)).await;
-        answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
+        answered(outcome, |grant| wire::RegisterResponse { grant: encode::quota::granted(&grant) })
     }
 
     async fn renew_shard_lease(
@@ -89,10 +100,11 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::RenewShardLeaseResponse>, Status> {
         let _slot = self.renewals.take().map_err(|refusal| refused(&refusal))?;
         let mut message = request.into_inner();
-        let report = decode::host_report(message.report.take()).map_err(invalid)?;
+        let mut extras = RenewalExtras::from(decode::host_report(message.report.take()).map_err(invalid)?);
+        extras.quotas = message.quotas.take().map(decode::quota::report).transpose().map_err(invalid)?;
         let renewal = decode::renewal(message).map_err(invalid)?;
-        let outcome = self.api.renew_with(renewal, report.into()).await;
-        answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::grant(&grant) })
+        let outcome = self.api.renew_with(renewal, extras).await;
+        answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::quota::granted(&grant) })
     }
 
     async fn follow_shards(
@@ -116,7 +128,10 @@ impl ManagerService for Handlers {
         let _slot = self.call()?;
         let deregistration = decode::deregistration(request.get_ref()).map_err(invalid)?;
         let requester = Requester::of(&request);
-        let outcome = requester.audit("deregister", deregistration.executor, self.api.deregister(deregistration)).await;
+        let quotas = request.into_inner().quotas.map(decode::quota::report).transpose().map_err(invalid)?;
+        let outcome = requester
+            .audit("deregister", deregistration.executor, self.api.deregister_with(deregistration, quotas))
+            .await;
         answered(outcome, |()| wire::DeregisterResponse {})
     }
 

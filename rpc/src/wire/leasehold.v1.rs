@@ -67,6 +67,659 @@ pub struct Owner {
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
 }
+/// The fields of \[quota.NAME\]. Exactly one of rate, concurrency and capacity is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaDefinition {
+    /// Such as "600/min": 1 to 10^9 per s, min, h or day.
+    #[prost(string, optional, tag = "1")]
+    pub rate: ::core::option::Option<::prost::alloc::string::String>,
+    /// With rate: 1 to 10^9. Absent: one second's worth.
+    #[prost(uint64, optional, tag = "2")]
+    pub burst: ::core::option::Option<u64>,
+    /// 0 to 10^9.
+    #[prost(uint64, optional, tag = "3")]
+    pub concurrency: ::core::option::Option<u64>,
+    /// With concurrency: at most 24 h.
+    #[prost(uint64, optional, tag = "4")]
+    pub linger_ms: ::core::option::Option<u64>,
+    /// 0 to 10^15.
+    #[prost(uint64, optional, tag = "5")]
+    pub capacity: ::core::option::Option<u64>,
+    /// With capacity: "daily", "weekly" or "monthly".
+    #[prost(string, optional, tag = "6")]
+    pub renews: ::core::option::Option<::prost::alloc::string::String>,
+    /// "wait" (also if absent) or "reject".
+    #[prost(string, optional, tag = "7")]
+    pub when_exhausted: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// What an executor uses and wants.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaReport {
+    /// Never falls within one life. A report below the last one is ignored.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The version of the catalog that it has; 0 for none.
+    #[prost(fixed64, tag = "2")]
+    pub catalog_version: u64,
+    /// Each resource of which it has an allotment, or wants one.
+    #[prost(message, repeated, tag = "3")]
+    pub usage: ::prost::alloc::vec::Vec<QuotaUsage>,
+}
+/// Totals only grow. Those of slots and capacity belong to an allotment's number, those of a rate to the manager followed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaUsage {
+    /// 1 to 64 of letters, digits, '\_', '-'.
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The allotment's number; 0 for none.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The greatest total granted that was heard.
+    #[prost(uint64, tag = "3")]
+    pub granted: u64,
+    /// Total given back.
+    #[prost(uint64, tag = "4")]
+    pub returned: u64,
+    /// Total spent.
+    #[prost(uint64, tag = "5")]
+    pub spent: u64,
+    /// Held by open reservations now.
+    #[prost(uint64, tag = "6")]
+    pub in_use: u64,
+    /// Rates: total refused.
+    #[prost(uint64, tag = "7")]
+    pub refused: u64,
+    /// Absent if nothing waits.
+    #[prost(message, optional, tag = "8")]
+    pub demand: ::core::option::Option<QuotaDemand>,
+}
+/// The reservations that wait at one executor.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaDemand {
+    /// Their sum.
+    #[prost(uint64, tag = "1")]
+    pub total: u64,
+    /// The first in line; at most total.
+    #[prost(uint64, tag = "2")]
+    pub first: u64,
+    /// The smallest; at most first.
+    #[prost(uint64, tag = "3")]
+    pub smallest: u64,
+    /// For how long the first has waited.
+    #[prost(uint64, tag = "4")]
+    pub waited_ms: u64,
+    /// Rates: tokens in the executor's own bucket.
+    #[prost(uint64, tag = "5")]
+    pub tokens: u64,
+}
+/// Counts only in the grant with the highest seq of the manager followed, and while the lease lasts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaGrant {
+    /// A hash of the catalog.
+    #[prost(fixed64, tag = "1")]
+    pub catalog_version: u64,
+    /// Absent if the executor has this version.
+    #[prost(message, optional, tag = "2")]
+    pub catalog: ::core::option::Option<QuotaCatalog>,
+    /// Of a resource that is missing here the executor has nothing.
+    #[prost(message, repeated, tag = "3")]
+    pub allotments: ::prost::alloc::vec::Vec<QuotaAllotment>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaCatalog {
+    #[prost(message, repeated, tag = "1")]
+    pub resources: ::prost::alloc::vec::Vec<QuotaResource>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaResource {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// Absent if it was removed.
+    #[prost(message, optional, tag = "2")]
+    pub definition: ::core::option::Option<QuotaDefinition>,
+}
+/// An executor's part of one resource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaAllotment {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// Slots and capacity: under another number all totals start at zero.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Slots and capacity: the total granted.
+    #[prost(uint64, tag = "3")]
+    pub granted: u64,
+    /// Return what is held above this as soon as it is idle.
+    #[prost(uint64, optional, tag = "4")]
+    pub keep: ::core::option::Option<u64>,
+    /// Return whatever is idle and cannot serve a waiting reservation.
+    #[prost(bool, tag = "5")]
+    pub return_idle: bool,
+    /// Renewing capacity: the time left in the period, counted from before the request was sent.
+    #[prost(uint64, optional, tag = "6")]
+    pub period_left_ms: ::core::option::Option<u64>,
+    /// The share of a rate, in billionths of a unit per second.
+    #[prost(uint64, tag = "7")]
+    pub rate_nanos: u64,
+    /// The share of the burst.
+    #[prost(uint64, tag = "8")]
+    pub burst: u64,
+    /// Tokens from the leader's bucket, added once.
+    #[prost(uint64, tag = "9")]
+    pub tokens: u64,
+    /// Renew again at once.
+    #[prost(bool, tag = "10")]
+    pub confirm: bool,
+    /// With exhausted: how much of the limit is used in the cluster.
+    #[prost(uint64, tag = "13")]
+    pub used: u64,
+    /// What waiting reservations can expect. Absent: ask when one cannot be served.
+    #[prost(oneof = "quota_allotment::Supply", tags = "11, 12")]
+    pub supply: ::core::option::Option<quota_allotment::Supply>,
+}
+/// Nested message and enum types in `QuotaAllotment`.
+pub mod quota_allotment {
+    /// What waiting reservations can expect. Absent: ask when one cannot be served.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Supply {
+        /// More may come. Ask again after this long, unless a hint comes first.
+        #[prost(uint64, tag = "11")]
+        PendingMs(u64),
+        #[prost(message, tag = "12")]
+        Exhausted(super::QuotaExhausted),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaExhausted {
+    /// The largest reservation that could be served now.
+    #[prost(uint64, tag = "1")]
+    pub available: u64,
+    /// When to ask again, if that is known.
+    #[prost(uint64, optional, tag = "2")]
+    pub retry_after_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetQuotasRequest {
+    /// Absent: all resources, without their holders.
+    #[prost(string, optional, tag = "1")]
+    pub resource: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetQuotasResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub resources: ::prost::alloc::vec::Vec<QuotaStatus>,
+}
+/// For a rate, amounts are tokens of its burst.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaStatus {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub definition: ::core::option::Option<QuotaDefinition>,
+    #[prost(bool, tag = "3")]
+    pub removed: bool,
+    /// What the leader can hand out now.
+    #[prost(uint64, tag = "4")]
+    pub free: u64,
+    /// What executors hold, idle or in use.
+    #[prost(uint64, tag = "5")]
+    pub held: u64,
+    #[prost(uint64, tag = "6")]
+    pub in_use: u64,
+    #[prost(uint64, tag = "7")]
+    pub spent: u64,
+    /// Capacity that lapsed executors may have spent.
+    #[prost(uint64, tag = "8")]
+    pub written_off: u64,
+    /// How much more is out than a lowered limit allows.
+    #[prost(uint64, tag = "9")]
+    pub deficit: u64,
+    #[prost(uint64, tag = "10")]
+    pub waiting: u64,
+    #[prost(uint64, optional, tag = "11")]
+    pub renews_in_ms: ::core::option::Option<u64>,
+    /// At most 65536.
+    #[prost(message, repeated, tag = "12")]
+    pub holders: ::prost::alloc::vec::Vec<QuotaHolder>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaHolder {
+    /// 16 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub held: u64,
+    #[prost(uint64, tag = "4")]
+    pub in_use: u64,
+    #[prost(uint64, tag = "5")]
+    pub spent: u64,
+    #[prost(uint64, tag = "6")]
+    pub rate_nanos: u64,
+    #[prost(uint64, tag = "7")]
+    pub waiting: u64,
+    #[prost(uint64, tag = "8")]
+    pub waited_ms: u64,
+    /// Set if the executor is gone: the time until its slots are free.
+    #[prost(uint64, optional, tag = "9")]
+    pub lingers_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeQuotaRequest {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(oneof = "change_quota_request::Change", tags = "2, 3, 4")]
+    pub change: ::core::option::Option<change_quota_request::Change>,
+}
+/// Nested message and enum types in `ChangeQuotaRequest`.
+pub mod change_quota_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Replaces the whole definition.
+        #[prost(message, tag = "2")]
+        Set(super::QuotaDefinition),
+        #[prost(message, tag = "3")]
+        Remove(super::QuotaRemoval),
+        #[prost(message, tag = "4")]
+        Credit(super::QuotaCredit),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaRemoval {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaCredit {
+    /// From 1 up to what is written off.
+    #[prost(uint64, tag = "1")]
+    pub amount: u64,
+    /// 16 bytes. A repeat of one of the resource's last 64 credits changes nothing.
+    #[prost(bytes = "vec", tag = "2")]
+    pub id: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeQuotaResponse {}
+/// Generated client implementations.
+pub mod quota_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Quotas, as operators see them.
+    #[derive(Debug, Clone)]
+    pub struct QuotaServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl QuotaServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> QuotaServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> QuotaServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            QuotaServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// All resources, or one with its holders.
+        pub async fn get_quotas(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetQuotasRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQuotasResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.QuotaService/GetQuotas",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.QuotaService", "GetQuotas"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Defines, removes or credits a resource. Committed before it is answered, and safe to repeat.
+        pub async fn change_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeQuotaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeQuotaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.QuotaService/ChangeQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.QuotaService", "ChangeQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod quota_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with QuotaServiceServer.
+    #[async_trait]
+    pub trait QuotaService: std::marker::Send + std::marker::Sync + 'static {
+        /// All resources, or one with its holders.
+        async fn get_quotas(
+            &self,
+            request: tonic::Request<super::GetQuotasRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetQuotasResponse>,
+            tonic::Status,
+        >;
+        /// Defines, removes or credits a resource. Committed before it is answered, and safe to repeat.
+        async fn change_quota(
+            &self,
+            request: tonic::Request<super::ChangeQuotaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeQuotaResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Quotas, as operators see them.
+    #[derive(Debug)]
+    pub struct QuotaServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> QuotaServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for QuotaServiceServer<T>
+    where
+        T: QuotaService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/leasehold.v1.QuotaService/GetQuotas" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetQuotasSvc<T: QuotaService>(pub Arc<T>);
+                    impl<
+                        T: QuotaService,
+                    > tonic::server::UnaryService<super::GetQuotasRequest>
+                    for GetQuotasSvc<T> {
+                        type Response = super::GetQuotasResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetQuotasRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as QuotaService>::get_quotas(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetQuotasSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.QuotaService/ChangeQuota" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeQuotaSvc<T: QuotaService>(pub Arc<T>);
+                    impl<
+                        T: QuotaService,
+                    > tonic::server::UnaryService<super::ChangeQuotaRequest>
+                    for ChangeQuotaSvc<T> {
+                        type Response = super::ChangeQuotaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeQuotaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as QuotaService>::change_quota(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for QuotaServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "leasehold.v1.QuotaService";
+    impl<T> tonic::server::NamedService for QuotaServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinGatewayRequest {
     /// The cluster it means to join; absent if it was not configured with one.
@@ -848,7 +1501,7 @@ pub mod membership_service_server {
     }
 }
 /// A set and the time for which it may be used. Only Register and RenewShardLease answer with one.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Grant {
     #[prost(message, optional, tag = "1")]
     pub set: ::core::option::Option<ShardSet>,
@@ -859,6 +1512,9 @@ pub struct Grant {
     /// Numbers this manager's grants to this executor: 1 to 2^63-1. The next renewal names it.
     #[prost(uint64, tag = "3")]
     pub seq: u64,
+    /// Absent if no resource is defined, or the renewal had no quota report.
+    #[prost(message, optional, tag = "60")]
+    pub quotas: ::core::option::Option<QuotaGrant>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
@@ -912,7 +1568,7 @@ pub struct OplogStore {
     #[prost(string, tag = "2")]
     pub location: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterResponse {
     #[prost(message, optional, tag = "1")]
     pub grant: ::core::option::Option<Grant>,
@@ -943,8 +1599,11 @@ pub struct RenewShardLeaseRequest {
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
+    /// Absent if the executor does not support quotas.
+    #[prost(message, optional, tag = "60")]
+    pub quotas: ::core::option::Option<QuotaReport>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewShardLeaseResponse {
     #[prost(message, optional, tag = "1")]
     pub grant: ::core::option::Option<Grant>,
@@ -994,7 +1653,7 @@ pub struct FollowShardsResponse {
     #[prost(message, optional, tag = "3")]
     pub set: ::core::option::Option<ShardSet>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeregisterRequest {
     /// Who: 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
@@ -1002,6 +1661,9 @@ pub struct DeregisterRequest {
     /// Its secret: 32 bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub lease_key: ::prost::alloc::vec::Vec<u8>,
+    /// Its final totals. Without them, capacity that it holds is written off.
+    #[prost(message, optional, tag = "60")]
+    pub quotas: ::core::option::Option<QuotaReport>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeregisterResponse {}
@@ -2581,6 +3243,9 @@ pub struct AssignShardsRequest {
     pub key_hash: ::prost::alloc::vec::Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub set: ::core::option::Option<ShardSet>,
+    /// A hint to renew at once: there is news about quotas.
+    #[prost(bool, tag = "60")]
+    pub renew_now: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignShardsResponse {

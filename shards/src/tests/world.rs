@@ -92,6 +92,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
             shard_count: ShardCount::new(shards).unwrap(),
             leader: leader::Settings { lease, settle: Duration::ZERO, max_moves: 1024 },
             membership: Default::default(),
+            quotas: Default::default(),
             push_deadline: LEASE / 6,
             store_patience: LEASE,
         };

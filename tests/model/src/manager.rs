@@ -415,12 +415,13 @@ impl State {
                     epoch_floors: renewal.epoch_floors.clone(),
                     condition: renewal.condition,
                     report: extras.report.clone(),
+                    quotas: None,
                 };
                 Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), facts }
             }
             Request::Deregister(call) => {
                 let request = self.wait(to, Waits::Departure(from, attempt));
-                Event::Deregister { request, id: call.executor, key_hash: key_hash(call.executor) }
+                Event::Deregister { request, id: call.executor, key_hash: key_hash(call.executor), quotas: None }
             }
         };
         self.inform(protocol, to, event)
@@ -513,6 +514,7 @@ impl State {
             | Effect::Delivered(..)
             | Effect::Publish(..)
             | Effect::Compact(_)
+            | Effect::Hint(_)
             | Effect::Note(_) => {}
         }
         Ok(())
@@ -566,7 +568,7 @@ impl State {
             Waits::Registration(to, attempt) | Waits::Renewal(to, attempt, _) => (to, attempt),
             Waits::Departure(to, attempt) => {
                 let result = match reply {
-                    Reply::Granted(_) | Reply::Done => Ok(()),
+                    Reply::Granted(..) | Reply::Done => Ok(()),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };
@@ -579,7 +581,7 @@ impl State {
             Waits::Operator => return Ok(()),
         };
         let result = match reply {
-            Reply::Granted(mut grant) => {
+            Reply::Granted(mut grant, _) => {
                 self.learn(|truth| truth.told(attempt.executor, &grant.set))?;
                 self.edit_manager(at, |manager| manager.granted.insert(attempt.executor, grant.seq));
                 if grant.set.manager != ManagerId::from_u128(1) {

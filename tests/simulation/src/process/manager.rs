@@ -67,6 +67,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             max_moves: 1024,
         },
         membership: Default::default(),
+        quotas: Default::default(),
         push_deadline: Duration::from_millis(500),
         store_patience: ELECTION_TTL,
     };

@@ -15,6 +15,7 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
+use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
 use leasehold_rpc::channel::Dialer;
@@ -45,9 +46,13 @@ pub struct HeardManager<M> {
 }
 
 impl<M> HeardManager<M> {
-    fn granted(&self, to: leasehold_model::ExecutorId, answer: Result<Grant, CallError>) -> Result<Grant, CallError> {
+    fn granted(
+        &self,
+        to: leasehold_model::ExecutorId,
+        answer: Result<Granted, CallError>,
+    ) -> Result<Granted, CallError> {
         match (&answer, self.ear) {
-            (Ok(grant), Ear::Manager) => {
+            (Ok(Granted { grant, .. }), Ear::Manager) => {
                 self.world.happen(Event::Told { host: self.host.clone(), to, set: grant.set.clone() });
                 let until = clock::now() + self.clock.lasts(grant.ttl.as_duration());
                 self.world.happen(Event::Granted { to, until });
@@ -71,10 +76,14 @@ impl<M> HeardManager<M> {
 #[async_trait]
 impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        self.register_with(registration, RegistrationExtras::default()).await
+        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
     }
 
-    async fn register_with(&self, registration: Registration, extras: RegistrationExtras) -> Result<Grant, CallError> {
+    async fn register_with(
+        &self,
+        registration: Registration,
+        extras: RegistrationExtras,
+    ) -> Result<Granted, CallError> {
         let id = registration.executor;
         if self.ear == Ear::Executor {
             self.world.registers(registration.clone());
@@ -87,10 +96,10 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.renew_with(renewal, RenewalExtras::default()).await
+        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
     }
 
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Grant, CallError> {
+    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let id = renewal.executor;
         let answer = self.granted(id, self.inner.renew_with(renewal, extras).await);
         if self.orders.borrow().unheard {
@@ -110,10 +119,18 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
+        self.deregister_with(deregistration, None).await
+    }
+
+    async fn deregister_with(
+        &self,
+        deregistration: Deregistration,
+        quotas: Option<QuotaReport>,
+    ) -> Result<(), CallError> {
         if self.ear == Ear::Executor {
             self.world.happen(Event::Leaving(deregistration.executor));
         }
-        self.inner.deregister(deregistration).await
+        self.inner.deregister_with(deregistration, quotas).await
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -152,6 +169,14 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
         self.inner.status().await
     }
 
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        self.inner.quotas(name).await
+    }
+
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
+        self.inner.change_quota(change).await
+    }
+
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         self.inner.explain(shard).await
     }
@@ -186,6 +211,11 @@ impl ExecutorApi for HeardLink {
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
         self.world.happen(Event::Told { host: self.host.clone(), to: push.executor, set: push.set.clone() });
         self.inner.assign(push).await
+    }
+
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        self.world.happen(Event::Told { host: self.host.clone(), to: push.executor, set: push.set.clone() });
+        self.inner.assign_and_renew(push).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

@@ -1,0 +1,79 @@
+//! Turns the core's notes into log lines and metrics.
+
+use super::Leader;
+use leasehold_model::ExecutorId;
+use leasehold_model::leader::Note;
+
+/// What is said of a standstill; `in_full` counts those heard since the last one.
+const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
+    no lease ended meanwhile, and those of executors it had heard are taken as running in full from now";
+
+impl Leader {
+    fn whereabouts(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
+        let row = self.core.state().executor(executor);
+        (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
+    }
+
+    pub(super) fn note(&mut self, note: &Note) {
+        match note {
+            Note::ClaimMismatch(executor) => {
+                self.metrics.mismatch();
+                tracing::warn!(%executor, "a claim had to be corrected: pushes to this executor are not landing");
+            }
+            Note::Lapsed(executors) => {
+                self.metrics.lapsed(executors.len());
+                for executor in executors {
+                    let name = self.core.state().executor(*executor).map(|row| row.name.to_string());
+                    tracing::warn!(%executor, name, "a lease has ended; its shards go to others");
+                }
+            }
+            Note::Passed { released, granted } => {
+                self.metrics.passed("committed");
+                tracing::debug!(released, granted, "a pass ended");
+            }
+            Note::PassFailed(why) => {
+                self.metrics.passed("failed");
+                if let Some(suppressed) = self.failed_passes.admit(self.clock.now()) {
+                    tracing::warn!(why, suppressed, "a pass could not be committed; it will be tried again");
+                }
+            }
+            Note::FloorRefused(executor, shard, floor) => {
+                let (shard, floor) = (shard.0, floor.get());
+                tracing::error!(%executor, shard, floor, "an epoch floor is out of range; check the oplog store");
+            }
+            Note::StoresDiffer(executor, other) => {
+                tracing::error!(%executor, %other, "these executors keep oplogs in different stores: agents that move between them lose their state; give all executors one oplog.url");
+            }
+            Note::Displaced(executor, by) => {
+                let (name, address) = self.whereabouts(*executor);
+                tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each an executor.name of its own");
+            }
+            Note::StaysDrained(executor) => {
+                let (name, _) = self.whereabouts(*executor);
+                tracing::warn!(%executor, name, "this executor's name was drained before it started, and stays so: it is given no shards until `shard-manager undrain` names it");
+            }
+            Note::NotFound(executor) => {
+                let (name, address) = self.whereabouts(*executor);
+                tracing::warn!(%executor, name, address, "this executor renews its lease, but does not answer at its address: callers will not reach it; check executor.address, and what is between");
+            }
+            Note::Unheard(executor) => {
+                tracing::warn!(%executor, "grants to this executor go unheard; it is granted no more");
+            }
+            Note::StoodStill { span, in_full } => {
+                self.metrics.stood_still();
+                let stood_still_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+                let executors = self.core.state().executors().len();
+                tracing::warn!(stood_still_ms, executors, in_full, "{STOOD_STILL}");
+            }
+            Note::Reported { executor, unfit, refusals } => {
+                let (name, _) = self.whereabouts(*executor);
+                tracing::info!(%executor, name, unfit, refusals, "a host reports what it cannot serve");
+            }
+            Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),
+            Note::QuotaRefused(resource, refusal) => {
+                tracing::error!(%resource, %refusal, "a configured quota was not applied; correct the configuration");
+            }
+            Note::Settling => tracing::info!("the first executor registered; waiting for others before assigning"),
+        }
+    }
+}

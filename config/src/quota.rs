@@ -1,0 +1,183 @@
+//! `[quota.NAME]` of a manager. The user chooses the names, so these keys are not in the list of keys.
+
+use crate::error::{ConfigError, Problem};
+use crate::kind::{plain_digits, quoted};
+use crate::show::ShownValue;
+use crate::source::Source;
+use leasehold_model::InvalidValue;
+use leasehold_model::quota::{Definition, Definitions, Limit, MAX_RESOURCES, Options, ResourceName};
+use leasehold_model::secret::without_password;
+use std::collections::BTreeMap;
+
+const FIELDS: [&str; 7] = ["rate", "burst", "concurrency", "linger", "capacity", "renews", "when_exhausted"];
+
+/// The end of the manager's sample file.
+pub(crate) const SAMPLE: &str = r#"
+[quota]
+# Limits that all executors share, each under a name of your choice; see docs/quotas.md.
+# A definition is applied when it has changed here. Until then, what `shard-manager quota set` stored counts.
+#api = { rate = "600/min", burst = 100 }
+#jobs = { concurrency = 20, linger = "30s" }
+#budget = { capacity = 5000, renews = "monthly", when_exhausted = "reject" }
+"#;
+
+/// The part of docs/configuration.md.
+pub(crate) const REFERENCE: &str = "## Keys of `[quota.NAME]`
+
+A manager takes up to 100 such sections. `NAME` is 1 to 64 of letters, digits, `_` and `-`; in an environment variable it is read
+as lower case. Each section has exactly one of `rate`, `concurrency` and `capacity`. A new leader applies a section only if it
+differs from the one that was applied last. Deleting a section leaves its resource in place: `shard-manager quota remove` removes it.
+
+| key | default | accepted | meaning |
+| --- | --- | --- | --- |
+| `rate` | | 1 to 10^9 per `s`, `min`, `h` or `day`, such as `600/min` | Units per time. |
+| `burst` | one second's worth, at least 1 | 1 to 10^9 | With `rate`: the most units at one instant, and the largest reservation. |
+| `concurrency` | | 0 to 10^9 | Slots in use at once. |
+| `linger` | `0s` | a duration up to 24h | With `concurrency`: for how long a lapsed executor's work may run on, and its slots stay taken. |
+| `capacity` | | 0 to 10^15 | Units in all, or per period. |
+| `renews` | never | one of daily, weekly, monthly | With `capacity`: it is full again at 00:00 UTC each day, each Monday, or on the first of each month. |
+| `when_exhausted` | `wait` | one of wait, reject | Whether a reservation waits within its caller's deadline, or is refused. |
+
+";
+
+/// One section: where it was first seen, and the strongest value of each field.
+struct Section(Source, BTreeMap<&'static str, (String, Source)>);
+
+/// What the sources say under `quota`, still as text.
+#[derive(Default)]
+pub(crate) struct Sections(BTreeMap<ResourceName, Section>);
+
+pub(crate) fn is_key(key: &str) -> bool {
+    key.split('.').next() == Some("quota")
+}
+
+/// For a caller that would ignore them.
+pub(crate) fn not_applied() -> ConfigError {
+    let arithmetic = "this program does not apply [quota.NAME]; define them with `shard-manager quota set`".to_owned();
+    ConfigError { problems: vec![Problem::Contradiction { key: "quota", arithmetic }] }
+}
+
+impl Sections {
+    /// Takes a key under `quota`, or a table without keys. An empty text takes a weaker source's value away.
+    pub fn add(&mut self, key: &str, text: Option<String>, place: Source) -> Result<(), Problem> {
+        let unknown = |hint| Problem::UnknownKey { key: key.to_owned(), found_in: place.clone(), hint };
+        let misspelt = || unknown(format!("a section [quota.NAME] has {}", FIELDS.join(", ")));
+        let (name, field) = match (&key.split('.').collect::<Vec<_>>()[1..], &text) {
+            ([], None) => return Ok(()),
+            ([name], None) => (*name, None),
+            ([name, field], Some(_)) => (*name, Some(FIELDS.into_iter().find(|it| it == field).ok_or_else(misspelt)?)),
+            _ => return Err(misspelt()),
+        };
+        let name =
+            ResourceName::new(name).map_err(|invalid| unknown(format!("a quota's name is {}", invalid.accepted)))?;
+        let Section(_, fields) = self.0.entry(name).or_insert_with(|| Section(place.clone(), BTreeMap::new()));
+        fields.extend(field.zip(text).map(|(field, text)| (field, (text, place))));
+        fields.retain(|_, (text, _)| !text.is_empty());
+        Ok(())
+    }
+
+    /// The definitions. What is wrong goes to `problems`, and every value to `shown`.
+    pub fn read(self, problems: &mut Vec<Problem>, shown: &mut Vec<ShownValue>) -> Definitions {
+        // `Problem::Invalid` can only name a key of the fixed list.
+        let mut refuse = |arithmetic| problems.push(Problem::Contradiction { key: "quota", arithmetic });
+        if self.0.len() > MAX_RESOURCES {
+            refuse(format!("{} resources are defined; at most {MAX_RESOURCES} are accepted", self.0.len()));
+        }
+        let mut definitions = Definitions::new();
+        for (name, section) in self.0 {
+            match section.definition() {
+                Ok(definition) => {
+                    shown.extend(section.shown(&name, definition));
+                    definitions.insert(name, definition);
+                }
+                Err(InvalidValue { field, accepted, .. }) => refuse(match section.1.get(field.as_str()) {
+                    Some((text, source)) => {
+                        let text = quoted(&without_password(text));
+                        format!("quota.{name}.{field} = {text} ({source}) is not accepted; expected {accepted}")
+                    }
+                    None => format!("quota.{name} ({}) has no limit; expected {accepted}", section.0),
+                }),
+            }
+        }
+        definitions
+    }
+}
+
+impl Section {
+    fn definition(&self) -> Result<Definition, InvalidValue> {
+        let text = |field: &str| self.1.get(field).map(|(text, _)| text.as_str());
+        let whole = |field: &str| {
+            let parse = |text: &str| {
+                plain_digits(text.to_owned())
+                    .parse()
+                    .map_err(|_| InvalidValue::new(field, text, "a whole number, 0 or more"))
+            };
+            text(field).map(parse).transpose()
+        };
+        let linger = |text| {
+            humantime::parse_duration(text).map_err(|_| InvalidValue::new("linger", text, "a duration such as 30s"))
+        };
+        let options = Options {
+            rate: text("rate").map(str::parse).transpose()?,
+            burst: whole("burst")?,
+            concurrency: whole("concurrency")?,
+            linger: text("linger").map(linger).transpose()?,
+            capacity: whole("capacity")?,
+            renews: text("renews").map(str::parse).transpose()?,
+            when_exhausted: text("when_exhausted").map(str::parse).transpose()?,
+        };
+        options.definition()
+    }
+
+    fn shown(mut self, name: &ResourceName, definition: Definition) -> Vec<ShownValue> {
+        self.1.entry("when_exhausted").or_insert((definition.when_exhausted.to_string(), Source::Default));
+        if let Limit::Rate { burst, .. } = definition.limit {
+            self.1.entry("burst").or_insert((burst.to_string(), Source::Default));
+        }
+        let set = FIELDS.into_iter().filter_map(|field| self.1.remove_entry(field));
+        set.map(|(field, (text, source))| ShownValue::set(&format!("quota.{name}.{field}"), text, &source)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::{env, flags};
+    use crate::{ExecutorConfig, ManagerConfig, Sources, find_managers, load, load_with_security};
+
+    #[test]
+    fn quotas_come_from_all_sources_and_are_shown_with_their_origin() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "[quota.api]\nrate = '60/min'\n[quota.budget]\ncapacity = 5\nrenews = 'daily'").unwrap();
+        let sources = Sources {
+            file: Some(file.path().to_owned()),
+            overrides: vec!["quota.budget.renews=".to_owned()],
+            ..env(&[("LEASEHOLD__QUOTA__API__RATE", "600/min")])
+        };
+        let loaded = load_with_security::<ManagerConfig>(&sources).unwrap();
+        let limits: Vec<_> = loaded.quotas.values().map(|it| it.limit.to_string()).collect();
+        assert_eq!(limits, ["600/min, burst 10", "5 in all"]);
+        let origin = |key| loaded.render_show().into_iter().find(|it| it.key == key).unwrap().source;
+        assert_eq!([origin("quota.api.rate"), origin("quota.api.burst")], ["LEASEHOLD__QUOTA__API__RATE", "default"]);
+        assert!(find_managers("shard-executor", &sources).is_ok(), "a client passes them over");
+        assert!(load::<ManagerConfig>(&sources).is_err(), "this caller would ignore them");
+        assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("a setting of shard-manager"));
+    }
+
+    #[test]
+    fn a_wrong_quota_is_refused_by_its_field() {
+        let cases: [(&[&str], &str); 8] = [
+            (&["quota.a.rate=fast"], "quota.a.rate = \"fast\" (flag)"),
+            (&["quota.a.rate=0/s"], "quota.a.rate = \"0/s\""),
+            (&["quota.a.rate=1/s", "quota.a.capacity=5"], "quota.a.capacity = \"5\""),
+            (&["quota.a.concurrency=1", "quota.a.burst=5"], "burst only together with rate"),
+            (&["quota.a.concurrency=-1"], "quota.a.concurrency"),
+            (&["quota.a.burst=5"], "quota.a (flag) has no limit"),
+            (&["quota.a.rates=1/s"], "quota.a.rates: unknown key"),
+            (&["quota.a b.rate=1/s"], "a quota's name is"),
+        ];
+        for (given, expected) in cases {
+            let error = load_with_security::<ManagerConfig>(&flags(given)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{given:?}: {error}");
+        }
+    }
+}

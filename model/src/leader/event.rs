@@ -1,0 +1,217 @@
+//! What goes into a leader's step, and what comes out.
+
+use super::Note;
+use crate::command::{Changes, Command, Outcome};
+use crate::extras::RegistrationExtras;
+use crate::host_report::HostReport;
+use crate::ids::{Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, Revision, ShardEpoch, ShardId, StoreMark};
+use crate::message::{Condition, Push, Registration};
+use crate::quota::{Definitions, QuotaChange, QuotaGrant, QuotaReport};
+use crate::refusal::Refusal;
+use crate::set::{Claim, Grant};
+use crate::state::ClusterState;
+use crate::time::Tick;
+use std::sync::Arc;
+
+/// Ties a reply to the request that waits for it. Minted by the shell, unique within one leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RequestId(pub u64);
+
+/// Ties the outcome of a commit to its cause. Minted by the core.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BatchId(pub u64);
+
+/// The facts of a renewal. The key has been hashed by the shell.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewalFacts {
+    /// Who.
+    pub executor: ExecutorId,
+    /// Hash of the key that was presented.
+    pub key_hash: LeaseKeyHash,
+    /// What it says it holds.
+    pub claim: Claim,
+    /// The last grant it heard.
+    pub heard: GrantSeq,
+    /// Epochs recorded by storage above what it was told.
+    pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
+    /// How it is doing.
+    pub condition: Condition,
+    /// What its host cannot serve.
+    pub report: HostReport,
+    /// What it uses and wants of quotas, if it supports them.
+    pub quotas: Option<QuotaReport>,
+}
+
+/// What a commit came to.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Committed {
+    /// The state after it.
+    pub state: Arc<ClusterState>,
+    /// What the whole write changed; shared by all batches of one write.
+    pub changes: Arc<Changes>,
+    /// One per command, in order.
+    pub results: Vec<Result<Outcome, Refusal>>,
+}
+
+/// Why a commit was not made.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum CommitFailure {
+    /// Provably nothing was written; it may be tried again.
+    Unavailable(String),
+    /// This process does not own the store any more, or cannot know any more.
+    Lost(String),
+}
+
+/// The answer of the store to "do we still lead?".
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Confirmation {
+    /// Yes, as of a check that began after it was asked for.
+    Leads,
+    /// No, or it could not be confirmed in time (R7).
+    Lost(String),
+}
+
+/// What happened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// `Register` arrived.
+    Register {
+        /// Who waits.
+        request: RequestId,
+        /// What it said.
+        registration: Registration,
+        /// What it added.
+        extras: RegistrationExtras,
+        /// Hash of its key.
+        key_hash: LeaseKeyHash,
+        /// Unix milliseconds, for showing only.
+        at_ms: i64,
+    },
+    /// The address of a registering life was asked who is there (R35).
+    Probed {
+        /// Whose registration waits for this.
+        request: RequestId,
+        /// Who answered there, if anybody did.
+        answered_by: Option<ExecutorId>,
+    },
+    /// An answer to [`Effect::Look`].
+    Looked {
+        /// For whom.
+        executor: ExecutorId,
+        /// Whether it was there.
+        found: bool,
+    },
+    /// `RenewShardLease` arrived.
+    Renew {
+        /// Who waits.
+        request: RequestId,
+        /// What it said.
+        facts: RenewalFacts,
+    },
+    /// `Deregister` arrived.
+    Deregister {
+        /// Who waits.
+        request: RequestId,
+        /// Who leaves.
+        id: ExecutorId,
+        /// Hash of the key that was presented.
+        key_hash: LeaseKeyHash,
+        /// Its final quota totals.
+        quotas: Option<QuotaReport>,
+    },
+    /// An operator changes a quota.
+    Quota(RequestId, QuotaChange),
+    /// The manager's configuration has these quotas. Sent once, after the first [`Event::Utc`].
+    ConfigureQuotas(Definitions),
+    /// The UTC clock reads this, in Unix milliseconds. Only the periods of renewing capacities depend on it.
+    Utc(i64),
+    /// An operator asks an executor to leave, or to stay.
+    SetDraining {
+        /// Who waits.
+        request: RequestId,
+        /// Which executor.
+        name: ExecutorName,
+        /// To leave?
+        draining: bool,
+    },
+    /// An operator moves the cluster to the oplog store with this mark.
+    SetOplogStore(RequestId, StoreMark),
+    /// The store answered [`Effect::Confirm`].
+    Confirmed(Confirmation),
+    /// Gateways or tunnel records are to be changed.
+    ChangeMembers(RequestId, Vec<crate::membership::Change>),
+    /// A commit ended.
+    CommitEnded {
+        /// Which.
+        batch: BatchId,
+        /// How.
+        result: Result<Committed, CommitFailure>,
+    },
+    /// An executor answered a push with its claim.
+    PushAnswered {
+        /// Who.
+        executor: ExecutorId,
+        /// What it holds.
+        claim: Option<Claim>,
+    },
+    /// The time armed with [`Effect::Arm`] has come.
+    Timer,
+}
+
+/// An answer to a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    /// To `Register` and `RenewShardLease`.
+    Granted(Grant, Option<QuotaGrant>),
+    /// To the others.
+    Done,
+    /// Nothing was done.
+    Refused(Refusal),
+    /// It may or may not have been done: the leadership ended before the write's outcome was known.
+    Unknown(String),
+}
+
+/// What should happen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// Write these as one unit, in order; answered by [`Event::CommitEnded`].
+    Commit {
+        /// Names the batch in the answer.
+        batch: BatchId,
+        /// In order.
+        commands: Vec<Command>,
+    },
+    /// Check that this process still leads; answered by [`Event::Confirmed`]. One at a time (R7).
+    Confirm,
+    /// Answer a request.
+    Reply(RequestId, Reply),
+    /// Ask `address` who is there; answered by [`Event::Probed`] within a bounded time.
+    Probe {
+        /// Whose registration waits.
+        request: RequestId,
+        /// Whom to call.
+        address: Address,
+    },
+    /// See whether this executor answers at its address; answered by [`Event::Looked`] within a bounded time.
+    Look(ExecutorId, Address),
+    /// An executor has entered: keep a session with it. Never for a follower.
+    OpenSession(ExecutorId, Address),
+    /// An executor is gone: end its session.
+    CloseSession(ExecutorId),
+    /// The newest set of an executor: deliver it, whatever was to be delivered before (R27).
+    Push(Push),
+    /// Ask an executor to renew at once, by pushing its set again. A lost hint costs only time.
+    Hint(Push),
+    /// The executor has been seen to have applied this revision: nothing older need be repeated.
+    Delivered(ExecutorId, Revision),
+    /// Send [`Event::Timer`] at this time; replaces an earlier one.
+    Arm(Tick),
+    /// A new committed state, with what changed: publish and log it.
+    Publish(Arc<ClusterState>, Arc<Changes>),
+    /// Forget history up to here; failure is harmless.
+    Compact(Revision),
+    /// A fact for logs and metrics.
+    Note(Note),
+    /// This leadership is over.
+    EndLeadership(String),
+}

@@ -1,0 +1,59 @@
+//! Connects the leader to the quota allocator.
+
+use super::{Effect, Leader, Purpose, RenewalFacts, RequestId};
+use crate::command::Command;
+use crate::ids::{ExecutorId, InvalidValue};
+use crate::message::Push;
+use crate::planted::{self, Bug};
+use crate::quota::{QuotaChange, QuotaCommand, ResourceName, ResourceStatus};
+use crate::time::Tick;
+
+impl Leader {
+    /// Every resource that is not removed, without its holders.
+    #[must_use]
+    pub fn list_quotas(&self, now: Tick) -> Vec<ResourceStatus> {
+        self.quotas.list(now, &self.state)
+    }
+
+    /// One resource with its holders.
+    ///
+    /// # Errors
+    /// If no resource has that name.
+    pub fn explain_quota(&self, now: Tick, name: &ResourceName) -> Result<ResourceStatus, InvalidValue> {
+        self.quotas.explain(now, &self.state, name)
+    }
+
+    pub(super) fn change_quota(&mut self, now: Tick, request: RequestId, change: QuotaChange, out: &mut Vec<Effect>) {
+        let command = QuotaCommand::Change(change, self.quotas.utc_ms(now));
+        self.commit(Purpose::Answer(request), vec![Command::Quota(command)], out);
+    }
+
+    /// Returns the version of the executor's catalog, if it supports quotas.
+    pub(super) fn hear_quotas(&mut self, now: Tick, facts: &RenewalFacts) -> Option<u64> {
+        let report = facts.quotas.as_ref()?;
+        let follows = facts.claim.manager == self.manager || planted::is(Bug::QuotaForeignHeardCounts);
+        self.quotas.hear(now, &self.state, (facts.executor, follows.then_some(facts.heard)), report);
+        Some(report.catalog_version)
+    }
+
+    /// The batch for a `removal` of `executors`. It first stores what they reported.
+    pub(super) fn after_last_totals(&self, executors: &[ExecutorId], removal: Command) -> Vec<Command> {
+        self.quotas.last_totals(executors).into_iter().map(Command::Quota).chain([removal]).collect()
+    }
+
+    /// Last in every step.
+    pub(super) fn plan_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let Some(actions) = self.quotas.plan(now, &self.state).filter(|_| !self.over) else { return };
+        for (name, commands) in actions.writes {
+            self.commit(Purpose::Quota(name), commands.into_iter().map(Command::Quota).collect(), out);
+        }
+        for executor in actions.hints {
+            if let Some(row) = self.state.executor(executor) {
+                out.push(Effect::Hint(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
+            }
+        }
+        if let Some(at) = actions.wake {
+            self.arm(at, out);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The pool of slots or of a capacity: what each executor reported and was told. [`super::turns`] decides who is served.
+
+use super::turns::{Claimant, Decision, Round};
+use super::{Context, Heard};
+use crate::ids::{ExecutorId, GrantSeq};
+use crate::planted::{self, Bug};
+use crate::quota::{Allotment, Demand, HolderStatus, HoldingUpdate, QuotaCommand, Supply, Usage, sum};
+use crate::time::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Two reports whose first reservations began to wait within this time are taken to mean the same reservation.
+const SAME_ARRIVAL: Duration = Duration::from_millis(100);
+
+/// How far the request to return idle units has got.
+#[derive(Debug, Clone, Copy, Hash, Default, PartialEq, Eq)]
+enum Recall {
+    #[default]
+    Off,
+    /// Every grant since this one has asked for it.
+    Told(GrantSeq),
+    /// The executor has nothing idle, or is reporting its return.
+    Confirmed,
+}
+
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct User {
+    report: u64,
+    usage: Usage,
+    /// Its place in line, while it waits.
+    ticket: Option<u64>,
+    /// When its first reservation began to wait.
+    arrived: Tick,
+    /// When its own line last moved.
+    moved: Tick,
+    /// Its own line has stood still for a quarter of a lease.
+    stalled: bool,
+    /// The last increase that it was told of, and when.
+    last_increase: (u64, Tick),
+    recall: Recall,
+    /// Since when the leader has waited for it to confirm the recall.
+    recalled_at: Option<Tick>,
+    decision: Decision,
+    /// Its last increase is meant for its smallest reservation, because too little is left for the first.
+    for_smallest: bool,
+    told: Allotment,
+}
+
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct CountedPool {
+    pub users: BTreeMap<ExecutorId, User>,
+    /// What the last plan left over.
+    free: u64,
+}
+
+impl User {
+    fn claimant(&self, context: &Context<'_>, executor: ExecutorId) -> Claimant {
+        let row = context.holding(executor).with_totals(&self.usage);
+        let usage = row.own(&self.usage);
+        let (held, can_hear) = (row.unspent(), context.can_hear(executor));
+        // A demand is out of date once more has been granted.
+        let waits = can_hear && row.granted == usage.granted;
+        let silent = self.recalled_at.is_some_and(|since| context.now.since(since) >= context.patience());
+        let (last, at) = self.last_increase;
+        let recent = if context.now.since(at) < context.lease / 3 { last.saturating_mul(2) } else { last / 2 };
+        let ahead = if context.has_slots() { usage.in_use } else { recent.max(usage.demand.total) };
+        let keeps_idle = self.recall == Recall::Off;
+        Claimant {
+            out: row.out(),
+            held,
+            in_use: usage.in_use.min(held),
+            idle: if keeps_idle { held.saturating_sub(usage.in_use) } else { 0 },
+            demand: usage.demand,
+            ticket: self.ticket.filter(|_| waits),
+            stalled: self.stalled,
+            may_return: held > 0 && can_hear && self.recall != Recall::Confirmed && !silent,
+            ahead: if keeps_idle { ahead } else { 0 },
+            decision: Decision::default(),
+        }
+    }
+
+    /// Whether its next grant differs from its last in a way that somebody waits for.
+    fn has_news(&self, context: &Context<'_>, executor: ExecutorId, held: u64) -> bool {
+        let (row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), self.decision);
+        let heard = row.own(&self.usage).granted;
+        let gains = row.granted > heard && (row.number, row.granted) != (self.told.number, self.told.granted);
+        let gives = keep.is_some_and(|keep| keep < held.min(self.told.keep.unwrap_or(u64::MAX)));
+        let recalled = return_idle && held > 0 && self.recall == Recall::Off;
+        let period_over = self.told.number != 0 && self.told.number != row.number;
+        gains || gives || recalled || period_over || (exhausted && more == 0 && context.rejects())
+    }
+
+    pub fn describe(&self, context: &Context<'_>, status: &mut HolderStatus) {
+        let row = context.holding(status.executor).with_totals(&self.usage);
+        let usage = row.own(&self.usage);
+        // What was granted since the report has gone to the reservations that waited.
+        let served = (row.granted - usage.granted).min(usage.demand.total);
+        (status.held, status.spent) = (row.unspent(), row.spent);
+        status.in_use = sum([usage.in_use, served]).min(status.held);
+        status.waiting = usage.demand.total - served;
+        if status.waiting > 0 {
+            status.waited_ms = crate::leader::millis(context.now.since(self.arrived));
+        }
+    }
+}
+
+impl CountedPool {
+    pub fn new(context: &Context<'_>) -> Self {
+        let holders = context.state.quotas().holdings(context.name);
+        Self { users: holders.map(|(executor, _)| (executor, User::default())).collect(), free: 0 }
+    }
+
+    pub fn remove(&mut self, executor: ExecutorId) {
+        self.users.remove(&executor);
+    }
+
+    pub fn totals(&self, executor: ExecutorId) -> Option<HoldingUpdate> {
+        self.users.get(&executor).map(|user| HoldingUpdate { executor, usage: user.usage, more: 0 })
+    }
+
+    /// Returns whether a new plan is needed. A report that only tells of more use needs none.
+    pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
+        let (now, demand) = (context.now, heard.usage.demand);
+        let last_in_line = || self.users.values().filter_map(|user| user.ticket).max().map_or(0, |last| last + 1);
+        let next_ticket = (demand.first > 0).then(last_in_line);
+        let user = self.users.entry(executor).or_default();
+        if heard.number < user.report {
+            return false;
+        }
+        let before = std::mem::replace(&mut user.usage, heard.usage);
+        user.report = heard.number;
+        if matches!(user.recall, Recall::Told(seq) if heard.seq >= Some(seq)) {
+            (user.recall, user.recalled_at) = (Recall::Confirmed, None);
+        }
+        let joins = user.ticket.is_none() || before.granted != heard.usage.granted;
+        if joins || next_ticket.is_none() {
+            user.ticket = next_ticket;
+        }
+        if demand.first > 0 {
+            let arrived = now.minus(Duration::from_millis(demand.waited_ms));
+            if joins || demand.total < before.demand.total || arrived > user.arrived.plus(SAME_ARRIVAL) {
+                (user.arrived, user.moved) = (arrived, now);
+            }
+            user.stalled = now.since(user.moved) >= context.lease / 4;
+        }
+        if (demand.first, demand.smallest) != (before.demand.first, before.demand.smallest) {
+            user.decision.exhausted = false;
+        }
+        let row = context.holding(executor);
+        let merged = row.with_totals(&heard.usage);
+        let contended = demand.first > 0 || before.demand.first > 0 || user.decision != Decision::default();
+        contended || (merged.granted, merged.returned) != (row.granted, row.returned)
+    }
+
+    pub fn plan(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
+        let claimants = self.users.iter().map(|(executor, user)| user.claimant(context, *executor)).collect();
+        let Round { claimants, free, .. } = Round::decide(context, claimants);
+        self.free = free;
+        let mut updates = Vec::new();
+        for ((&executor, user), Claimant { held, decision, .. }) in self.users.iter_mut().zip(claimants) {
+            let row = context.holding(executor);
+            user.decision = decision;
+            if decision.more > 0 {
+                user.for_smallest = decision.exhausted;
+            }
+            if decision.return_idle && held > 0 && user.recall != Recall::Confirmed {
+                user.recalled_at.get_or_insert(context.now);
+            }
+            let merged = row.with_totals(&user.usage);
+            if decision.more > 0 || (merged.granted, merged.returned) != (row.granted, row.returned) {
+                updates.push(HoldingUpdate { executor, usage: user.usage, more: decision.more });
+            }
+            if user.has_news(context, executor, held) {
+                hints.insert(executor);
+            }
+        }
+        (!updates.is_empty()).then(|| QuotaCommand::Allot(context.name.clone(), updates))
+    }
+
+    /// The executor's allotment, and whether telling it calls for a new plan.
+    pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> (Allotment, bool) {
+        let user = self.users.entry(executor).or_default();
+        let (mut row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), user.decision);
+        if planted::is(Bug::QuotaToldBeforeStored) && row.number != 0 {
+            row.granted += more;
+        }
+        let increase = row.granted.saturating_sub(row.own(&user.usage).granted);
+        if increase > 0 {
+            user.last_increase = (increase, context.now);
+        }
+        if !return_idle {
+            (user.recall, user.recalled_at) = (Recall::Off, None);
+        } else if user.recall == Recall::Off {
+            let holds = row.with_totals(&user.usage).unspent() > 0 || more > 0;
+            user.recall = if holds { Recall::Told(seq) } else { Recall::Confirmed };
+        }
+        let (period_left, demand) = (context.period_left(), user.usage.demand);
+        let own = row.with_totals(&user.usage).unspent().saturating_sub(row.own(&user.usage).in_use);
+        let available = sum([self.free, own]);
+        let overtakes = increase > 0 && user.for_smallest;
+        let refused = (exhausted && more == 0 && increase == 0) || overtakes;
+        let supply = if demand.first == 0 || (increase > 0 && !overtakes) {
+            Supply::Open
+        } else if refused && period_left != Some(Duration::ZERO) {
+            Supply::Exhausted { available, retry_after: period_left }
+        } else {
+            Supply::Pending { ask_again: context.ask_again() }
+        };
+        let refused = matches!(supply, Supply::Exhausted { .. });
+        user.told = Allotment {
+            number: row.number,
+            granted: row.granted,
+            keep,
+            return_idle,
+            period_left,
+            confirm: matches!(user.recall, Recall::Told(_)) || overtakes,
+            supply,
+            used: if refused { context.resource.limit().saturating_sub(available) } else { 0 },
+            ..Allotment::default()
+        };
+        let leaves_line = refused && context.rejects();
+        if leaves_line {
+            (user.usage.demand, user.ticket, user.decision.exhausted) = (Demand::default(), None, false);
+        }
+        (user.told, leaves_line)
+    }
+}

@@ -1,0 +1,58 @@
+//! Estimates what one executor wants of a rate, from the totals in its renewals.
+
+use super::sharing::scale;
+use crate::leader::millis;
+use crate::quota::{Demand, NANO, Share, sum};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// What "recent" means for a rate: the time to fill its burst, or ten tokens, within a second and a minute.
+pub(super) fn window(whole: Share) -> Duration {
+    Duration::from_millis(scale(whole.burst.max(10), 1000 * NANO, whole.rate).clamp(1000, 60_000))
+}
+
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct Meter {
+    /// When it last reported.
+    pub at: Tick,
+    /// When it last reported that it asked for anything.
+    active_at: Option<Tick>,
+    /// Thousandths of units that it asked for within `span_ms`.
+    asked: u64,
+    span_ms: u64,
+    /// Its largest recent reservation that had to wait, and when.
+    size: (u64, Tick),
+}
+
+impl Meter {
+    /// A new leader takes a stored share as wanted.
+    pub fn new(now: Tick, window: Duration, stored: Share) -> Self {
+        let span_ms = if stored.rate > 0 { millis(window) } else { 0 };
+        let asked = scale(stored.rate, span_ms * 10, NANO * 13);
+        Self { at: now, active_at: (stored.rate > 0).then_some(now), asked, span_ms, size: (1, now) }
+    }
+
+    /// Since its last report it was served or refused `asked` units.
+    pub fn record(&mut self, now: Tick, window: Duration, asked: u64, demand: Demand) {
+        let elapsed = millis(now.since(Tick::ZERO)) - millis(self.at.min(now).since(Tick::ZERO));
+        // The new time pushes as much old time out of the window.
+        let kept = self.span_ms.min(millis(window).saturating_sub(elapsed));
+        if kept < self.span_ms {
+            self.asked = scale(self.asked, kept, self.span_ms);
+        }
+        (self.asked, self.span_ms, self.at) = (sum([self.asked, asked.saturating_mul(1000)]), kept + elapsed, now);
+        if asked > 0 || demand.first > 0 {
+            self.active_at = Some(now);
+        }
+        if demand.first >= self.size.0 || (demand.first > 0 && now.since(self.size.1) > window) {
+            self.size = (demand.first, now);
+        }
+    }
+
+    /// Recent use times 1.3 plus what waits, with the size of a reservation as the burst. `None` if it is idle.
+    pub fn want(&self, window: Duration, waiting: u64) -> Option<Share> {
+        self.active_at.filter(|at| self.at.since(*at) < window)?;
+        let asked = sum([scale(self.asked, 13, 10), waiting.saturating_mul(1000)]);
+        Some(Share { rate: scale(asked, NANO, self.span_ms.max(millis(window) / 10)), burst: self.size.0 })
+    }
+}

@@ -1,0 +1,399 @@
+//! The leader's memory of quotas: who wants what, and who is to get or return it. It ends with the leadership.
+//!
+//! Each resource has a pool. A pool plans on the committed state and has at most one write in flight. Grants are read from
+//! the committed state, so nothing is told before it is stored, and no renewal waits for a write.
+
+mod bucket;
+mod counted;
+mod meter;
+mod rate;
+mod sharing;
+mod turns;
+mod view;
+
+use super::{
+    Catalog, Definitions, Holding, Kind, Lingering, QuotaCommand, QuotaGrant, QuotaReport, Resource, ResourceName,
+    Usage, WhenExhausted,
+};
+use crate::ids::{ExecutorId, GrantSeq};
+use crate::leader::millis;
+use crate::planted::{self, Bug};
+use crate::state::ClusterState;
+use crate::time::Tick;
+use counted::CountedPool;
+use rate::RatePool;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause after a write that the store did not take.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// What the allocator wants done.
+#[derive(Debug, Default)]
+pub(crate) struct Actions {
+    /// One batch for each resource; answered by [`Allocator::written`].
+    pub writes: Vec<(ResourceName, Vec<QuotaCommand>)>,
+    /// Who is to renew at once.
+    pub hints: BTreeSet<ExecutorId>,
+    /// When to call [`Allocator::review_all`] at the latest.
+    pub wake: Option<Tick>,
+}
+
+impl Actions {
+    fn wake_at(&mut self, at: Tick) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+    }
+}
+
+/// One committed resource at one instant.
+struct Context<'a> {
+    now: Tick,
+    lease: Duration,
+    state: &'a ClusterState,
+    name: &'a ResourceName,
+    resource: &'a Resource,
+    utc_ms: i64,
+}
+
+impl Context<'_> {
+    fn holding(&self, executor: ExecutorId) -> Holding {
+        self.state.quotas().holding(self.name, executor).copied().unwrap_or_default()
+    }
+
+    /// A superseded executor gets no more grants.
+    fn can_hear(&self, executor: ExecutorId) -> bool {
+        self.state.executor(executor).is_some_and(|row| !row.superseded)
+    }
+
+    fn rejects(&self) -> bool {
+        self.resource.definition.when_exhausted == WhenExhausted::Reject
+    }
+
+    fn has_slots(&self) -> bool {
+        self.resource.definition.limit.kind() == Kind::Concurrency
+    }
+
+    fn period_left(&self) -> Option<Duration> {
+        let left = self.resource.period_ends_ms?.saturating_sub(self.utc_ms);
+        Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
+    }
+
+    /// For how long a refusal is put off while another executor is asked to give something back.
+    fn patience(&self) -> Duration {
+        (self.lease / 3).min(Duration::from_secs(1))
+    }
+
+    /// When an executor that expects a hint asks again by itself.
+    fn ask_again(&self) -> Duration {
+        self.patience() / 4
+    }
+}
+
+/// What one renewal says about one resource.
+struct Heard {
+    number: u64,
+    usage: Usage,
+    /// The last grant that it heard, if it follows this leader.
+    seq: Option<GrantSeq>,
+}
+
+#[derive(Debug, Clone, Hash)]
+enum Pool {
+    Counted(CountedPool),
+    Rate(RatePool),
+}
+
+impl Pool {
+    fn knows(&self, executor: ExecutorId) -> bool {
+        match self {
+            Self::Counted(pool) => pool.users.contains_key(&executor),
+            Self::Rate(pool) => pool.users.contains_key(&executor),
+        }
+    }
+}
+
+/// The times that a [`Context`] is made of.
+#[derive(Debug, Clone, Copy, Hash)]
+struct Times {
+    lease: Duration,
+    /// The last reading of the UTC clock, and when it was taken.
+    utc: (i64, Tick),
+}
+
+impl Times {
+    fn utc_ms(self, now: Tick) -> i64 {
+        self.utc.0.saturating_add_unsigned(millis(now.since(self.utc.1)))
+    }
+
+    fn context<'a>(self, now: Tick, state: &'a ClusterState, name: &'a ResourceName) -> Context<'a> {
+        let resource = state.quotas().resource(name).expect("a pool has a committed resource");
+        Context { now, lease: self.lease, state, name, resource, utc_ms: self.utc_ms(now) }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Allocator {
+    times: Times,
+    /// With its version; `None` until a resource is defined.
+    catalog: Option<(u64, Arc<Catalog>)>,
+    pools: BTreeMap<ResourceName, Pool>,
+    /// Configured definitions that are still to be stored.
+    configured: Definitions,
+    /// When lingering slots become free.
+    linger_ends: BTreeMap<(ResourceName, Lingering), Tick>,
+    /// Resources that need a new plan.
+    dirty: BTreeSet<ResourceName>,
+    /// Resources with a write in flight, and whether it applies their configured definition.
+    writing: BTreeMap<ResourceName, bool>,
+    not_before: Tick,
+    /// Executors that will hear the news without a hint: they have had one, or their renewal waits for its answer.
+    expected: BTreeSet<ExecutorId>,
+    /// The catalog has changed, and executors have not had their hint.
+    announce: bool,
+}
+
+impl Allocator {
+    /// Q6: stored allotments are held, and the leader's buckets are empty.
+    pub fn take_over(now: Tick, lease: Duration, state: &ClusterState) -> Self {
+        let mut allocator = Self {
+            times: Times { lease, utc: (0, now) },
+            catalog: None,
+            pools: BTreeMap::new(),
+            configured: Definitions::new(),
+            linger_ends: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+            writing: BTreeMap::new(),
+            not_before: Tick::ZERO,
+            expected: BTreeSet::new(),
+            announce: false,
+        };
+        for (name, _) in state.quotas().resources() {
+            allocator.track(now, state, name, planted::is(Bug::QuotaFreshBurst));
+        }
+        allocator.catalog = versioned_catalog(state);
+        allocator
+    }
+
+    pub fn set_utc(&mut self, now: Tick, utc_ms: i64) {
+        self.times.utc = (utc_ms, now);
+    }
+
+    pub fn utc_ms(&self, now: Tick) -> i64 {
+        self.times.utc_ms(now)
+    }
+
+    pub fn configure(&mut self, state: &ClusterState, mut definitions: Definitions) {
+        definitions.retain(|name, definition| !state.quotas().is_configured(name, *definition));
+        self.dirty.extend(definitions.keys().cloned());
+        self.configured = definitions;
+    }
+
+    /// Brings the pool of `name` in line with its committed row. Only a `new` rate begins with a full bucket.
+    fn track(&mut self, now: Tick, state: &ClusterState, name: &ResourceName, new: bool) {
+        let context = self.times.context(now, state, name);
+        let pool = self.pools.entry(name.clone()).or_insert_with(|| match context.resource.definition.limit.kind() {
+            Kind::Rate => Pool::Rate(RatePool::new(&context, new)),
+            Kind::Concurrency | Kind::Capacity => Pool::Counted(CountedPool::new(&context)),
+        });
+        if let Pool::Rate(pool) = pool {
+            pool.redefine(&context);
+        }
+        self.linger_ends.retain(|(of, slots), _| of != name || context.resource.lingering.contains(slots));
+        for slots in &context.resource.lingering {
+            let end = now.plus(Duration::from_millis(slots.linger_ms));
+            self.linger_ends.entry((name.clone(), slots.clone())).or_insert(end);
+        }
+        self.dirty.insert(name.clone());
+    }
+
+    /// Takes in a newer committed state.
+    pub fn adopt(&mut self, now: Tick, before: &ClusterState, state: &ClusterState, removed: &BTreeSet<ExecutorId>) {
+        let mut redefined = false;
+        for (name, old, new) in state.quotas().resources.changes_since(&before.quotas().resources) {
+            let kind = |row: &Resource| row.definition.limit.kind();
+            if old.map(kind) != new.map(kind) {
+                self.pools.remove(name);
+            }
+            if new.is_some() {
+                self.track(now, state, name, true);
+            }
+            let listed = |row: &Resource| (row.definition, row.removed);
+            redefined |= old.map(listed) != new.map(listed);
+        }
+        if redefined {
+            (self.catalog, self.announce) = (versioned_catalog(state), true);
+        }
+        for executor in removed {
+            self.expected.remove(executor);
+            for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.knows(*executor)) {
+                match pool {
+                    Pool::Counted(pool) => pool.remove(*executor),
+                    Pool::Rate(pool) => pool.remove(now, *executor),
+                }
+                self.dirty.insert(name.clone());
+            }
+        }
+    }
+
+    /// Takes a renewal's report. `seq` is the last grant that the executor heard, if it follows this leader.
+    pub fn hear(
+        &mut self,
+        now: Tick,
+        state: &ClusterState,
+        (executor, seq): (ExecutorId, Option<GrantSeq>),
+        report: &QuotaReport,
+    ) {
+        for (name, pool) in &mut self.pools {
+            let usage = report.usage.get(name);
+            if usage.is_none() && !pool.knows(executor) {
+                continue;
+            }
+            let context = self.times.context(now, state, name);
+            let heard = Heard { number: report.number, usage: usage.copied().unwrap_or_default(), seq };
+            let needs_plan = match pool {
+                Pool::Counted(pool) => pool.hear(&context, executor, &heard),
+                Pool::Rate(pool) => pool.hear(&context, executor, &heard),
+            };
+            if needs_plan {
+                self.dirty.insert(name.clone());
+                self.expected.insert(executor);
+            }
+        }
+    }
+
+    /// What grant `seq` tells an executor that has the catalog of version `known`.
+    pub fn grant(
+        &mut self,
+        now: Tick,
+        state: &ClusterState,
+        (executor, seq): (ExecutorId, GrantSeq),
+        known: u64,
+    ) -> Option<QuotaGrant> {
+        let (version, catalog) = self.catalog.as_ref()?;
+        self.expected.remove(&executor);
+        let mut allotments = BTreeMap::new();
+        for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.knows(executor)) {
+            let context = self.times.context(now, state, name);
+            let (allotment, needs_plan) = match pool {
+                Pool::Counted(pool) => pool.grant(&context, executor, seq),
+                Pool::Rate(pool) => (pool.grant(&context, executor, seq), false),
+            };
+            self.dirty.extend(needs_plan.then(|| name.clone()));
+            allotments.insert(name.clone(), allotment);
+        }
+        Some(QuotaGrant {
+            catalog_version: *version,
+            catalog: (known != *version).then(|| Arc::clone(catalog)),
+            allotments,
+        })
+    }
+
+    /// What to store before `executors` are removed: spending that was reported need not be written off.
+    pub fn last_totals(&self, executors: &[ExecutorId]) -> Vec<QuotaCommand> {
+        let totals = |(name, pool): (&ResourceName, &Pool)| {
+            let Pool::Counted(pool) = pool else { return None };
+            let updates: Vec<_> = executors.iter().filter_map(|executor| pool.totals(*executor)).collect();
+            (!updates.is_empty()).then(|| QuotaCommand::Allot(name.clone(), updates))
+        };
+        self.pools.iter().filter_map(totals).collect()
+    }
+
+    /// What to store before an executor that stops with `report` is removed.
+    pub fn close(&mut self, executor: ExecutorId, report: Option<QuotaReport>) -> Vec<QuotaCommand> {
+        let mut commands = self.last_totals(&[executor]);
+        if let Some(report) = report.filter(|_| !self.pools.is_empty()) {
+            for (name, usage) in &report.usage {
+                if let Some(Pool::Rate(pool)) = self.pools.get_mut(name) {
+                    pool.leave(executor, usage);
+                }
+            }
+            commands.push(QuotaCommand::Close(executor, report));
+        }
+        commands
+    }
+
+    /// A batch of [`Actions::writes`] has ended.
+    pub fn written(&mut self, now: Tick, name: ResourceName, stored: bool) {
+        if self.writing.remove(&name) == Some(true) && stored {
+            self.configured.remove(&name);
+        }
+        if !stored {
+            self.not_before = now.plus(RETRY_AFTER);
+        }
+        self.dirty.insert(name);
+    }
+
+    /// Time has passed.
+    pub fn review_all(&mut self) {
+        self.dirty.extend(self.pools.keys().chain(self.configured.keys()).cloned());
+    }
+
+    /// Plans for the resources that need it. `None` if there is none.
+    pub fn plan(&mut self, now: Tick, state: &ClusterState) -> Option<Actions> {
+        if self.dirty.is_empty() {
+            return None;
+        }
+        let mut actions = Actions::default();
+        for name in std::mem::take(&mut self.dirty) {
+            // The end of its write marks it again.
+            if self.writing.contains_key(&name) {
+                continue;
+            }
+            let commands = self.plan_one(now, state, &name, &mut actions);
+            if commands.is_empty() {
+                continue;
+            }
+            if now < self.not_before {
+                actions.wake_at(self.not_before);
+            } else {
+                self.writing.insert(name.clone(), self.configured.contains_key(&name));
+                actions.writes.push((name, commands));
+            }
+        }
+        actions.hints.retain(|executor| self.expected.insert(*executor));
+        if std::mem::take(&mut self.announce) {
+            actions.hints.extend(state.executors().map(|(id, _)| id));
+        }
+        Some(actions)
+    }
+
+    fn plan_one(
+        &mut self,
+        now: Tick,
+        state: &ClusterState,
+        name: &ResourceName,
+        actions: &mut Actions,
+    ) -> Vec<QuotaCommand> {
+        let configure = |definition: &_| QuotaCommand::Configure(name.clone(), *definition, self.utc_ms(now));
+        let mut commands = Vec::from_iter(self.configured.get(name).map(configure));
+        let Some(pool) = self.pools.get_mut(name) else { return commands };
+        let context = self.times.context(now, state, name);
+        for ((_, slots), end) in self.linger_ends.iter().filter(|((of, _), _)| of == name) {
+            if *end <= now {
+                commands.push(QuotaCommand::EndLinger(name.clone(), slots.clone()));
+            } else {
+                actions.wake_at(*end);
+            }
+        }
+        match context.period_left() {
+            Some(Duration::ZERO) => commands.push(QuotaCommand::NextPeriod(name.clone(), context.utc_ms)),
+            Some(left) => actions.wake_at(now.plus(left)),
+            None => {}
+        }
+        commands.extend(match pool {
+            Pool::Counted(pool) => pool.plan(&context, &mut actions.hints),
+            Pool::Rate(pool) => pool.plan(&context, &mut actions.hints),
+        });
+        commands
+    }
+}
+
+/// The version is a hash, not a counter, so it also holds after a restore from a backup.
+fn versioned_catalog(state: &ClusterState) -> Option<(u64, Arc<Catalog>)> {
+    state.quotas().resources().next()?;
+    let catalog = state.quotas().catalog();
+    let text = serde_json::to_vec(&(&catalog.resources, &catalog.removed)).expect("a catalog has a JSON form");
+    Some((xxhash_rust::xxh3::xxh3_64(&text).max(1), Arc::new(catalog)))
+}

@@ -1,0 +1,256 @@
+//! The pool of a rate: shares are lowered first, and raised elsewhere once that is confirmed and stored.
+
+mod tokens;
+
+use super::bucket::Bucket;
+use super::meter::{Meter, window};
+use super::sharing::share_out;
+use super::{Context, Heard};
+use crate::ids::{ExecutorId, GrantSeq};
+use crate::leader::millis;
+use crate::planted::{self, Bug};
+use crate::quota::{Allotment, Demand, HolderStatus, QuotaCommand, Share, Usage, sum};
+use crate::time::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The least time between two changes of shares, unless somebody has no share that can serve it.
+const RESHARE_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct User {
+    report: u64,
+    /// Its totals under this leader; `None` until it is known to follow it.
+    totals: Option<Usage>,
+    demand: Demand,
+    meter: Meter,
+    /// It last reported that it waited or was refused, and has not been served since.
+    short: bool,
+    /// The share that it is to have.
+    target: Share,
+    /// The last share that it confirmed, or the stored one that this leader found.
+    confirmed: Share,
+    /// Later shares, each with the first grant that told it.
+    unconfirmed: Vec<(GrantSeq, Share)>,
+    /// Its place in line at the leader's bucket, and when it is to ask again.
+    turn: Option<(u64, Tick)>,
+    /// Since when it has been told to wait for shares to change.
+    pending_since: Option<Tick>,
+    /// Tokens that it gave back with `Deregister`.
+    left_behind: u64,
+}
+
+impl User {
+    fn told(&self) -> Share {
+        self.unconfirmed.last().map_or(self.confirmed, |(_, share)| *share)
+    }
+
+    /// Q1: any share since the confirmed one may be in use.
+    fn may_use(&self) -> Share {
+        if planted::is(Bug::QuotaShareFreedEarly) {
+            return self.told();
+        }
+        self.unconfirmed.iter().fold(self.confirmed, |most, (_, share)| most.at_least(*share))
+    }
+
+    /// What it can be told. A rate without a burst, or a burst without a rate, is of more use at the leader.
+    fn next_share(&self, stored: Share) -> Share {
+        Some(self.target.at_most(stored)).filter(|share| share.burst > 0 && share.rate > 0).unwrap_or_default()
+    }
+
+    pub fn describe(&self, context: &Context<'_>, status: &mut HolderStatus) {
+        (status.held, status.rate_nanos) = (self.may_use().burst, self.may_use().rate);
+        status.waiting = self.demand.total;
+        if status.waiting > 0 {
+            status.waited_ms = sum([self.demand.waited_ms, millis(context.now.since(self.meter.at))]);
+        }
+    }
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) struct RatePool {
+    pub users: BTreeMap<ExecutorId, User>,
+    pub bucket: Bucket,
+    whole: Share,
+    /// The sum of what users may use.
+    out: Share,
+    /// The targets do not fit the definition.
+    redefined: bool,
+    /// Somebody was short at the last plan.
+    contended: bool,
+    reshared_at: Tick,
+}
+
+impl RatePool {
+    pub fn new(context: &Context<'_>, full: bool) -> Self {
+        let (now, ledger, whole) = (context.now, context.state.quotas(), context.resource.whole_rate());
+        let user = |share| User {
+            meter: Meter::new(now, window(whole), share),
+            target: share,
+            confirmed: share,
+            ..User::default()
+        };
+        let users = ledger.holdings(context.name).map(|(executor, row)| (executor, user(row.share))).collect();
+        let out = ledger.shared(context.name);
+        let mut bucket = Bucket::empty(now, whole.minus(out));
+        bucket.add(now, if full { whole.burst } else { 0 });
+        Self {
+            users,
+            bucket,
+            whole,
+            out,
+            redefined: out.at_most(whole) != out,
+            contended: false,
+            reshared_at: Tick::ZERO,
+        }
+    }
+
+    pub fn redefine(&mut self, context: &Context<'_>) {
+        let whole = context.resource.whole_rate();
+        self.redefined |= std::mem::replace(&mut self.whole, whole) != whole;
+        self.bucket.resize(context.now, whole.minus(self.out));
+    }
+
+    /// What one user may use has changed.
+    fn account(&mut self, now: Tick, before: Share, after: Share) {
+        self.out = self.out.minus(before).plus(after);
+        self.bucket.resize(now, self.whole.minus(self.out));
+    }
+
+    pub fn leave(&mut self, executor: ExecutorId, usage: &Usage) {
+        if let Some(user) = self.users.get_mut(&executor)
+            && let Some(totals) = &mut user.totals
+            && usage.returned > totals.returned
+        {
+            user.left_behind = usage.returned - totals.returned;
+            totals.returned = usage.returned;
+        }
+    }
+
+    pub fn remove(&mut self, now: Tick, executor: ExecutorId) {
+        if let Some(user) = self.users.remove(&executor) {
+            self.account(now, user.may_use(), Share::default());
+            self.bucket.add(now, user.left_behind);
+        }
+    }
+
+    /// Returns whether a new plan is needed.
+    pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
+        let (now, usage, window) = (context.now, heard.usage, window(self.whole));
+        let new = || User { meter: Meter::new(now, window, Share::default()), ..User::default() };
+        let user = self.users.entry(executor).or_insert_with(new);
+        if heard.number < user.report {
+            return false;
+        }
+        let before = user.may_use();
+        let (mut spent, mut refused, mut returned) = (0, 0, 0);
+        if let Some(seq) = heard.seq {
+            let confirmed = user.unconfirmed.partition_point(|(told, _)| *told <= seq);
+            user.confirmed = user.unconfirmed.drain(..confirmed).next_back().map_or(user.confirmed, |(_, share)| share);
+            let totals = user.totals.get_or_insert_default();
+            spent = raise(&mut totals.spent, usage.spent);
+            refused = raise(&mut totals.refused, usage.refused);
+            returned = raise(&mut totals.returned, usage.returned);
+        }
+        // An executor refuses what is above the burst by itself, once it has the catalog.
+        let demand = Some(usage.demand).filter(|demand| demand.first <= self.whole.burst).unwrap_or_default();
+        user.meter.record(now, window, sum([spent, refused]), demand);
+        (user.report, user.demand, user.short) = (heard.number, demand, demand.first > 0 || refused > 0);
+        let (after, short) = (user.may_use(), user.short);
+        self.account(now, before, after);
+        self.bucket.add(now, returned);
+        short || self.contended || after != context.holding(executor).share
+    }
+
+    /// The shares that fit what each wants now, in the order of `users`.
+    fn fair_shares(&self, context: &Context<'_>) -> Vec<Share> {
+        let executors = context.state.executors().len().max(1) as u64;
+        let want = |(executor, user): (&ExecutorId, &User)| {
+            let want =
+                user.meter.want(window(self.whole), user.demand.total).filter(|_| context.can_hear(*executor))?;
+            // Callers that wait ask no faster than they are served, so their use understates what they want.
+            let probe = if user.short { (user.told().rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
+            Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })
+        };
+        let wants: Vec<Option<Share>> = self.users.iter().map(want).collect();
+        let mut shares = share_out(self.whole, &Vec::from_iter(wants.iter().flatten().copied()), executors).into_iter();
+        wants.iter().map(|want| want.and_then(|_| shares.next()).unwrap_or_default()).collect()
+    }
+
+    /// Whether `shares` are enough of an improvement to be worth writes and renewals.
+    fn is_worth(&self, now: Tick, shares: &[Share]) -> bool {
+        let pairs = || self.users.values().zip(shares);
+        let central = shares.iter().all(|share| *share == Share::default());
+        let unblocks = |(user, share): (&User, &Share)| {
+            (central || user.target.burst < user.demand.first) && user.target != *share
+        };
+        let moved = pairs().filter(|(user, share)| user.target.rate.abs_diff(share.rate) > user.target.rate / 5);
+        let gains = moved.clone().any(|(user, share)| user.short && share.rate > user.target.rate);
+        // Estimates of small shares jitter by more than a fifth. They count only if they free a noticeable part.
+        let freed = sum(moved.map(|(user, share)| user.target.rate.saturating_sub(share.rate)));
+        pairs().any(unblocks)
+            || (now.since(self.reshared_at) >= RESHARE_PAUSE && (gains || freed > self.whole.rate / 40))
+    }
+
+    pub fn plan(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
+        let now = context.now;
+        self.contended = self.users.values().any(|user| user.short);
+        if self.contended || self.redefined {
+            let shares = self.fair_shares(context);
+            if std::mem::take(&mut self.redefined) || self.is_worth(now, &shares) {
+                self.users.values_mut().zip(shares).for_each(|(user, share)| user.target = share);
+                self.reshared_at = now;
+            }
+        }
+        // Targets stay as they are until this write has ended, so no grant meanwhile tells more than it leaves stored.
+        let kept = |executor: &ExecutorId, user: &User| {
+            let lowered = user.target.at_most(context.holding(*executor).share);
+            if planted::is(Bug::QuotaStoresLowerShare) { lowered } else { lowered.at_least(user.may_use()) }
+        };
+        let mut free = self.users.iter().fold(self.whole, |free, (executor, user)| free.minus(kept(executor, user)));
+        let (mut changes, settled) = (Vec::new(), self.is_settled());
+        for (executor, user) in &self.users {
+            let (stored, kept) = (context.holding(*executor).share, kept(executor, user));
+            let more = user.target.minus(kept).at_most(free);
+            free = free.minus(more);
+            if kept.plus(more) != stored {
+                changes.push((*executor, kept.plus(more)));
+            }
+            // It may have stopped using its share, which only a report can show.
+            let stale = self.contended && user.told().rate > 0 && now.since(user.meter.at) > window(self.whole);
+            if user.next_share(stored) != user.told() || stale || (settled && user.pending_since.is_some()) {
+                hints.insert(*executor);
+            }
+        }
+        (!changes.is_empty()).then(|| QuotaCommand::SetShares(context.name.clone(), changes))
+    }
+
+    /// Whether everybody has its target and nothing more.
+    fn is_settled(&self) -> bool {
+        self.users.values().all(|user| user.may_use() == user.next_share(user.target))
+    }
+
+    pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> Allotment {
+        let (now, user) = (context.now, self.users.entry(executor).or_default());
+        let (before, share) = (user.may_use(), user.next_share(context.holding(executor).share));
+        if share != user.told() {
+            user.unconfirmed.push((seq, share));
+        }
+        let after = user.may_use();
+        let mut allotment = Allotment { share, confirm: after != share, ..Allotment::default() };
+        allotment.tokens = self.serve(now, executor);
+        // The tokens that the leader's bucket has no more room for go with the burst.
+        let room = self.whole.minus(self.out.minus(before).plus(after)).burst;
+        allotment.tokens += self.bucket.take(now, self.bucket.tokens(now).saturating_sub(room));
+        self.account(now, before, after);
+        self.answer_demand(context, executor, &mut allotment);
+        allotment
+    }
+}
+
+/// Keeps the greater total and returns the increase.
+fn raise(total: &mut u64, reported: u64) -> u64 {
+    let increase = reported.saturating_sub(*total);
+    *total += increase;
+    increase
+}

@@ -1,0 +1,97 @@
+//! Serving reservations from the leader's bucket. Executors whose share cannot serve them take turns, ahead of the others.
+
+use super::{Bucket, Context, RatePool, User};
+use crate::ids::ExecutorId;
+use crate::quota::{Allotment, Demand, Supply, sum};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// For how long tokens are kept for an executor that is late for its turn.
+const TURN_GRACE: Duration = Duration::from_millis(100);
+/// The least pause between the early renewals of an executor that has a share to serve from.
+const PAUSE_WITH_SHARE: Duration = Duration::from_millis(250);
+/// The same for one that depends on the leader's bucket.
+const PAUSE_WITHOUT_SHARE: Duration = Duration::from_millis(2);
+
+impl User {
+    /// What its first reservation lacks.
+    const fn missing(&self) -> u64 {
+        self.demand.first.saturating_sub(self.demand.tokens)
+    }
+}
+
+impl RatePool {
+    /// The tokens that are kept for other executors with a turn before `ticket`.
+    fn kept_for_others(&self, now: Tick, executor: ExecutorId, ticket: u64) -> u64 {
+        let is_ahead = |(other, due): (u64, Tick)| other < ticket && now <= due.plus(TURN_GRACE);
+        let ahead = self.users.iter().filter(|(id, user)| **id != executor && user.turn.is_some_and(is_ahead));
+        sum(ahead.map(|(_, user)| user.missing()))
+    }
+
+    /// Takes tokens for what waits at `executor`.
+    pub(super) fn serve(&mut self, now: Tick, executor: ExecutorId) -> u64 {
+        let user = &self.users[&executor];
+        let Demand { total, first, tokens: own, .. } = user.demand;
+        if first == 0 {
+            return 0;
+        }
+        let beyond = |ticket| self.bucket.tokens(now).saturating_sub(self.kept_for_others(now, executor, ticket));
+        if beyond(user.turn.map_or(u64::MAX, |(ticket, _)| ticket)) < user.missing() {
+            return 0;
+        }
+        let reach = sum([own, beyond(u64::MAX)]).max(first);
+        let served = match reach.checked_sub(total) {
+            // Some more for its own bucket saves the next calls.
+            Some(spare) => total + (spare / 2).min(user.told().burst),
+            None => reach - reach % first,
+        };
+        self.bucket.take(now, served.saturating_sub(own))
+    }
+
+    /// Says what the reservations that `allotment` does not serve can expect.
+    pub(super) fn answer_demand(&mut self, context: &Context<'_>, executor: ExecutorId, allotment: &mut Allotment) {
+        let (now, user) = (context.now, self.users.entry(executor).or_default());
+        let (turn, pending_since) = (user.turn.take(), user.pending_since.take());
+        let Demand { total, first, smallest, tokens: own, .. } = user.demand;
+        let reach = sum([own, allotment.tokens]);
+        if first == 0 || reach >= total {
+            (user.demand, user.short) = (Demand::default(), user.short && first == 0);
+            return;
+        }
+        (user.demand.total, user.demand.tokens) = (total - (reach - reach % first), reach % first);
+        let (missing, own) = (user.missing(), user.demand.tokens);
+        let last_in_line = || self.users.values().filter_map(|user| user.turn).map(|(ticket, _)| ticket + 1).max();
+        let ticket = turn.filter(|_| reach < first).map_or_else(|| last_in_line().unwrap_or(0), |(ticket, _)| ticket);
+        let ahead = self.kept_for_others(now, executor, ticket);
+        let from_leader = self.bucket.time_for(now, sum([ahead, missing]));
+        let from_share =
+            Bucket::empty(now, allotment.share).time_for(now, missing).filter(|_| allotment.share.burst >= first);
+        let wait = match (from_share, from_leader) {
+            (Some(own), leader) => own.min(leader.unwrap_or(own)).max(PAUSE_WITH_SHARE),
+            (None, Some(leader)) => leader.max(PAUSE_WITHOUT_SHARE),
+            (None, None) => context.patience(),
+        };
+        // Changing shares may bring back tokens that others have saved.
+        let since = pending_since.unwrap_or(now).min(self.reshared_at);
+        let pending = !self.is_settled() && now.since(since) < context.patience();
+        // A new share starts empty. That is no reason to refuse if its first tokens are about to come.
+        let filling = from_share.filter(|wait| pending_since.is_some() && *wait <= context.ask_again());
+        let available = sum([own, self.bucket.tokens(now).saturating_sub(ahead)]);
+        let user = self.users.entry(executor).or_default();
+        if pending || filling.is_some() {
+            user.pending_since = pending.then_some(since);
+            allotment.supply = Supply::Pending { ask_again: wait.min(context.ask_again()) };
+        } else {
+            // A smaller reservation may be served sooner, and the executor is silent until then.
+            let wait = if context.rejects() && smallest <= available { PAUSE_WITHOUT_SHARE } else { wait };
+            allotment.supply = Supply::Exhausted { available, retry_after: Some(wait) };
+            allotment.used = self.whole.burst.saturating_sub(available);
+            if context.rejects() {
+                user.demand = Demand::default();
+            }
+        }
+        if from_share.is_none() && user.demand.first > 0 {
+            user.turn = Some((ticket, now.plus(wait)));
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Who gets slots or capacity next, and who gives some back (Q10 between executors).
+//!
+//! Executors are served in the order in which they began to wait. While one cannot be served, all return what is idle, so
+//! the pieces collect at the leader. Slots that stay busy are taken back only for an executor that is below its fair part,
+//! holds too few for its first reservation, or has stalled. So executors with their fair parts work without the leader.
+
+use super::Context;
+use super::sharing::fair_level;
+use crate::quota::{Demand, sum};
+
+/// What a plan means for one executor.
+#[derive(Debug, Clone, Copy, Hash, Default, PartialEq, Eq)]
+pub(super) struct Decision {
+    /// To be granted.
+    pub more: u64,
+    pub keep: Option<u64>,
+    pub return_idle: bool,
+    /// Its first reservation cannot be served, though the others have returned what is idle.
+    pub exhausted: bool,
+}
+
+/// One executor as a plan sees it.
+pub(super) struct Claimant {
+    /// What counts against the limit.
+    pub out: u64,
+    /// Idle or in use.
+    pub held: u64,
+    pub in_use: u64,
+    /// What is idle and stays with it.
+    pub idle: u64,
+    pub demand: Demand,
+    /// Its place in line, if it waits.
+    pub ticket: Option<u64>,
+    pub stalled: bool,
+    /// It may have idle units, and is expected to answer a recall.
+    pub may_return: bool,
+    /// How much it is likely to need beyond its demand.
+    pub ahead: u64,
+    pub decision: Decision,
+}
+
+impl Claimant {
+    /// What it lacks to serve `amount`.
+    fn lacks(&self, amount: u64) -> u64 {
+        amount.saturating_sub(sum([self.idle, self.decision.more]))
+    }
+
+    /// Its own slots will not serve it soon.
+    const fn starves(&self) -> bool {
+        self.held < self.demand.first || self.stalled
+    }
+}
+
+/// One plan.
+pub(super) struct Round {
+    pub claimants: Vec<Claimant>,
+    pub free: u64,
+    /// Those that wait, in order, as indexes into `claimants`.
+    line: Vec<usize>,
+    /// The limit, less what former executors take of it.
+    room: u64,
+    /// Nothing more is going to be returned.
+    settled: bool,
+}
+
+impl Round {
+    pub fn decide(context: &Context<'_>, claimants: Vec<Claimant>) -> Self {
+        let (limit, closed) = (context.resource.limit(), context.resource.closed());
+        let out = sum(claimants.iter().map(|it| it.out).chain([closed]));
+        let mut line: Vec<usize> = (0..claimants.len()).filter(|at| claimants[*at].ticket.is_some()).collect();
+        line.sort_by_key(|at| claimants[*at].ticket);
+        let (free, room) = (context.resource.free(out), limit.saturating_sub(closed));
+        // A single executor that holds everything needs no help to use it.
+        let alone =
+            matches!(line[..], [only] if free == 0 && claimants[only].held == sum(claimants.iter().map(|it| it.held)));
+        let settled = alone || claimants.iter().all(|it| !it.may_return);
+        let mut round = Self { claimants, free, line, room, settled };
+        let open = if context.has_slots() && !context.rejects() { round.take_turns() } else { round.serve_first() };
+        if open {
+            round.serve_rest();
+        }
+        let mut contended = false;
+        for at in &round.line {
+            let it = &mut round.claimants[*at];
+            it.decision.exhausted = settled && it.lacks(it.demand.first) > 0;
+            contended |= it.lacks(it.demand.first) > 0;
+        }
+        if !contended {
+            round.grant_ahead(context.state.executors().len() as u64);
+        }
+        for it in &mut round.claimants {
+            it.decision.return_idle = contended && !alone;
+            // A deficit is paid off before anything more is used.
+            if out > limit {
+                it.decision.keep = Some(0);
+            }
+        }
+        round
+    }
+
+    /// Grants what a claimant lacks for `amount`, if that much is free.
+    fn serve(&mut self, at: usize, amount: u64) -> bool {
+        let more = self.claimants[at].lacks(amount);
+        let fits = more <= self.free;
+        if fits {
+            self.claimants[at].decision.more += more;
+            self.free -= more;
+        }
+        fits
+    }
+
+    /// Serves one reservation of each executor. Returns `false` if what is free is being saved for one of them.
+    fn serve_first(&mut self) -> bool {
+        for at in self.line.clone() {
+            let Demand { first, smallest, .. } = self.claimants[at].demand;
+            if !self.serve(at, first) {
+                if !self.settled {
+                    return false;
+                }
+                self.serve(at, smallest);
+            }
+        }
+        true
+    }
+
+    /// The same for slots that are waited for. They come back, so a large reservation is not overtaken.
+    fn take_turns(&mut self) -> bool {
+        let fair = fair_level(self.room, self.claimants.iter().map(|it| sum([it.in_use, it.demand.total])));
+        for at in self.line.clone() {
+            let it = &self.claimants[at];
+            let (first, starves) = (it.demand.first, it.starves());
+            let entitled = first <= self.room && (starves || sum([it.in_use, first]) <= fair);
+            if entitled && !self.serve(at, first) {
+                let missing = self.claimants[at].lacks(first) - self.free;
+                for (_, other) in self.claimants.iter_mut().enumerate().filter(|(other, _)| *other != at) {
+                    // Nobody knows whose work ends first, so each is asked for all that is missing.
+                    let held = sum([other.held, other.decision.more]);
+                    let keep = if starves { held.saturating_sub(missing).min(fair) } else { fair };
+                    other.decision.keep = (keep < held).then_some(keep);
+                }
+                return false;
+            }
+        }
+        for at in self.line.clone() {
+            let it = &self.claimants[at];
+            self.serve_up_to(at, fair.saturating_sub(it.in_use));
+        }
+        for at in self.line.clone() {
+            let Demand { first, smallest, .. } = self.claimants[at].demand;
+            self.serve(at, if first <= self.room { first } else { smallest });
+        }
+        true
+    }
+
+    /// Serves as many whole reservations as are free and fit into `most`, taking each to be as large as the first.
+    fn serve_up_to(&mut self, at: usize, most: u64) {
+        let it = &self.claimants[at];
+        let (most, Demand { total, first, .. }) = (most.min(sum([it.idle, it.decision.more, self.free])), it.demand);
+        self.serve(at, if total <= most { total } else { most - most % first.max(1) });
+    }
+
+    /// Divides what is still free among the reservations behind the first ones.
+    fn serve_rest(&mut self) {
+        let rest = self.line.iter().map(|at| &self.claimants[*at]).map(|it| it.lacks(it.demand.total));
+        let level = fair_level(self.free, rest);
+        for at in self.line.clone() {
+            let it = &self.claimants[at];
+            self.serve_up_to(at, sum([it.idle, it.decision.more, level]));
+        }
+    }
+
+    /// Saves later calls and writes. It is kept small, because a crash writes it off.
+    fn grant_ahead(&mut self, executors: u64) {
+        for it in self.claimants.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0) {
+            let ahead = it.ahead.min(self.free / (2 * executors.max(1)));
+            it.decision.more += ahead;
+            self.free -= ahead;
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! What the allocator shows to operators.
+
+use super::{Allocator, Context, Pool};
+use crate::ids::InvalidValue;
+use crate::leader::millis;
+use crate::quota::{HolderStatus, ResourceName, ResourceStatus, sum};
+use crate::state::ClusterState;
+use crate::time::Tick;
+
+impl Allocator {
+    /// Every resource that is not removed, without its holders.
+    pub fn list(&self, now: Tick, state: &ClusterState) -> Vec<ResourceStatus> {
+        let all = self.pools.iter().map(|(name, pool)| self.status(&self.times.context(now, state, name), pool));
+        all.filter(|status| !status.removed).map(|status| ResourceStatus { holders: Vec::new(), ..status }).collect()
+    }
+
+    /// One resource with its holders.
+    pub fn explain(
+        &self,
+        now: Tick,
+        state: &ClusterState,
+        name: &ResourceName,
+    ) -> Result<ResourceStatus, InvalidValue> {
+        let pool = self.pools.get(name).ok_or_else(|| state.quotas().unknown(name))?;
+        let mut status = self.status(&self.times.context(now, state, name), pool);
+        status.holders.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(status)
+    }
+
+    fn holders(&self, context: &Context<'_>, pool: &Pool) -> Vec<HolderStatus> {
+        let live = context.state.executors().filter(|(id, _)| pool.knows(*id)).map(|(id, row)| {
+            let mut status = HolderStatus::empty(id, row.name.clone());
+            match pool {
+                Pool::Counted(pool) => pool.users[&id].describe(context, &mut status),
+                Pool::Rate(pool) => pool.users[&id].describe(context, &mut status),
+            }
+            status
+        });
+        let gone =
+            self.linger_ends.iter().filter(|((of, _), _)| of == context.name).map(|((_, it), end)| HolderStatus {
+                held: it.slots,
+                lingers_ms: Some(millis(end.since(context.now))),
+                ..HolderStatus::empty(it.executor, it.name.clone())
+            });
+        live.chain(gone).filter(|it| it.held > 0 || it.spent > 0 || it.waiting > 0).collect()
+    }
+
+    fn status(&self, context: &Context<'_>, pool: &Pool) -> ResourceStatus {
+        let (resource, holders) = (context.resource, self.holders(context, pool));
+        let total = |of: fn(&HolderStatus) -> u64| sum(holders.iter().map(of));
+        let (held, spent) = (total(|it| it.held), sum([resource.spent, total(|it| it.spent)]));
+        let out = sum([held, spent, resource.written_off]);
+        ResourceStatus {
+            name: context.name.clone(),
+            definition: resource.definition,
+            removed: resource.removed,
+            free: match pool {
+                Pool::Counted(_) => resource.free(out),
+                Pool::Rate(pool) => pool.bucket.tokens(context.now),
+            },
+            held,
+            in_use: total(|it| it.in_use),
+            spent,
+            written_off: resource.written_off,
+            deficit: out.saturating_sub(resource.definition.limit.most_at_once()),
+            waiting: total(|it| it.waiting),
+            renews_in_ms: context.period_left().map(millis),
+            holders,
+        }
+    }
+}

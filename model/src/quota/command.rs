@@ -1,0 +1,321 @@
+//! The only ways to change the [`Ledger`]. Each checks the limit against the state that it is applied to, so a decision
+//! that was made on an older state does no harm.
+
+use super::{
+    Definition, Holding, Kind, Ledger, Lingering, MAX_RESOURCES, Options, QuotaReport, Resource, ResourceName, Share,
+    Usage, sum,
+};
+use crate::ids::{ExecutorId, InvalidValue, Revision};
+use crate::leader::millis;
+use crate::planted::{self, Bug};
+use crate::state::{ClusterState, Executor};
+use std::fmt;
+
+/// How many credits of one resource are remembered.
+const REMEMBERED_CREDITS: usize = 64;
+
+/// Names one credit, so that it can be repeated after an unknown outcome.
+pub type CreditId = uuid::Uuid;
+
+/// What an operator asks for. Each can be repeated safely.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum QuotaChange {
+    /// Defines or redefines a resource.
+    Set(ResourceName, Definition),
+    /// Makes a resource refuse all reservations.
+    Remove(ResourceName),
+    /// Gives back this much of the capacity that was written off.
+    Credit(ResourceName, u64, CreditId),
+}
+
+impl fmt::Display for QuotaChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Set(name, to) => write!(f, "{name}: {}, {} when exhausted", to.limit, to.when_exhausted),
+            Self::Remove(name) => write!(f, "{name}"),
+            Self::Credit(name, amount, id) => write!(f, "{name}: {amount} ({id})"),
+        }
+    }
+}
+
+/// A change of one allotment of slots or capacity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct HoldingUpdate {
+    /// Whose.
+    pub executor: ExecutorId,
+    /// The totals that it reported.
+    pub usage: Usage,
+    /// How much more it gets, if that much is free.
+    pub more: u64,
+}
+
+/// A change of the ledger. Times are the leader's UTC clock in Unix milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum QuotaCommand {
+    /// An operator's change at this time.
+    Change(QuotaChange, i64),
+    /// Applies a configured definition at this time, unless it is the one that was applied last.
+    Configure(ResourceName, Definition, i64),
+    /// Stores totals, then grants more.
+    Allot(ResourceName, Vec<HoldingUpdate>),
+    /// Stores shares. A share is raised only as far as the rate is free.
+    SetShares(ResourceName, Vec<(ExecutorId, Share)>),
+    /// Returns all that a stopping executor has not spent. Its removal follows in the same batch.
+    Close(ExecutorId, QuotaReport),
+    /// Begins the next period, if the stored one is over at this time.
+    NextPeriod(ResourceName, i64),
+    /// Frees slots that have lingered long enough.
+    EndLinger(ResourceName, Lingering),
+}
+
+impl QuotaCommand {
+    /// Applies the command in the write of revision `next`. An error leaves `state` as it was.
+    pub(crate) fn apply(&self, state: &mut ClusterState, next: Revision) -> Result<(), InvalidValue> {
+        let (ledger, executors) = (&mut state.records.quotas, &state.executors);
+        match self {
+            Self::Change(QuotaChange::Set(name, definition), at_ms) => ledger.define(name, *definition, *at_ms)?,
+            Self::Change(QuotaChange::Remove(name), _) => ledger.row(name)?.removed = true,
+            Self::Change(QuotaChange::Credit(name, amount, id), _) => ledger.row(name)?.credit(*amount, *id)?,
+            Self::Configure(name, definition, at_ms) => {
+                if !ledger.is_configured(name, *definition) {
+                    ledger.define(name, *definition, *at_ms).map_err(|it| it.within(&format!("quota.{name}")))?;
+                    ledger.row(name)?.configured = Some(*definition);
+                }
+            }
+            Self::Allot(name, updates) => {
+                ledger.allot(name, updates.iter().filter(|it| executors.contains_key(&it.executor)), next);
+            }
+            Self::SetShares(name, shares) => {
+                ledger.set_shares(name, shares.iter().filter(|(id, _)| executors.contains_key(id)));
+            }
+            Self::Close(executor, report) => ledger.close(*executor, report),
+            Self::NextPeriod(name, at_ms) => ledger.next_period(name, *at_ms),
+            Self::EndLinger(name, over) => ledger.row(name)?.lingering.retain(|it| it != over),
+        }
+        Ok(())
+    }
+}
+
+impl Holding {
+    /// `usage` if it is about this allotment, and otherwise only its demand.
+    pub(super) fn own(&self, usage: &Usage) -> Usage {
+        let matches = usage.number == self.number || planted::is(Bug::QuotaTotalsOfAnyNumber);
+        if matches && self.number != 0 { *usage } else { Usage { demand: usage.demand, ..Usage::default() } }
+    }
+
+    /// Q2: of each total the greater counts. An executor has heard more than is stored only after a restore from a backup.
+    pub(super) fn with_totals(mut self, usage: &Usage) -> Self {
+        let usage = self.own(usage);
+        self.granted = self.granted.max(usage.granted);
+        self.spent = self.spent.max(usage.spent).min(self.out());
+        let counted = if planted::is(Bug::QuotaReturnsAreAmounts) { self.returned } else { 0 };
+        self.returned = self.returned.max(sum([counted, usage.returned])).min(self.granted - self.spent);
+        self
+    }
+}
+
+impl Resource {
+    const fn new(definition: Definition) -> Self {
+        Self {
+            definition,
+            configured: None,
+            removed: false,
+            period: 0,
+            period_ends_ms: None,
+            spent: 0,
+            written_off: 0,
+            lingering: Vec::new(),
+            credits: Vec::new(),
+        }
+    }
+
+    /// What can still be granted while `out` counts against the limit (Q1).
+    pub(super) fn free(&self, out: u64) -> u64 {
+        if planted::is(Bug::QuotaGrantsInDeficit) {
+            self.limit().abs_diff(out)
+        } else {
+            self.limit().saturating_sub(out)
+        }
+    }
+
+    fn credit(&mut self, amount: u64, id: CreditId) -> Result<(), InvalidValue> {
+        match self.credits.iter().find(|(known, _)| *known == id) {
+            Some((_, earlier)) if *earlier == amount => return Ok(()),
+            Some((_, earlier)) => {
+                return Err(InvalidValue::new("id", id, format!("a new id; this one credited {earlier}")));
+            }
+            None => {}
+        }
+        if amount > self.written_off {
+            let accepted = format!("at most the {} that is written off; `quota set` raises a limit", self.written_off);
+            return Err(InvalidValue::new("amount", amount, accepted));
+        }
+        self.written_off -= amount;
+        self.credits.push((id, amount));
+        if self.credits.len() > REMEMBERED_CREDITS {
+            self.credits.remove(0);
+        }
+        Ok(())
+    }
+}
+
+impl Ledger {
+    fn row(&mut self, name: &ResourceName) -> Result<&mut Resource, InvalidValue> {
+        let unknown = self.unknown(name);
+        self.resources.get_mut(name).ok_or(unknown)
+    }
+
+    fn keys(&self, name: &ResourceName) -> Vec<(ResourceName, ExecutorId)> {
+        self.holdings(name).map(|(executor, _)| (name.clone(), executor)).collect()
+    }
+
+    fn held_by(&self, executor: ExecutorId) -> Vec<(ResourceName, Kind, Holding)> {
+        let held = |(name, row): (&ResourceName, &Resource)| {
+            Some((name.clone(), row.definition.limit.kind(), *self.holding(name, executor)?))
+        };
+        self.resources().filter_map(held).collect()
+    }
+
+    pub(super) fn is_configured(&self, name: &ResourceName, definition: Definition) -> bool {
+        self.resource(name).is_some_and(|row| row.configured == Some(definition))
+    }
+
+    /// Q7: only the definition changes. What is spent and held stays.
+    fn define(&mut self, name: &ResourceName, definition: Definition, at_ms: i64) -> Result<(), InvalidValue> {
+        let limit = Options::from(definition).definition()?.limit;
+        if self.resource(name).is_none() {
+            self.make_room(name)?;
+            self.resources.insert(name.clone(), Resource::new(definition));
+        }
+        let row = self.row(name)?;
+        let before = row.definition.limit;
+        if before.kind() != limit.kind() {
+            let accepted = format!("a {}, as {name} is one; another kind needs another name", before.kind());
+            return Err(InvalidValue::new(limit.kind().as_str(), limit, accepted));
+        }
+        if before.renews() != limit.renews() || row.period_ends_ms.is_none() {
+            row.period_ends_ms = limit.renews().map(|renews| renews.period_end(at_ms));
+        }
+        if planted::is(Bug::QuotaRedefinitionRefills) {
+            (row.spent, row.written_off) = (0, 0);
+        }
+        (row.definition, row.removed) = (definition, false);
+        for key in self.keys(name) {
+            let holding = self.holdings.get_mut(&key).expect("the key was just listed");
+            holding.linger_ms = holding.linger_ms.max(millis(limit.linger()));
+        }
+        Ok(())
+    }
+
+    /// A full ledger forgets a removed resource of which nothing is held.
+    fn make_room(&mut self, name: &ResourceName) -> Result<(), InvalidValue> {
+        if self.resources.len() < MAX_RESOURCES {
+            return Ok(());
+        }
+        let unused = |name| self.holdings(name).all(|(_, row)| row.unspent() == 0 && row.share == Share::default());
+        let forgotten = self.resources().find(|(name, row)| row.removed && row.lingering.is_empty() && unused(name));
+        let full =
+            || InvalidValue::new("resource", name, format!("at most {MAX_RESOURCES} resources; remove one first"));
+        let forgotten = forgotten.ok_or_else(full)?.0.clone();
+        self.drop_holdings(&forgotten);
+        self.resources.remove(&forgotten);
+        Ok(())
+    }
+
+    fn drop_holdings(&mut self, name: &ResourceName) {
+        for key in self.keys(name) {
+            self.holdings.remove(&key);
+        }
+    }
+
+    fn next_period(&mut self, name: &ResourceName, at_ms: i64) {
+        let is_over = |row: &&mut Resource| row.period_ends_ms.is_some_and(|end| end <= at_ms);
+        let Some(row) = self.resources.get_mut(name).filter(is_over) else { return };
+        row.period_ends_ms = row.definition.limit.renews().map(|renews| renews.period_end(at_ms));
+        (row.period, row.spent, row.written_off) = (row.period + 1, 0, 0);
+        self.drop_holdings(name);
+    }
+
+    fn allot<'a>(
+        &mut self,
+        name: &ResourceName,
+        updates: impl Iterator<Item = &'a HoldingUpdate> + Clone,
+        next: Revision,
+    ) {
+        for update in updates.clone() {
+            if let Some(row) = self.holdings.get_mut(&(name.clone(), update.executor)) {
+                *row = row.with_totals(&update.usage);
+            }
+        }
+        let Some(resource) = self.resource(name) else { return };
+        let (mut free, linger) = (resource.free(self.out(name)), resource.definition.limit.linger());
+        for &HoldingUpdate { executor, more, .. } in updates {
+            if more == 0 || more > free {
+                continue;
+            }
+            let mut row =
+                self.holding(name, executor).copied().unwrap_or(Holding { number: next.0, ..Holding::default() });
+            if row.out() == 0 {
+                row.linger_ms = millis(linger);
+            }
+            row.granted = row.granted.saturating_add(more);
+            free -= more;
+            self.holdings.insert((name.clone(), executor), row);
+        }
+    }
+
+    fn set_shares<'a>(&mut self, name: &ResourceName, shares: impl Iterator<Item = &'a (ExecutorId, Share)> + Clone) {
+        for (executor, share) in shares.clone() {
+            if let Some(row) = self.holdings.get_mut(&(name.clone(), *executor)) {
+                row.share = row.share.at_most(*share);
+            }
+        }
+        let Some(resource) = self.resource(name) else { return };
+        let mut free = resource.whole_rate().minus(self.shared(name));
+        for (executor, share) in shares {
+            let key = (name.clone(), *executor);
+            let mut row = self.holdings.remove(&key).unwrap_or_default();
+            let more = share.minus(row.share).at_most(free);
+            (row.share, free) = (row.share.plus(more), free.minus(more));
+            if row.share != Share::default() {
+                self.holdings.insert(key, row);
+            }
+        }
+    }
+
+    /// An executor that reports another number never heard of this allotment, so it has used none of it.
+    fn close(&mut self, executor: ExecutorId, report: &QuotaReport) {
+        for (name, kind, row) in self.held_by(executor) {
+            let usage = report.usage.get(&name).map(|usage| row.own(usage)).unwrap_or_default();
+            let mut row = row.with_totals(&usage);
+            if !planted::is(Bug::QuotaStopReturnsNothing) {
+                row.returned += row.unspent().saturating_sub(usage.in_use);
+            }
+            if kind == Kind::Capacity {
+                row.spent = row.out();
+            }
+            self.holdings.insert((name, executor), row);
+        }
+    }
+
+    /// Q4: whatever commit removes an executor frees its shares, frees or lingers its slots, and writes off its capacity.
+    pub(crate) fn remove_executor(&mut self, executor: ExecutorId, gone: &Executor, since: Revision) {
+        for (name, kind, row) in self.held_by(executor) {
+            let resource = self.resources.get_mut(&name).expect("the resource was just listed");
+            match kind {
+                Kind::Capacity => {
+                    resource.spent = sum([resource.spent, row.spent]);
+                    if !planted::is(Bug::QuotaLapseReturnsCapacity) {
+                        resource.written_off = sum([resource.written_off, row.unspent()]);
+                    }
+                }
+                Kind::Concurrency if row.linger_ms > 0 && row.out() > 0 => {
+                    let (name, slots) = (gone.name.clone(), row.out());
+                    resource.lingering.push(Lingering { since, executor, name, slots, linger_ms: row.linger_ms });
+                }
+                Kind::Concurrency | Kind::Rate => {}
+            }
+            self.holdings.remove(&(name, executor));
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! What an operator defines: a resource's name and its limit.
+
+use crate::ids::InvalidValue;
+use serde::{Deserialize, Serialize};
+use std::borrow::Borrow;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most resources of a cluster. Removing an executor may change each of them, and must fit one etcd transaction.
+pub const MAX_RESOURCES: usize = 100;
+/// The greatest capacity or credit. JSON readers keep numbers of this size exact.
+pub const MAX_AMOUNT: u64 = 1_000_000_000_000_000;
+/// The longest `linger`.
+pub const MAX_LINGER: Duration = Duration::from_hours(24);
+/// Shares of a rate are counted in this many parts of a unit per second. Also the greatest rate, burst and concurrency.
+pub const NANO: u64 = 1_000_000_000;
+
+/// A resource's name: 1 to 64 letters, digits, `_` or `-`. Cheap to clone.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ResourceName(Arc<str>);
+
+impl ResourceName {
+    /// Checks and wraps `text`.
+    ///
+    /// # Errors
+    /// Names `resource`.
+    pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidValue> {
+        let text = text.as_ref();
+        if (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b)) {
+            Ok(Self(text.into()))
+        } else {
+            Err(InvalidValue::new("resource", text, "1 to 64 of letters, digits, '_', '-'"))
+        }
+    }
+
+    /// The text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Borrow<str> for ResourceName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for ResourceName {
+    type Error = InvalidValue;
+    fn try_from(text: String) -> Result<Self, InvalidValue> {
+        Self::new(text)
+    }
+}
+
+impl From<ResourceName> for String {
+    fn from(name: ResourceName) -> Self {
+        name.as_str().to_owned()
+    }
+}
+
+impl FromStr for ResourceName {
+    type Err = InvalidValue;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        Self::new(text)
+    }
+}
+
+impl fmt::Display for ResourceName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// An enum whose variants are written as words. Parsing also accepts the words after `|`.
+macro_rules! words {
+    ($(#[$meta:meta])* $name:ident, $field:literal, { $($(#[$doc:meta])* $variant:ident = $word:literal $(| $alias:literal)*,)+ }) => {
+        $(#[$meta])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        pub enum $name {
+            $($(#[$doc])* #[serde(rename = $word)] $variant,)+
+        }
+
+        impl $name {
+            /// The word for it.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $word,)+
+                }
+            }
+        }
+
+        impl FromStr for $name {
+            type Err = InvalidValue;
+            fn from_str(text: &str) -> Result<Self, InvalidValue> {
+                match text {
+                    $($word $(| $alias)* => Ok(Self::$variant),)+
+                    _ => Err(InvalidValue::new($field, text, format!("one of {}", [$($word),+].join(", ")))),
+                }
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(self.as_str())
+            }
+        }
+    };
+}
+
+words! {
+    /// What a resource limits. It is fixed for a name.
+    Kind, "kind", {
+        /// Units per time.
+        Rate = "rate",
+        /// Slots in use at once.
+        Concurrency = "concurrency",
+        /// Units in all, or per calendar period.
+        Capacity = "capacity",
+    }
+}
+
+words! {
+    /// The time that a rate refers to.
+    TimeUnit, "rate", {
+        /// A second.
+        Second = "s" | "sec" | "second",
+        /// A minute.
+        Minute = "min" | "m" | "minute",
+        /// An hour.
+        Hour = "h" | "hour",
+        /// 24 hours.
+        Day = "day" | "d",
+    }
+}
+
+words! {
+    /// When a capacity is full again: at 00:00 UTC.
+    Renews, "renews", {
+        /// Each day.
+        Daily = "daily",
+        /// Each Monday.
+        Weekly = "weekly",
+        /// On the first of each month.
+        Monthly = "monthly",
+    }
+}
+
+words! {
+    /// What happens to a reservation when nothing is left.
+    #[derive(Default)]
+    WhenExhausted, "when_exhausted", {
+        /// It waits, within the caller's deadline.
+        #[default]
+        Wait = "wait",
+        /// It is refused.
+        Reject = "reject",
+    }
+}
+
+/// Units per time, written `600/min`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Rate {
+    /// How many units, at most [`NANO`].
+    pub amount: u64,
+    /// In what time.
+    pub per: TimeUnit,
+}
+
+impl Rate {
+    /// In billionths of a unit per second, rounded down: the unit of [`Share::rate`](super::Share::rate).
+    #[must_use]
+    pub const fn nanos_per_second(self) -> u64 {
+        self.amount.saturating_mul(NANO) / self.seconds()
+    }
+
+    /// The length of `per`.
+    #[must_use]
+    pub const fn seconds(self) -> u64 {
+        match self.per {
+            TimeUnit::Second => 1,
+            TimeUnit::Minute => 60,
+            TimeUnit::Hour => 3600,
+            TimeUnit::Day => 86_400,
+        }
+    }
+}
+
+impl FromStr for Rate {
+    type Err = InvalidValue;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let parse = |(amount, per): (&str, &str)| Some(Self { amount: amount.parse().ok()?, per: per.parse().ok()? });
+        let invalid = || InvalidValue::new("rate", text, "a whole number per s, min, h or day, such as 600/min");
+        text.split_once('/').and_then(parse).ok_or_else(invalid)
+    }
+}
+
+impl fmt::Display for Rate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.amount, self.per)
+    }
+}
+
+/// A limit for the whole cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Limit {
+    /// A token bucket.
+    Rate {
+        /// How fast it fills; above 0.
+        rate: Rate,
+        /// How many units it holds; above 0.
+        burst: u64,
+    },
+    /// Slots that are taken and given back.
+    Concurrency {
+        /// How many.
+        slots: u64,
+        /// For how long the slots of a lapsed executor stay taken. Its work may run on for that long.
+        linger_ms: u64,
+    },
+    /// A budget.
+    Capacity {
+        /// How many units.
+        amount: u64,
+        /// When it is full again, if ever.
+        renews: Option<Renews>,
+    },
+}
+
+impl Limit {
+    /// Which kind it is.
+    #[must_use]
+    pub const fn kind(self) -> Kind {
+        match self {
+            Self::Rate { .. } => Kind::Rate,
+            Self::Concurrency { .. } => Kind::Concurrency,
+            Self::Capacity { .. } => Kind::Capacity,
+        }
+    }
+
+    /// The largest reservation that can ever be served: the burst, the slots or the capacity.
+    #[must_use]
+    pub const fn most_at_once(self) -> u64 {
+        match self {
+            Self::Rate { burst: most, .. }
+            | Self::Concurrency { slots: most, .. }
+            | Self::Capacity { amount: most, .. } => most,
+        }
+    }
+
+    /// Zero unless it is a concurrency with `linger`.
+    #[must_use]
+    pub const fn linger(self) -> Duration {
+        match self {
+            Self::Concurrency { linger_ms, .. } => Duration::from_millis(linger_ms),
+            Self::Rate { .. } | Self::Capacity { .. } => Duration::ZERO,
+        }
+    }
+
+    /// `None` unless it is a capacity that renews.
+    #[must_use]
+    pub const fn renews(self) -> Option<Renews> {
+        match self {
+            Self::Capacity { renews, .. } => renews,
+            Self::Rate { .. } | Self::Concurrency { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rate { rate, burst } => write!(f, "{rate}, burst {burst}"),
+            Self::Concurrency { slots, linger_ms: 0 } => write!(f, "{slots} at once"),
+            Self::Concurrency { slots, .. } => write!(f, "{slots} at once, linger {:?}", self.linger()),
+            Self::Capacity { amount, renews: None } => write!(f, "{amount} in all"),
+            Self::Capacity { amount, renews: Some(renews) } => write!(f, "{amount} {renews}"),
+        }
+    }
+}
+
+/// A resource as an operator defines it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Definition {
+    /// The limit.
+    pub limit: Limit,
+    /// What happens when nothing is left.
+    pub when_exhausted: WhenExhausted,
+}

@@ -1,0 +1,31 @@
+//! Quotas: limits that many executors share.
+//!
+//! An executor's part of a quota, its *allotment*, lives and dies with its shard lease. A renewal carries a [`QuotaReport`],
+//! and its answer a [`QuotaGrant`].
+//!
+//! The [`Ledger`] is what the store keeps, and a [`QuotaCommand`] never takes it above a limit. The leader's allocator
+//! decides who gets what.
+
+pub(crate) mod allocator;
+mod command;
+mod definition;
+mod ledger;
+mod message;
+mod options;
+mod period;
+mod status;
+
+pub use command::{CreditId, HoldingUpdate, QuotaChange, QuotaCommand};
+pub use definition::{
+    Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, MAX_RESOURCES, NANO, Rate, Renews, ResourceName, TimeUnit,
+    WhenExhausted,
+};
+pub use ledger::{Holding, Ledger, Lingering, Resource};
+pub use message::{Allotment, Catalog, Demand, Granted, QuotaGrant, QuotaReport, Share, Supply, Usage};
+pub use options::{Definitions, Options};
+pub use status::{HolderStatus, ResourceStatus};
+
+/// Adds amounts without overflow. Many of them come from executors.
+fn sum(amounts: impl IntoIterator<Item = u64>) -> u64 {
+    amounts.into_iter().fold(0, u64::saturating_add)
+}

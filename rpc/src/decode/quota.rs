@@ -1,0 +1,182 @@
+//! Quotas.
+
+use super::{Decoded, Path, at_most, executor_id, required};
+use crate::bounds::MAX_LIST;
+use crate::wire::{self, change_quota_request::Change, quota_allotment};
+use leasehold_model::quota::{
+    Allotment, Catalog, CreditId, Definition, Demand, Granted, HolderStatus, MAX_AMOUNT, MAX_RESOURCES, NANO, Options,
+    QuotaChange, QuotaGrant, QuotaReport, ResourceName, ResourceStatus, Share, Supply, Usage,
+};
+use leasehold_model::{ExecutorName, InvalidValue};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+fn up_to(field: &str, value: u64, most: u64) -> Decoded<u64> {
+    if value <= most { Ok(value) } else { Err(InvalidValue::new(field, value, format!("0 to {most}"))) }
+}
+
+fn amount(field: &str, value: u64) -> Decoded<u64> {
+    up_to(field, value, i64::MAX.unsigned_abs())
+}
+
+fn span(field: &str, ms: u64) -> Decoded<Duration> {
+    super::millis(field, ms).map(Duration::from_millis)
+}
+
+fn list<W, T>(field: &str, entries: Vec<W>, most: usize, decode: impl Fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
+    at_most(field, entries.len(), most)?;
+    let decode = |(at, entry)| decode(entry).map_err(|invalid| invalid.within(&format!("{field}[{at}]")));
+    entries.into_iter().enumerate().map(decode).collect()
+}
+
+fn by_name<W, T>(
+    field: &str,
+    entries: Vec<W>,
+    decode: impl Fn(W) -> Decoded<(ResourceName, T)>,
+) -> Decoded<BTreeMap<ResourceName, T>> {
+    let mut map = BTreeMap::new();
+    for (name, value) in list(field, entries, MAX_RESOURCES, decode)? {
+        if map.insert(name.clone(), value).is_some() {
+            return Err(InvalidValue::new(field, format!("{name} twice"), "each resource once"));
+        }
+    }
+    Ok(map)
+}
+
+fn definition(wire: wire::QuotaDefinition) -> Decoded<Definition> {
+    let options = Options {
+        rate: wire.rate.map(|it| it.parse()).transpose()?,
+        burst: wire.burst,
+        concurrency: wire.concurrency,
+        linger: wire.linger_ms.map(Duration::from_millis),
+        capacity: wire.capacity,
+        renews: wire.renews.map(|it| it.parse()).transpose()?,
+        when_exhausted: wire.when_exhausted.map(|it| it.parse()).transpose()?,
+    };
+    options.definition()
+}
+
+fn demand(wire: wire::QuotaDemand) -> Decoded<Demand> {
+    Ok(Demand {
+        total: amount("total", wire.total)?,
+        first: up_to("first", wire.first, wire.total)?,
+        smallest: up_to("smallest", wire.smallest, wire.first)?,
+        waited_ms: super::millis("waited_ms", wire.waited_ms)?,
+        tokens: amount("tokens", wire.tokens)?,
+    })
+}
+
+fn usage(wire: wire::QuotaUsage) -> Decoded<(ResourceName, Usage)> {
+    let usage = Usage {
+        number: amount("number", wire.number)?,
+        granted: amount("granted", wire.granted)?,
+        returned: amount("returned", wire.returned)?,
+        spent: amount("spent", wire.spent)?,
+        in_use: amount("in_use", wire.in_use)?,
+        refused: amount("refused", wire.refused)?,
+        demand: demand(wire.demand.unwrap_or_default()).within("demand")?,
+    };
+    Ok((ResourceName::new(wire.resource)?, usage))
+}
+
+pub(crate) fn report(wire: wire::QuotaReport) -> Decoded<QuotaReport> {
+    let usage = by_name("quotas.usage", wire.usage, usage)?;
+    Ok(QuotaReport { number: wire.number, catalog_version: wire.catalog_version, usage })
+}
+
+fn catalog(wire: wire::QuotaCatalog) -> Decoded<Arc<Catalog>> {
+    let resource = |wire: wire::QuotaResource| {
+        Ok((ResourceName::new(wire.resource)?, wire.definition.map(definition).transpose().within("definition")?))
+    };
+    let mut catalog = Catalog::default();
+    for (name, definition) in by_name("catalog.resources", wire.resources, resource)? {
+        if let Some(definition) = definition {
+            catalog.resources.insert(name, definition);
+        } else {
+            catalog.removed.insert(name);
+        }
+    }
+    Ok(Arc::new(catalog))
+}
+
+fn allotment(wire: wire::QuotaAllotment) -> Decoded<(ResourceName, Allotment)> {
+    let supply = match wire.supply {
+        None => Supply::Open,
+        Some(quota_allotment::Supply::PendingMs(ms)) => Supply::Pending { ask_again: span("pending_ms", ms)? },
+        Some(quota_allotment::Supply::Exhausted(it)) => Supply::Exhausted {
+            available: amount("exhausted.available", it.available)?,
+            retry_after: it.retry_after_ms.map(|ms| span("exhausted.retry_after_ms", ms)).transpose()?,
+        },
+    };
+    let allotment = Allotment {
+        number: amount("number", wire.number)?,
+        granted: amount("granted", wire.granted)?,
+        keep: wire.keep,
+        return_idle: wire.return_idle,
+        period_left: wire.period_left_ms.map(|ms| span("period_left_ms", ms)).transpose()?,
+        share: Share {
+            rate: up_to("rate_nanos", wire.rate_nanos, NANO * NANO)?,
+            burst: up_to("burst", wire.burst, NANO)?,
+        },
+        tokens: up_to("tokens", wire.tokens, NANO)?,
+        confirm: wire.confirm,
+        supply,
+        used: amount("used", wire.used)?,
+    };
+    Ok((ResourceName::new(wire.resource)?, allotment))
+}
+
+pub(crate) fn grant(wire: wire::QuotaGrant) -> Decoded<QuotaGrant> {
+    Ok(QuotaGrant {
+        catalog_version: wire.catalog_version,
+        catalog: wire.catalog.map(catalog).transpose()?,
+        allotments: by_name("allotments", wire.allotments, allotment)?,
+    })
+}
+
+/// The whole answer to a registration or a renewal.
+pub(crate) fn granted(mut wire: Option<wire::Grant>) -> Decoded<Granted> {
+    let quotas = wire.as_mut().and_then(|it| it.quotas.take()).map(grant).transpose().within("grant.quotas")?;
+    Ok(Granted::new(super::grant(wire)?, quotas))
+}
+
+pub(crate) fn change(wire: wire::ChangeQuotaRequest) -> Decoded<QuotaChange> {
+    let name = ResourceName::new(wire.resource)?;
+    Ok(match required("change", wire.change)? {
+        Change::Set(to) => QuotaChange::Set(name, definition(to).within("set")?),
+        Change::Remove(_) => QuotaChange::Remove(name),
+        Change::Credit(wire::QuotaCredit { amount, id }) => {
+            if !(1..=MAX_AMOUNT).contains(&amount) {
+                return Err(InvalidValue::new("credit.amount", amount, format!("1 to {MAX_AMOUNT}")));
+            }
+            let invalid = |_| InvalidValue::new("credit.id", format!("{} bytes", id.len()), "16 bytes");
+            QuotaChange::Credit(name, amount, CreditId::from_slice(&id).map_err(invalid)?)
+        }
+    })
+}
+
+fn holder(wire: wire::QuotaHolder) -> Decoded<HolderStatus> {
+    let wire::QuotaHolder { held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms, .. } = wire;
+    let (executor, name) = (executor_id(&wire.executor_id)?, ExecutorName::new(wire.name)?);
+    Ok(HolderStatus { executor, name, held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms })
+}
+
+pub(crate) fn statuses(wire: wire::GetQuotasResponse) -> Decoded<Vec<ResourceStatus>> {
+    list("resources", wire.resources, MAX_RESOURCES, |it| {
+        Ok(ResourceStatus {
+            name: ResourceName::new(it.resource)?,
+            definition: definition(required("definition", it.definition)?).within("definition")?,
+            removed: it.removed,
+            free: it.free,
+            held: it.held,
+            in_use: it.in_use,
+            spent: it.spent,
+            written_off: it.written_off,
+            deficit: it.deficit,
+            waiting: it.waiting,
+            renews_in_ms: it.renews_in_ms,
+            holders: list("holders", it.holders, MAX_LIST, holder)?,
+        })
+    })
+}

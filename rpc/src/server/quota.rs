@@ -1,0 +1,45 @@
+//! `QuotaService`.
+
+use super::access::Requester;
+use super::admission::Bound;
+use super::run::answered;
+use crate::api::ManagerApi;
+use crate::status::{invalid, refused};
+use crate::wire::quota_service_server::QuotaService;
+use crate::{decode, encode, wire};
+use leasehold_model::quota::{QuotaChange, ResourceName};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+pub(super) struct Handlers {
+    pub api: Arc<dyn ManagerApi>,
+    pub calls: Arc<Bound>,
+}
+
+#[tonic::async_trait]
+impl QuotaService for Handlers {
+    async fn get_quotas(
+        &self,
+        request: Request<wire::GetQuotasRequest>,
+    ) -> Result<Response<wire::GetQuotasResponse>, Status> {
+        let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let name = request.into_inner().resource.map(ResourceName::new).transpose().map_err(invalid)?;
+        answered(self.api.quotas(name).await, encode::quota::statuses)
+    }
+
+    async fn change_quota(
+        &self,
+        request: Request<wire::ChangeQuotaRequest>,
+    ) -> Result<Response<wire::ChangeQuotaResponse>, Status> {
+        let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
+        let requester = Requester::of(&request);
+        let change = decode::quota::change(request.into_inner()).map_err(invalid)?;
+        let action = match change {
+            QuotaChange::Set(..) => "quota-set",
+            QuotaChange::Remove(_) => "quota-remove",
+            QuotaChange::Credit(..) => "quota-credit",
+        };
+        let outcome = requester.audit(action, change.to_string(), self.api.change_quota(change)).await;
+        answered(outcome, |()| wire::ChangeQuotaResponse {})
+    }
+}

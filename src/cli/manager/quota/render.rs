@@ -1,0 +1,70 @@
+//! Quotas as text.
+
+use crate::cli::table;
+use leasehold_model::quota::{HolderStatus, Kind, Limit, NANO, ResourceStatus};
+use leasehold_model::report::span;
+use std::time::Duration;
+
+pub(super) fn list(all: &[ResourceStatus]) -> String {
+    if all.is_empty() {
+        return "no quota is defined; `shard-manager quota set` defines one".to_owned();
+    }
+    let mut shown =
+        table(&["name", "limit", "when exhausted", "free", "held", "in use", "spent", "written off", "waiting"]);
+    for it in all {
+        let words = [it.name.to_string(), it.definition.limit.to_string(), it.definition.when_exhausted.to_string()];
+        let amounts = [it.free, it.held, it.in_use, it.spent, it.written_off, it.waiting].map(|it| it.to_string());
+        shown.add_row(words.into_iter().chain(amounts).collect::<Vec<_>>());
+    }
+    shown.to_string()
+}
+
+pub(super) fn explain(status: &ResourceStatus) -> String {
+    let ResourceStatus { name, definition, free, held, in_use, spent, written_off, deficit, .. } = status;
+    let mut lines = vec![format!("{name}: {}, {} when exhausted", definition.limit, definition.when_exhausted)];
+    if status.removed {
+        lines.push("removed: all reservations are refused".to_owned());
+    }
+    lines.push(match definition.limit.kind() {
+        Kind::Rate => format!("{free} tokens free at the manager; executors hold {held} of the burst"),
+        Kind::Concurrency => format!("{free} free, {held} held ({in_use} in use as last reported)"),
+        Kind::Capacity => format!("{free} free, {held} held, {spent} spent as last reported"),
+    });
+    if *written_off > 0 {
+        lines.push(format!("{written_off} written off with lapsed executors"));
+        lines.push(format!("`shard-manager quota credit {name} AMOUNT` gives back what they did not spend"));
+    }
+    if *deficit > 0 {
+        lines.push(format!("{deficit} more is out than the limit allows; nothing is granted meanwhile"));
+    }
+    if let Some(ms) = status.renews_in_ms {
+        lines.push(format!("full again in {}", humantime::format_duration(Duration::from_secs(ms / 1000))));
+    }
+    if status.holders.is_empty() {
+        lines.push("no executor holds it or waits for it".to_owned());
+        return lines.join("\n  ");
+    }
+    format!("{}\n\n{}", lines.join("\n  "), holders(definition.limit, &status.holders))
+}
+
+fn holders(limit: Limit, holders: &[HolderStatus]) -> String {
+    let mut shown = table(&match limit.kind() {
+        Kind::Rate => ["executor", "burst", "share", "waiting"],
+        Kind::Concurrency => ["executor", "held", "in use", "waiting"],
+        Kind::Capacity => ["executor", "held", "spent", "waiting"],
+    });
+    for it in holders {
+        let detail = match (limit, it.lingers_ms) {
+            (_, Some(ms)) => format!("gone; free in {}", span(ms)),
+            (Limit::Rate { rate, .. }, None) => {
+                format!("{:.2}/{}", it.rate_nanos as f64 * rate.seconds() as f64 / NANO as f64, rate.per)
+            }
+            (Limit::Concurrency { .. }, None) => it.in_use.to_string(),
+            (Limit::Capacity { .. }, None) => it.spent.to_string(),
+        };
+        let waiting =
+            if it.waiting == 0 { "-".to_owned() } else { format!("{} for {}", it.waiting, span(it.waited_ms)) };
+        shown.add_row([it.name.to_string(), it.held.to_string(), detail, waiting]);
+    }
+    shown.to_string()
+}
