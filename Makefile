@@ -24,6 +24,10 @@ demo: protoc ## real processes killed, frozen and restarted under load; every wo
 demo-ha: tools ## three managers on three etcd members, killed and restarted under load; every word counted exactly
 	scripts/demo.sh demo_ha
 
+.PHONY: demo-edge
+demo-edge: tools ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
+	scripts/demo.sh demo_edge $(if $(SHORT),--short)
+
 .PHONY: demo-secure
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
 	scripts/demo.sh demo_secure

@@ -48,13 +48,15 @@ def enter(namespace):
 class Network:
     """Hosts on a switch, in namespaces of their own: what is cut is cut by dropped packets, with every socket left open."""
 
+    hosts = HOSTS
+
     def __init__(self, missed):
         # Named as tests/harness/src/netns.rs names its own: whoever comes next removes what a killed process left behind.
         self.prefix, self.made, self.missed = f"leasehold-{os.getpid()}", [], missed
         switch = self.add("switch")
         run("ip", "-n", switch, "link", "add", "name", "switch", "type", "bridge")
         run("ip", "-n", switch, "link", "set", "switch", "up")
-        for number, host in enumerate(HOSTS, 1):
+        for number, host in enumerate(self.hosts, 1):
             inside, port = self.add(host), f"port{number}"
             run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", inside)
             run("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
@@ -71,10 +73,10 @@ class Network:
     def namespace(self, host):
         return f"{self.prefix}-{host}"
 
-    @staticmethod
-    def address(host):
+    @classmethod
+    def address(cls, host):
         """In 198.18.0.0/15, which is kept for tests (RFC 2544)."""
-        return f"198.18.0.{HOSTS.index(host) + 1}"
+        return f"198.18.0.{cls.hosts.index(host) + 1}"
 
     def rules(self, host, *args):
         return run("nsenter", f"--net=/run/netns/{self.namespace(host)}", "iptables", "-w", *args)

@@ -13,6 +13,18 @@ pub(crate) fn raise_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
+/// Warns if `tunnels` do not fit. An executor with `executor.via` takes more files than its tunnel's one.
+pub(crate) fn warn_if_too_few_for_tunnels(tunnels: u32) {
+    let needed = u64::from(tunnels) + RESERVE;
+    if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < needed) {
+        tracing::warn!(
+            limit,
+            needed,
+            "tunnels.limit does not fit the limit of open files; lower it, or raise `ulimit -n`"
+        );
+    }
+}
+
 /// Warns, once for the process, if the gRPC and the HTTP listener cannot each have `connections` open.
 pub(crate) fn warn_if_too_few(connections: usize) {
     static WARNED: Once = Once::new();

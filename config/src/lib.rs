@@ -41,6 +41,7 @@ mod security;
 mod show;
 mod source;
 pub mod text;
+mod tunnels;
 mod uplink;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
@@ -57,6 +58,7 @@ pub use sections::{Lease, Limits, Listen, Log, LogFormat, LogLevel};
 pub use security::find_security;
 pub use show::ShownValue;
 pub use source::{ENV_PREFIX, Source, Sources};
+pub use tunnels::Tunnels;
 pub use uplink::Uplink;
 
 use layers::Layers;
@@ -90,6 +92,8 @@ pub struct Loaded<T> {
     pub membership: leasehold_model::membership::Settings,
     /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
     pub security: SecuritySettings,
+    /// A gateway's `[tunnels]`, if `tunnels.address` is set.
+    pub tunnels: Option<Tunnels>,
     /// What is allowed and probably not meant; to be logged at start.
     pub warnings: Vec<String>,
     /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
@@ -138,6 +142,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let membership = membership::read(&mut reader, T::keys());
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
+    let tunnels = tunnels::read(&mut reader, T::keys());
     let Reader { mut problems, warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
@@ -149,7 +154,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         return Err(ConfigError { problems });
     }
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, security, warnings, uplink, quotas, shown })
+    Ok(Loaded { config, membership, security, tunnels, warnings, uplink, quotas, shown })
 }
 
 #[cfg(test)]

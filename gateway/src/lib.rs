@@ -1,4 +1,4 @@
-//! How callers reach the owner of a shard: the [`router`], and the gateway's [`http`] routes in front of it.
+//! How callers reach the owner of a shard: the [`router`], the gateway's [`http`] routes in front of it, and its [`tunnels`].
 
 pub mod http;
 pub mod lookup;
@@ -7,3 +7,4 @@ pub mod problem;
 pub mod router;
 #[cfg(test)]
 mod tests;
+pub mod tunnels;

@@ -1,6 +1,7 @@
 //! The services as traits over plain values. A client implements the trait by calling over the network; a server
 //! is given something that implements it. So an actor's neighbour in a test is a struct with a few methods.
 
+use crate::security::peer::PeerCredential;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -275,6 +276,12 @@ pub trait InvokeApi: Send + Sync + 'static {
     /// Over a network: the same for the executor of this life alone, which shares the connection. `None`: it is nobody's address.
     fn only(&self, _: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
         None
+    }
+
+    /// As [`InvokeApi::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the caller
+    /// token, and the credential of the gateway that makes them.
+    fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+        self.only(executor)
     }
 
     /// `Invoke`, answered within `within`.

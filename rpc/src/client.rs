@@ -4,6 +4,8 @@
 use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
+use crate::security::client::Relayed;
+use crate::security::peer::PeerCredential;
 use crate::wire::agent_service_client::AgentServiceClient;
 use crate::wire::executor_service_client::ExecutorServiceClient;
 use crate::wire::manager_service_client::ManagerServiceClient;
@@ -296,6 +298,19 @@ impl ExecutorClient {
         Self { client, deadline: channel.deadline, agents: AgentClient::new(channel) }
     }
 
+    /// The same client for one executor life. A gateway needs its id to find the tunnel.
+    #[must_use]
+    pub fn of(self, executor: ExecutorId) -> Self {
+        Self { agents: self.agents.of(executor), ..self }
+    }
+
+    fn named<T>(&self, mut request: Request<T>) -> Request<T> {
+        if let Some(meant) = &self.agents.meant {
+            request.metadata_mut().insert(MEANT, meant.clone());
+        }
+        request
+    }
+
     /// The same client with another deadline for each call but `invoke`.
     #[must_use]
     pub const fn deadline(mut self, deadline: Duration) -> Self {
@@ -325,7 +340,9 @@ impl ExecutorApi for ExecutorClient {
     async fn inspect(&self) -> Result<Inspection, CallError> {
         let mut client = self.client.clone();
         let message = wire::InspectRequest {};
-        let answer = send(message, self.deadline, move |request| async move { client.inspect(request).await }).await?;
+        let answer =
+            send(message, self.deadline, move |request| async move { client.inspect(self.named(request)).await })
+                .await?;
         decode::inspection(answer).map_err(unusable)
     }
 
@@ -333,7 +350,8 @@ impl ExecutorApi for ExecutorClient {
         let mut client = self.client.clone();
         let message = encode::agent_query(query);
         let answer =
-            send(message, self.deadline, move |request| async move { client.list_agents(request).await }).await?;
+            send(message, self.deadline, move |request| async move { client.list_agents(self.named(request)).await })
+                .await?;
         decode::agent_page(answer).map_err(unusable)
     }
 
@@ -342,7 +360,8 @@ impl ExecutorApi for ExecutorClient {
         let mut client = self.client.clone();
         let message = encode::shards_query(first, query);
         let answer =
-            send(message, self.deadline, move |request| async move { client.list_agents(request).await }).await?;
+            send(message, self.deadline, move |request| async move { client.list_agents(self.named(request)).await })
+                .await?;
         decode::shards_page(first, answer).map_err(unusable)
     }
 }
@@ -351,6 +370,10 @@ impl ExecutorApi for ExecutorClient {
 impl InvokeApi for ExecutorClient {
     fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
         self.agents.only(executor)
+    }
+
+    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+        self.agents.relayed(executor, peer)
     }
 
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
@@ -367,6 +390,7 @@ impl InvokeApi for ExecutorClient {
 pub struct AgentClient {
     client: AgentServiceClient<Tracked>,
     meant: Option<AsciiMetadataValue>,
+    relayed: Option<Relayed>,
 }
 
 impl AgentClient {
@@ -374,7 +398,13 @@ impl AgentClient {
     #[must_use]
     pub fn new(channel: Channel) -> Self {
         let client = AgentServiceClient::new(channel.inner).max_decoding_message_size(MAX_MESSAGE);
-        Self { client, meant: None }
+        Self { client, meant: None, relayed: None }
+    }
+
+    /// The same client for one executor life, which each call names.
+    #[must_use]
+    pub fn of(self, executor: ExecutorId) -> Self {
+        Self { meant: Some(executor.to_string().parse().expect("an id has letters, digits and dashes")), ..self }
     }
 
     /// What each call says beside its message. The server stops waiting when the caller does.
@@ -383,14 +413,20 @@ impl AgentClient {
         if let Some(meant) = &self.meant {
             request.metadata_mut().insert(MEANT, meant.clone());
         }
+        if let Some(relayed) = &self.relayed {
+            request.extensions_mut().insert(relayed.clone());
+        }
     }
 }
 
 #[async_trait]
 impl InvokeApi for AgentClient {
     fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
-        let meant = executor.to_string().parse().expect("an id has letters, digits and dashes");
-        Some(Arc::new(Self { meant: Some(meant), ..self.clone() }))
+        Some(Arc::new(self.clone().of(executor)))
+    }
+
+    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+        Some(Arc::new(Self { relayed: Some(Relayed(peer.cloned())), ..self.clone().of(executor) }))
     }
 
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {

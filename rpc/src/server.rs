@@ -14,6 +14,7 @@ mod manager;
 mod membership;
 mod quota;
 mod reflection;
+mod relay;
 mod run;
 mod undecodable;
 
@@ -22,6 +23,7 @@ pub use agent::AgentServer;
 pub use executor::ExecutorServer;
 pub use health::Health;
 pub use manager::ManagerServer;
+pub use relay::RelayedCall;
 
 use crate::api::{ExecutorApi, InvokeApi, ManagerApi};
 use std::future::Future;

@@ -146,8 +146,8 @@ impl Lister {
             limit: self.args.limit,
         };
         loop {
-            let ask = |address: &Address| {
-                let (lister, client) = (&self, ExecutorClient::new(self.dialer.dial(address)));
+            let ask = |address: &Address, executor| {
+                let (lister, client) = (&self, ExecutorClient::new(self.dialer.dial(address)).of(executor));
                 async move |query| lister.in_time(client.list_agents_of(query)).await
             };
             match listing::list(&routes, &query, ask).await {

@@ -146,7 +146,7 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
     }
     let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
-    let gateway = GatewayProcess::start_secured(&loaded.config, &security).await?;
+    let gateway = GatewayProcess::start_with_tunnels(&loaded.config, &security, loaded.tunnels.as_ref()).await?;
     tracing::info!(grpc = %gateway.grpc, http = %gateway.http, "routing");
     let signal = tokio::select! {
         signal = signals.recv() => signal,

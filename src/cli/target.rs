@@ -230,7 +230,12 @@ pub(super) async fn until_signal<T>(
 }
 
 fn routed(error: RouterError) -> CallFailure {
-    let (reason, text) = (error.reason(), error.to_string());
+    let (reason, mut text) = (error.reason(), error.to_string());
+    if let RouterError::Refused { refusal: Refusal::BadCredential(_), attempts } = &error
+        && attempts.tried.iter().any(|tried| tried.executor.is_some())
+    {
+        text.push_str("; an owner behind a tunnel also needs its gateway's route.token_file");
+    }
     let answered = error.attempts().tried.iter().any(|tried| {
         tried.executor.is_some() && tried.answers.keys().any(|reason| !matches!(*reason, "UNREACHABLE" | "TIMED_OUT"))
     });

@@ -43,9 +43,14 @@ pub(crate) struct Closing {
 
 impl Closing {
     /// Gives a proxy the time to use up its idle connections.
-    pub(super) const PATIENT: Self = Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10) };
+    pub(crate) const PATIENT: Self = Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10) };
     /// For the only manager of a cluster: no lease is renewed until it has ended and started again.
     pub(crate) const QUICK: Self = Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300) };
+
+    /// The same with another time for requests under way.
+    pub(crate) const fn with_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
 }
 
 /// Tells a connection that its server is stopping.

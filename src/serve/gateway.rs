@@ -2,19 +2,27 @@
 
 use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
-use crate::http::{Guarded, Operations};
+use crate::http::{Closing, Guarded, Operations};
 use crate::router::{Router, RouterSettings};
 use crate::serve::servers::Servers;
 use crate::serve::{bind, limits};
+use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
 use leasehold_gateway::http;
+use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_rpc::channel::Dialer;
-use leasehold_rpc::security::Security;
+use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::security::{Security, TokenKind};
 use leasehold_rpc::server::{Access, AgentServer, Limits};
+use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a join or a heartbeat may take.
+const BEAT_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A gateway that serves.
 pub struct GatewayProcess {
@@ -24,6 +32,7 @@ pub struct GatewayProcess {
     pub http: SocketAddr,
     router: Router,
     servers: Servers,
+    tunnels: Option<Tunnels>,
 }
 
 impl GatewayProcess {
@@ -40,22 +49,42 @@ impl GatewayProcess {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(config: &GatewayConfig, security: &Security) -> Result<Self, Failure> {
+        Self::start_with_tunnels(config, security, None).await
+    }
+
+    /// As [`Self::start_secured`]. With `tunnels` the gateway also joins the cluster and accepts tunnels.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_with_tunnels(
+        config: &GatewayConfig,
+        security: &Security,
+        tunnels: Option<&leasehold_config::Tunnels>,
+    ) -> Result<Self, Failure> {
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Gateway, security, grpc, http);
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
-        let limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
-        let routes = http::routes(router.clone(), config.route.call_deadline, operations(&router));
+        let mut limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
+        let mut closing = Closing::PATIENT;
+        let tunnels = match tunnels {
+            Some(tunnels) => {
+                (limits.grace, closing) = (tunnels.grace, closing.with_grace(tunnels.grace));
+                Some(start_tunnels(config, tunnels, security, &access, &router).await?)
+            }
+            None => None,
+        };
+        let routes = http::routes(router.clone(), config.route.call_deadline, operations(&router, tunnels.as_ref()));
         let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown()));
-        Ok(Self { grpc, http, router, servers })
+        servers.serve("HTTP", crate::http::serve_with(http_listener, routes, connections, servers.shutdown(), closing));
+        Ok(Self { grpc, http, router, servers, tunnels })
     }
 
     /// Why nobody can call it any more, once that is so.
@@ -63,24 +92,72 @@ impl GatewayProcess {
         self.servers.failed().await.message
     }
 
-    /// Resolves when the managers keep refusing its credentials.
+    /// Resolves when the managers keep refusing its credentials, or it cannot join the cluster.
     pub(crate) async fn rejected(&self) -> Failure {
-        let refusal = self.router.rejected().await;
+        let not_joined = async { self.tunnels.as_ref()?.joined().await.err() };
+        let refusal = tokio::select! {
+            refusal = self.router.rejected() => refusal,
+            Some(error) = not_joined => {
+                return Failure::from(error).about("the gateway cannot join the cluster; check route.managers");
+            }
+        };
         let advice = "check cluster.join_token_file and tls.cert_file";
         Failure::new(Exit::NotPermitted, format!("the managers refuse this gateway: {refusal}; {advice}"))
     }
 
-    /// Takes no more calls and waits for those under way, within the servers' grace.
+    /// Takes no more calls and waits for those under way, within the servers' grace. Its tunnels move to other gateways.
     pub async fn stop(self) {
-        self.servers.close().await;
+        match self.tunnels {
+            Some(mut tunnels) => tunnels.stop(self.servers.close()).await,
+            None => self.servers.close().await,
+        }
     }
 }
 
-/// Health and metrics. A gateway is ready once it has a routing table.
-fn operations(router: &Router) -> axum::Router {
+async fn start_tunnels(
+    config: &GatewayConfig,
+    tunnels: &leasehold_config::Tunnels,
+    security: &Security,
+    access: &Access,
+    router: &Router,
+) -> Result<Tunnels, Failure> {
+    let (listener, bound) = bind("tunnels.listen", tunnels.listen).await?;
+    crate::open_files::warn_if_too_few_for_tunnels(tunnels.limit);
+    if !(bound.ip().is_loopback() || security.has(TokenKind::Join) || security.settings().require_client_cert) {
+        tracing::warn!(
+            "tunnels.listen = {bound} is open: anybody who reaches it can reach the managers and join as an executor. \
+             Set up TLS and tokens: see docs/security.md"
+        );
+    }
+    let incoming = futures::stream::unfold(listener, |mut listener| async {
+        // It pauses and tries again when accepting fails.
+        let (stream, from) = Listener::accept(&mut listener).await;
+        // A socket that refuses this still works.
+        drop(stream.set_nodelay(true));
+        Some(((stream, Some(from)), listener))
+    });
+    let (dialer, connections) = (Dialer::tcp().secured(security), config.limits.connections);
+    let parts = Parts {
+        identity: Identity::random(tunnels.address.clone()),
+        settings: Settings { tunnels: tunnels.limit, connections, grace: tunnels.grace, ..Settings::default() },
+        router: router.clone(),
+        managers: Managers::dial(dialer.clone(), &config.route.managers).deadline(BEAT_DEADLINE),
+        // A service that uses the library has two connections to its manager.
+        carrier: Carrier::new(dialer, config.route.managers.clone()).limit(2 * tunnels.limit as usize),
+        access: access.clone(),
+    };
+    Ok(Tunnels::start(parts, incoming))
+}
+
+/// Health and metrics. A gateway is ready once it has a routing table and, with tunnels, has joined.
+fn operations(router: &Router, tunnels: Option<&Tunnels>) -> axum::Router {
     let mut registry = Registry::default();
-    router.metrics().register(registry.sub_registry_with_prefix("leasehold"));
-    let asked = router.clone();
-    let not_ready = move || asked.not_ready().map(str::to_owned);
+    let own = registry.sub_registry_with_prefix("leasehold");
+    router.metrics().register(own);
+    if let Some(tunnels) = tunnels {
+        tunnels.register_metrics(own);
+    }
+    let (asked, joining) = (router.clone(), tunnels.map(Tunnels::readiness));
+    let not_ready = move || asked.not_ready().or_else(|| joining.as_ref()?()).map(str::to_owned);
     crate::http::operations(Operations { not_ready: Box::new(not_ready), registry })
 }

@@ -26,6 +26,7 @@ mod replicas;
 mod security;
 mod status;
 mod stopping;
+mod tunnels;
 mod wire;
 mod wrong_use;
 mod zombie;

@@ -1,10 +1,11 @@
 //! One call on its way: attempt, decide, pause, until it is answered, refused for good, or out of time.
 
-use super::error::{Attempts, RouterError};
+use super::error::{Attempts, RouterError, TUNNEL_FAILED};
 use super::policy::{self, Facts, Next, Outcome};
 use super::request::Request;
 use super::table::{Hold, Located};
 use super::{RouterSettings, Shared};
+use futures::FutureExt;
 use leasehold_model::message::{InvocationAnswer, Owner};
 use leasehold_model::{CallError, ExecutorId, Refusal, ShardId};
 use std::sync::Arc;
@@ -47,6 +48,8 @@ pub(super) struct Call<'r> {
     slow: Option<(ExecutorId, u32)>,
     /// Its place among the calls whose owner does not answer, once it has one.
     waits: Option<OwnedSemaphorePermit>,
+    /// Whether the last attempt went through a tunnel.
+    tunnelled: bool,
 }
 
 /// Whom one attempt asks, and what the table said when it was chosen.
@@ -60,7 +63,21 @@ impl<'r> Call<'r> {
         let deadline = Instant::now() + within;
         let attempts = Attempts::default();
         let (hint, hints, tries, slow, waits) = (None, 0, 0, None, None);
-        Self { router, request, within, deadline, doubt, attempts, shard: None, hint, hints, tries, slow, waits }
+        Self {
+            router,
+            request,
+            within,
+            deadline,
+            doubt,
+            attempts,
+            shard: None,
+            hint,
+            hints,
+            tries,
+            slow,
+            waits,
+            tunnelled: false,
+        }
     }
 
     pub(super) async fn run(mut self) -> Result<InvocationAnswer, RouterError> {
@@ -87,6 +104,9 @@ impl<'r> Call<'r> {
             self.attempts.note(asked.as_ref(), &outcome);
             self.doubt.set(self.attempts.may_have_run);
             let executor = asked.as_ref().map(|owner| owner.executor);
+            if self.tunnelled && matches!(outcome, Outcome::Unknown(_) | Outcome::TimedOut) {
+                return Err(self.unanswered_in_tunnel(&outcome));
+            }
             let step = policy::decide(&outcome, Facts { keyed: true, asked: executor, hints: self.hints });
             if step.refresh {
                 self.router.tables.refresh();
@@ -116,17 +136,35 @@ impl<'r> Call<'r> {
         }
         let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
         let owner = located.ok_or_else(no_table)?.owner;
-        owner.map(|(owner, _)| Target { owner, by_table }).ok_or(Outcome::NoOwner)
+        let (mut owner, _) = owner.ok_or(Outcome::NoOwner)?;
+        // Every other try follows the table: the gateway that it names may be no member any more.
+        if self.tries % 2 == 1
+            && self.router.tables.is_tunnelled(owner.executor)
+            && let Some(gateway) = self.router.tables.gateway_to_search(self.tries / 2)
+        {
+            owner.address = gateway;
+        }
+        Ok(Target { owner, by_table })
     }
 
     async fn attempt(&mut self, target: &Target, remaining: Duration) -> Result<InvocationAnswer, Outcome> {
         let asked = target.owner.executor;
         let timeouts = self.slow.filter(|(executor, _)| *executor == asked).map_or(0, |(_, times)| times);
-        let bound = policy::attempt_bound(remaining, self.settings().attempt_timeout, timeouts);
+        self.tunnelled = self.router.tables.is_tunnelled(asked);
+        let bound = if self.tunnelled {
+            remaining
+        } else {
+            policy::attempt_bound(remaining, self.settings().attempt_timeout, timeouts)
+        };
         let began = Instant::now();
         self.router.metrics.attempted();
         self.doubt.set(true);
-        let call = self.router.connections.send(&target.owner, self.request.clone(), bound);
+        let (connections, request) = (&self.router.connections, self.request.clone());
+        let call = if self.tunnelled {
+            connections.send_through_tunnel(&target.owner, request, bound).left_future()
+        } else {
+            connections.send(&target.owner, request, bound).right_future()
+        };
         // An owner that went silent is left as soon as the table names another: its shard was taken from it.
         let moved_away =
             self.router.tables.owner(self.request.agent(), |hold| Some(hold) != target.by_table && hold.0 != asked);
@@ -200,6 +238,17 @@ impl<'r> Call<'r> {
             | Outcome::NoOwner
             | Outcome::NoTable => self.out_of_time(),
         }
+    }
+
+    /// The call may have run behind the tunnel. Its caller decides whether to repeat it.
+    fn unanswered_in_tunnel(&mut self, outcome: &Outcome) -> RouterError {
+        self.router.tables.refresh();
+        if let (Outcome::Unknown(_), Some((reason, _))) = (outcome, &mut self.attempts.last_heard) {
+            *reason = TUNNEL_FAILED;
+            let waited = self.within.saturating_sub(self.remaining());
+            self.within = Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000);
+        }
+        self.out_of_time()
     }
 
     fn out_of_time(&mut self) -> RouterError {

@@ -1,11 +1,13 @@
 //! Connections to executors: dialled once per address, the least recently used dropped beyond a bound.
 
 use super::request::Request;
+use crate::tunnels::registry::Registry;
 use leasehold_model::message::{InvocationAnswer, Owner};
-use leasehold_model::{Address, CallError};
+use leasehold_model::{Address, CallError, Refusal};
 use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::client::AgentClient;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -47,11 +49,13 @@ pub(super) struct Connections {
     dialer: Arc<dyn ExecutorDialer>,
     most: usize,
     cache: Mutex<Cache>,
+    /// Set in a gateway that holds tunnels.
+    pub(super) tunnels: OnceLock<Arc<Registry>>,
 }
 
 impl Connections {
     pub(super) fn new(dialer: Arc<dyn ExecutorDialer>, most: usize) -> Self {
-        Self { dialer, most: most.max(1), cache: Mutex::default() }
+        Self { dialer, most: most.max(1), cache: Mutex::default(), tunnels: OnceLock::new() }
     }
 
     /// Calls `owner`, and nobody else who may have its address by now. That is dialled if it was not yet.
@@ -64,6 +68,33 @@ impl Connections {
         let there = self.executor(&owner.address)?;
         let meant = there.only(owner.executor);
         request.send(&*meant.unwrap_or(there), within).await
+    }
+
+    /// Calls a tunnelled `owner`. A tunnel of this process comes first, whatever the table says; else its gateway relays.
+    pub(super) async fn send_through_tunnel(
+        &self,
+        owner: &Owner,
+        request: Request,
+        within: Duration,
+    ) -> Result<InvocationAnswer, CallError> {
+        let tunnels = self.tunnels.get();
+        if let Some(tunnels) = tunnels {
+            if let Some(link) = tunnels.get(owner.executor) {
+                return request.send(&AgentClient::new(link.grpc()?.channel()).of(owner.executor), within).await;
+            }
+            if tunnels.address == owner.address {
+                return Err(tunnels.not_here());
+            }
+        }
+        let gateway = self.executor(&owner.address)?;
+        let relayed = gateway.relayed(owner.executor, tunnels.map(|tunnels| &tunnels.credential));
+        match request.send(&*relayed.unwrap_or(gateway), within).await {
+            // Its table may not show this gateway's membership yet.
+            Err(CallError::Refused(Refusal::BadCredential(_))) if tunnels.is_some() => Err(CallError::Unreachable(
+                format!("gateway {} does not accept this gateway's credentials", owner.address),
+            )),
+            answer => answer,
+        }
     }
 
     /// Notes whether `owner` gave an attempt any answer.

@@ -2,7 +2,7 @@
 
 use super::policy::Outcome;
 use leasehold_model::message::Owner;
-use leasehold_model::refusal::Class;
+use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN};
 use leasehold_model::{Address, AgentId, CallError, Refusal, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -27,6 +27,9 @@ pub struct Tried {
     /// How often it answered what, by reason (`SHARDING_NOT_READY`, `TIMED_OUT`, `UNREACHABLE`, …).
     pub answers: BTreeMap<&'static str, u32>,
 }
+
+/// The reason in [`Attempts::last_heard`] of a call that ended early because its outcome behind a tunnel is unknown.
+pub(super) const TUNNEL_FAILED: &str = "TUNNEL_FAILED";
 
 /// Every attempt of one call, in the order in which the owners were first asked.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -126,7 +129,7 @@ pub enum RouterError {
         /// What was tried before, this refusal included.
         attempts: Attempts,
     },
-    /// The caller's deadline passed.
+    /// The caller's deadline passed, or a tunnel broke during the call. [`RouterError::reason`] tells which.
     #[error("no answer from {agent} within {}{}{}: {attempts}", humantime::format_duration(*within), attempts.doubt(), attempts.quoted())]
     DeadlineExceeded {
         /// Who was called.
@@ -155,6 +158,12 @@ impl RouterError {
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::Refused { refusal, .. } => refusal.reason(),
+            // `==` is not available in a `const fn`.
+            Self::DeadlineExceeded { attempts: Attempts { last_heard: Some((reason, _)), .. }, .. }
+                if reason.eq_ignore_ascii_case(TUNNEL_FAILED) =>
+            {
+                OUTCOME_UNKNOWN
+            }
             Self::DeadlineExceeded { .. } => "DEADLINE_EXCEEDED",
         }
     }

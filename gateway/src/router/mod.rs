@@ -8,6 +8,7 @@
 //!
 //! The table is advisory, the executor decides admission; so a stale table costs time and never correctness. Every call carries
 //! an idempotency key (the caller's, or one made here), which is what makes it safe to repeat a call that may have run.
+//! A call through a tunnel is different: it gets all the time that is left, and is not sent again if the tunnel breaks.
 
 mod call;
 mod connections;
@@ -28,10 +29,12 @@ pub use metrics::RouterMetrics;
 pub use request::{Request, deleted};
 pub use table::Located;
 
+use crate::tunnels::registry::Registry;
 use async_trait::async_trait;
 use call::Call;
 use connections::Connections;
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::membership::Routing;
 use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
 use leasehold_model::refusal::Class;
 use leasehold_model::{AgentId, CallError, ClusterName, Refusal};
@@ -162,6 +165,21 @@ impl Router {
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
         self.0.tables.subscribe()
+    }
+
+    /// The table in use with its gateways and tunnel records, and how long ago a manager last sent it.
+    #[must_use]
+    pub fn routing(&self) -> Option<(Routing, Duration)> {
+        self.0.tables.routing().map(|(routing, received)| (routing, received.elapsed()))
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterName> {
+        self.0.tables.cluster()
+    }
+
+    /// Makes this the router of the gateway that holds `tunnels`.
+    pub(crate) fn use_tunnels(&self, tunnels: Arc<Registry>) {
+        assert!(self.0.connections.tunnels.set(tunnels).is_ok(), "a router belongs to one gateway");
     }
 
     /// Why no call can be routed yet; `None` once one can.

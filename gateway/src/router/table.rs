@@ -8,14 +8,14 @@ use super::RouterSettings;
 use super::metrics::RouterMetrics;
 use super::policy::back_off;
 use futures::StreamExt;
-use futures::stream::BoxStream;
+use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, RoutingTable};
 use leasehold_model::routing::{Heard, judge, shard_of};
-use leasehold_model::{AgentId, CallError, ClusterName, ExecutorId, Refusal, ShardCount, ShardEpoch, ShardId};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::{Address, AgentId, CallError, ClusterName, ExecutorId, Refusal, ShardCount, ShardEpoch, ShardId};
+use leasehold_rpc::api::{ManagerApi, Routings};
 use leasehold_rpc::managers::Managers;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -58,6 +58,8 @@ pub(super) type Hold = (ExecutorId, ShardEpoch);
 /// The table in use; the tasks behind it end with it.
 pub(super) struct Tables {
     table: watch::Sender<Option<Arc<RoutingTable>>>,
+    /// The same table with its members, and when a manager last sent it. It changes before `table` does.
+    routing: RwLock<Option<(Routing, Instant)>>,
     /// Set while the managers refuse this router's credentials for good.
     pub(super) rejected: watch::Sender<Option<Refusal>>,
     wanted: Notify,
@@ -76,6 +78,28 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
         self.table.subscribe()
+    }
+
+    pub(super) fn routing(&self) -> Option<(Routing, Instant)> {
+        self.routing.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether `executor` is reached through a tunnel.
+    pub(super) fn is_tunnelled(&self, executor: ExecutorId) -> bool {
+        executor.is_follower()
+            && self.routing().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
+    }
+
+    /// While no manager answers, the table cannot show that a tunnel moved. This then names each gateway in turn.
+    pub(super) fn gateway_to_search(&self, turn: u32) -> Option<Address> {
+        let (routing, _) = self.routing().filter(|_| self.away.load(Ordering::Relaxed))?;
+        let gateways = &routing.members.gateways;
+        gateways.iter().nth((turn as usize).checked_rem(gateways.len())?).map(|(_, gateway)| gateway.address.clone())
+    }
+
+    /// The cluster that was configured, or else that of the table in use.
+    pub(super) fn cluster(&self) -> Option<ClusterName> {
+        self.cluster.clone().or_else(|| self.table.borrow().as_ref().map(|table| table.cluster.clone()))
     }
 
     pub(super) fn locate(&self, agent: &AgentId) -> Option<Located> {
@@ -114,7 +138,8 @@ impl Tables {
 
     /// Takes a table that was heard. An older one of another manager process is used once nothing else was heard for the time of
     /// doubt: so two managers that both answer cannot make the table flap, and a restored store is not held against anybody for long.
-    fn accept(&self, heard: Arc<RoutingTable>) -> Heard {
+    fn accept(&self, routing: Routing) -> Heard {
+        let heard = Arc::clone(&routing.table);
         if self.away.swap(false, Ordering::Relaxed) {
             info!(manager = %heard.manager, revision = heard.revision.0, "a manager answers again");
         }
@@ -131,6 +156,9 @@ impl Tables {
             }
             if judgement == Heard::News {
                 *known = Some(Arc::clone(&heard));
+            }
+            if !judgement.is_of_no_use() && known.as_ref().is_some_and(|known| known.revision == heard.revision) {
+                *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some((routing, Instant::now()));
             }
             judgement == Heard::News
         });
@@ -155,8 +183,7 @@ impl Tables {
             return;
         }
         *warned = Some(Instant::now());
-        let used = self.table.borrow().as_ref().map(|table| table.cluster.clone());
-        let ours = self.cluster.clone().or(used).map(|cluster| cluster.to_string());
+        let ours = self.cluster().map(|cluster| cluster.to_string());
         let (cluster, manager) = (&foreign.cluster, &foreign.manager);
         warn!(%cluster, %manager, ours, "a manager of another cluster answers at an address of ours; its routing table is not used. If ours was renamed, mend cluster.name or restart this process");
     }
@@ -181,6 +208,7 @@ pub(super) fn start(
 ) -> (Arc<Tables>, Tasks) {
     let tables = Arc::new(Tables {
         table: watch::Sender::new(None),
+        routing: RwLock::default(),
         rejected: watch::Sender::new(None),
         wanted: Notify::new(),
         metrics,
@@ -216,7 +244,7 @@ impl Refresher {
             if begun - rested >= self.settings.back_off_most {
                 vain = 0;
             }
-            match self.managers.routing_table().await {
+            match self.managers.routing().await {
                 Ok(table) => {
                     let heard = self.tables.accept(table);
                     vain = if heard == Heard::News { 0 } else { vain.saturating_add(1) };
@@ -244,8 +272,6 @@ impl Refresher {
     }
 }
 
-type Watched = BoxStream<'static, Result<Arc<RoutingTable>, CallError>>;
-
 struct Follower {
     tables: Arc<Tables>,
     managers: Arc<Managers>,
@@ -258,7 +284,7 @@ impl Follower {
         // Since when, and how often, the credentials were refused without a watch in between.
         let mut refused = None;
         loop {
-            match self.managers.watch_routing_table().await {
+            match self.managers.watch_routing().await {
                 Ok(stream) => {
                     refused = None;
                     self.tables.rejected.send_replace(None);
@@ -292,15 +318,15 @@ impl Follower {
 
     /// Follows one watch to its end; true if it brought anything of use. Also ends it when a refresh heard of another manager
     /// process, and when it brings what is older than the table in use: that manager's leadership is over, whether or not it knows.
-    async fn follow(&self, mut stream: Watched) -> bool {
+    async fn follow(&self, mut stream: Routings) -> bool {
         let mut used = self.tables.subscribe();
         let mut mine = None;
         loop {
             tokio::select! {
                 item = stream.next() => match item {
-                    Some(Ok(table)) => {
-                        let manager = table.manager;
-                        if self.tables.accept(table).is_of_no_use() {
+                    Some(Ok(routing)) => {
+                        let manager = routing.table.manager;
+                        if self.tables.accept(routing).is_of_no_use() {
                             self.managers.pass_over();
                             return false;
                         }

@@ -1,7 +1,8 @@
 //! The client's side: the TLS handshake, and the headers that say who calls.
 
-use super::Security;
+use super::peer::PeerCredential;
 use super::rules::{Role, Rule};
+use super::{Security, TokenKind};
 use crate::channel::Io;
 use leasehold_model::Address;
 use rustls::pki_types::ServerName;
@@ -14,6 +15,10 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 pub(crate) const USER: &str = "leasehold-user-bin";
 /// Metadata of a change: why it is made.
 pub(crate) const REASON: &str = "leasehold-reason-bin";
+
+/// In a request's extensions: the call goes to a gateway's tunnel port, from another gateway if there is a credential.
+#[derive(Debug, Clone)]
+pub(crate) struct Relayed(pub(crate) Option<PeerCredential>);
 
 /// What a client presents.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +44,12 @@ impl Identity {
     pub(crate) fn present<B>(&self, request: &mut Request<B>) {
         let role = if self.via_gateway { Role::Gateway } else { Role::Executor };
         let Some(rule) = Rule::of(role, request.uri().path()) else { return };
-        for kind in rule.tokens() {
+        let relayed = request.extensions_mut().remove::<Relayed>();
+        if let Some(Relayed(Some(credential))) = &relayed {
+            credential.present(request.headers_mut());
+        }
+        // A gateway sends its caller token too: its credential does not count while it is reaped.
+        for kind in rule.tokens().iter().chain(relayed.map(|_| &TokenKind::Caller)) {
             if let Some(value) = self.security.presented(*kind) {
                 request.headers_mut().insert(kind.header(), value);
             }

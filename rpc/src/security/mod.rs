@@ -6,6 +6,7 @@
 pub(crate) mod client;
 mod denied;
 mod files;
+pub mod peer;
 mod report;
 pub mod rules;
 mod tls;

@@ -8,7 +8,7 @@ use crate::bounds::MEANT;
 use crate::status::{invalid, refused};
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{decode, encode, wire};
-use leasehold_model::{InvalidValue, Refusal};
+use leasehold_model::{ExecutorId, InvalidValue, Refusal};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
@@ -55,9 +55,7 @@ impl Handlers {
 
     /// Refuses what is for somebody else who had this address.
     fn is_meant(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let Some(value) = metadata.get(MEANT) else { return Ok(()) };
-        let text = value.to_str().unwrap_or_default();
-        let executor = text.parse().map_err(|_| invalid(InvalidValue::new(MEANT, text, "an executor's id")))?;
+        let Some(executor) = meant(metadata).map_err(invalid)? else { return Ok(()) };
         if self.api.is(executor) {
             return Ok(());
         }
@@ -84,8 +82,14 @@ impl AgentService for Handlers {
     }
 }
 
+/// The executor life that a call names, if any.
+pub(super) fn meant(metadata: &MetadataMap) -> Result<Option<ExecutorId>, InvalidValue> {
+    let text = metadata.get(MEANT).map(|value| value.to_str().unwrap_or_default());
+    text.map(|text| text.parse().map_err(|_| InvalidValue::new(MEANT, text, "an executor's id"))).transpose()
+}
+
 /// How long the caller waits: `grpc-timeout`, 1 to 8 digits and a unit.
-fn caller_waits(metadata: &MetadataMap) -> Result<Option<Duration>, InvalidValue> {
+pub(super) fn caller_waits(metadata: &MetadataMap) -> Result<Option<Duration>, InvalidValue> {
     let Some(value) = metadata.get("grpc-timeout") else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let parsed = || {

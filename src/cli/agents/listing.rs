@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use leasehold_model::agents::{ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery};
 use leasehold_model::message::RoutingTable;
-use leasehold_model::{Address, CallError, ShardId};
+use leasehold_model::{Address, CallError, ExecutorId, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) struct List {
 pub(super) async fn list<Ask>(
     routes: &RoutingTable,
     wanted: &ShardsQuery,
-    dial: impl Fn(&Address) -> Ask,
+    dial: impl Fn(&Address, ExecutorId) -> Ask,
 ) -> Result<List, (String, CallError)>
 where
     Ask: AsyncFn(ShardsQuery) -> Result<ShardsPage, CallError>,
@@ -43,11 +43,11 @@ where
     for &shard in &wanted.shards {
         let nobody = || (format!("shard {shard}"), CallError::Unreachable("no executor owns a shard".into()));
         let asked = owner(shard).or(anybody).ok_or_else(nobody)?;
-        shares.entry((&asked.name, &asked.address)).or_default().push(shard);
+        shares.entry((&asked.name, &asked.address, asked.executor)).or_default().push(shard);
     }
-    let shares = shares.into_iter().map(async |((name, address), shards)| {
+    let shares = shares.into_iter().map(async |((name, address, executor), shards)| {
         let after = wanted.after.clone().filter(|_| shards.first() == wanted.shards.first());
-        let share = pages(ShardsQuery { shards, after, limit: wanted.limit }, dial(address)).await;
+        let share = pages(ShardsQuery { shards, after, limit: wanted.limit }, dial(address, executor)).await;
         share.map_err(|error| (format!("executor {name} at {address}"), error))
     });
     let (shares, unfinished): (Vec<_>, Vec<_>) = try_join_all(shares).await?.into_iter().unzip();
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use leasehold_model::agents::AgentStanding;
     use leasehold_model::message::{Owner, Route};
-    use leasehold_model::{AgentId, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch};
+    use leasehold_model::{AgentId, ClusterName, ExecutorName, ManagerId, Revision, ShardEpoch};
     use std::cell::Cell;
 
     /// Six shards: two executors own two each, and two are between owners.
@@ -121,7 +121,7 @@ mod tests {
             Ok(ShardsPage { agents, finished: finished.try_into().unwrap() })
         };
         let wanted = ShardsQuery { shards: (0..6).map(ShardId).collect(), after: None, limit };
-        (list(&routes(), &wanted, |_| &ask).await.unwrap(), calls.get())
+        (list(&routes(), &wanted, |_, _| &ask).await.unwrap(), calls.get())
     }
 
     #[tokio::test]

@@ -92,6 +92,9 @@ impl Client {
         use tonic::Code::{PermissionDenied, Unauthenticated};
         let Ok(response) = self.send(address, route, message).await else { return DISCONNECTED.to_owned() };
         if response.status() == 401 {
+            if let Some(reason) = response.headers().get("leasehold-reason") {
+                return reason.to_str().unwrap().to_owned();
+            }
             assert_eq!(response.headers()["www-authenticate"], "Bearer");
             let problem: Value = serde_json::from_slice(&to_bytes(response.into_body(), 4096).await.unwrap()).unwrap();
             return problem["reason"].as_str().unwrap().to_owned();

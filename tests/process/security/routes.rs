@@ -6,6 +6,7 @@ use crate::processes::{Place, Process, wait_for};
 use crate::replicas::{LONG, REDIRECT, Replicas};
 use crate::wire::{bytes_field, number_field};
 use leasehold::certificates::{Authority, valid_for};
+use leasehold_rpc::tunnel::{MANAGER_PATH, TUNNEL_PATH};
 use prost::Message;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,14 +82,19 @@ fn callers(place: &Place, rule: &str) -> Vec<(&'static str, Client, &'static str
     ]
 }
 
-#[tokio::test]
-async fn every_route_has_a_documented_rule_and_admits_only_whom_it_names() {
-    let replicas = Replicas::new();
-    let place = &replicas.place;
+/// The usual credentials, an expired certificate and one of another authority.
+fn make_credentials(place: &Place) {
     credentials::make(place);
     let until_yesterday = UNIX_EPOCH..SystemTime::now() - Duration::from_hours(24);
     Authority::open(&place.path().join("certs")).unwrap().issue("expired", &[], until_yesterday).unwrap();
     Authority::create(&place.path().join("other"), valid_for(1)).unwrap().issue("node", &[], valid_for(1)).unwrap();
+}
+
+#[tokio::test]
+async fn every_route_has_a_documented_rule_and_admits_only_whom_it_names() {
+    let replicas = Replicas::new();
+    let place = &replicas.place;
+    make_credentials(place);
     let tokens = ["join", "admin", "caller"].map(|file| (file, read(place, file)));
     tokens.iter().for_each(|(file, token)| write(place, file, &[token, EXPIRED_TOKEN]));
 
@@ -165,5 +171,33 @@ async fn a_member_cannot_act_for_its_neighbour_on_any_lease_route() {
             assert_eq!(neighbour.verdict(&process.address(), route, &message).await, "BAD_LEASE_KEY", "{route}");
             assert_eq!(log_lines(process, "route", route)[0]["reason"], "BAD_LEASE_KEY");
         }
+    }
+}
+
+#[tokio::test]
+async fn the_tunnel_port_serves_only_its_documented_routes_and_admits_only_whom_they_name() {
+    let (place, port) = (Place::new(), crate::processes::free_address());
+    make_credentials(&place);
+    let mut manager = place.manager_with(&MEMBER);
+    let mut executor = place.executor(&manager.address(), "executor-1", &member_with(&[LOG_ROUTES]));
+    let address = format!("--set=tunnels.address={port}");
+    let gateway = credentials::gateway(&place, &manager.address(), &member_with(&[CALLER, &address]));
+    gateway.wait_for_log("the gateway is a member");
+
+    let mut rules = documented("tunnel port");
+    rules.retain(|route, _| !documented("all").contains_key(route));
+    assert!(rules.contains_key(TUNNEL_PATH) && rules.contains_key(MANAGER_PATH));
+    for (route, rule) in &rules {
+        for (with, client, expected) in callers(&place, rule) {
+            assert_eq!(client.verdict(&port, route, &[]).await, expected, "{route} with {with}");
+        }
+    }
+    // The port has no reflection, so it is tried with everything that the other end of a tunnel serves.
+    let client =
+        Client::tls(place.path(), Some("certs/node")).with_tokens(&read(&place, "join"), &read(&place, "caller"));
+    for route in served(&client, "executor", &mut executor).await.into_keys() {
+        let answer = client.send(&port, &route, &[]).await.unwrap();
+        let unknown = answer.status() == 404 || answer.headers().get("grpc-status").is_some_and(|code| code == "12");
+        assert_eq!(unknown, !rules.contains_key(&*route), "{route}: {answer:?}");
     }
 }

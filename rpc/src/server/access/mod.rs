@@ -71,6 +71,11 @@ impl Access {
         Rule::of(self.0.role, route).or_else(|| (!self.0.security.settings().is_set()).then_some(Rule::Client))
     }
 
+    /// Whether the token that `rule` names is configured.
+    pub(super) fn demands_token(&self, rule: Rule) -> bool {
+        demanded_token(&self.0.security, rule).is_some()
+    }
+
     /// Decides on one call, and logs a refusal.
     ///
     /// # Errors

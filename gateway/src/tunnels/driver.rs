@@ -1,0 +1,116 @@
+//! Runs [`Membership`]: feeds it events, makes its calls and publishes its status.
+
+use super::member::{Effect, Event, Membership, Status, is_outdated};
+use super::{Shared, Stage};
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use leasehold_model::membership::{Beat, Join, Member, Notice};
+use leasehold_model::{CallError, Refusal, Revision, Tick};
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::managers::Managers;
+use std::mem::discriminant;
+use std::pin::pin;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tracing::{info, warn};
+
+pub(super) struct Driver {
+    pub(super) shared: Arc<Shared>,
+    pub(super) managers: Managers,
+    pub(super) join: Join,
+}
+
+impl Driver {
+    /// Keeps the membership until [`Stage::Deregistering`], then ends it.
+    pub(super) async fn run(self, mut notices: mpsc::Receiver<Notice>) {
+        let (mut membership, origin) = (Membership::new(), Instant::now());
+        let mut tables = self.shared.router.subscribe();
+        tables.mark_changed();
+        let mut leaving = pin!(self.shared.reached(Stage::Leaving).fuse());
+        let mut call = Fuse::<BoxFuture<'_, Event>>::terminated();
+        loop {
+            let due = membership.due().map(|due| origin + due.since(Tick::ZERO));
+            let event = tokio::select! {
+                biased;
+                event = &mut call => event,
+                // A join under way may begin a membership, which must be ended too.
+                () = self.shared.reached(Stage::Deregistering), if membership.current.is_some() || call.is_terminated() => break,
+                () = &mut leaving => Event::Leaving,
+                () = sleep_until(due.unwrap_or(origin)), if due.is_some() => Event::Due,
+                // Before the notices: a notice must meet the table that admitted its tunnel.
+                Ok(()) = tables.changed() => self.table_changed(),
+                Some(notice) = notices.recv() => Event::Tunnel(notice),
+            };
+            if let Some(effect) = membership.step(Tick::ZERO.plus(origin.elapsed()), event) {
+                call = self.perform(effect).boxed().fuse();
+            }
+            self.publish(&membership.status);
+        }
+        let Some(current) = membership.current else { return };
+        match self.managers.leave_gateway(self.member(current)).await {
+            Ok(()) => info!("the gateway left the cluster"),
+            Err(error) => warn!(%error, "the gateway could not deregister; the manager will reap it"),
+        }
+    }
+
+    fn table_changed(&self) -> Event {
+        let members = self.shared.members();
+        self.shared.registry.retain(|executor, number| !is_outdated(&members, executor, number));
+        Event::Table(members)
+    }
+
+    fn member(&self, membership: Revision) -> Member {
+        Member { gateway: self.join.gateway, membership, key: self.join.key.clone() }
+    }
+
+    async fn perform(&self, effect: Effect) -> Event {
+        match effect {
+            Effect::Join => {
+                let join = Join { cluster: self.shared.router.cluster(), ..self.join.clone() };
+                Event::JoinEnded(self.managers.join_gateway(join).await.inspect_err(|error| self.failed(error)))
+            }
+            Effect::Beat { membership, leaving, notices } => {
+                let beat = Beat { member: self.member(membership), leaving, notices };
+                Event::BeatEnded(self.managers.beat_gateway(beat).await.inspect_err(|error| self.failed(error)))
+            }
+        }
+    }
+
+    fn failed(&self, error: &CallError) {
+        // That manager may be of another cluster, or an older standby.
+        if let CallError::Refused(
+            Refusal::Mismatch { .. } | Refusal::BadCredential(_) | Refusal::UnknownMethod { .. },
+        ) = error
+        {
+            self.managers.pass_over();
+        }
+    }
+
+    fn publish(&self, status: &Status) {
+        if *self.shared.status.borrow() == *status {
+            return;
+        }
+        let before = self.shared.status.send_replace(status.clone());
+        if discriminant(&before) == discriminant(status) && before != Status::Joining(None) {
+            return;
+        }
+        self.shared.metrics.member.set((*status == Status::Member).into());
+        let Join { gateway, address, .. } = &self.join;
+        match status {
+            Status::Joining(None) => {}
+            Status::Joining(Some(error)) => {
+                warn!(%error, "the gateway cannot join the cluster yet, and accepts no tunnels")
+            }
+            Status::Member => info!(%gateway, %address, "the gateway is a member and accepts tunnels"),
+            Status::Unconfirmed(error) => info!(%error, "a heartbeat failed; open tunnels stay in use"),
+            Status::Reaped => {
+                self.shared.metrics.reaped.inc();
+                warn!(%gateway, "the manager reaped this gateway; it joins again and claims the tunnels that it still has");
+            }
+            Status::Unsupported => {
+                warn!("the manager is too old for tunnels; this gateway only routes until it is upgraded")
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The port behind `tunnels.address`. Executors upgrade HTTP/1.1 connections there, and routers send gRPC calls.
+
+use super::{Shared, Stage, session};
+use crate::problem::Problem;
+use axum::http::{HeaderMap, Request, Response, StatusCode, header};
+use axum::response::IntoResponse;
+use futures::{Stream, StreamExt};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use leasehold_model::CallError;
+use leasehold_rpc::security::peer::is_from_peer;
+use leasehold_rpc::security::rules::Rule;
+use leasehold_rpc::server::{Accepted, Peer, RelayedCall};
+use leasehold_rpc::status::status;
+use leasehold_rpc::tunnel::{Body, CONNECTION_WINDOW, MANAGER_PATH, Rejection, STREAM_WINDOW, TUNNEL_PATH};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::sleep;
+use tracing::debug;
+
+/// How long a client may take to send a request or to answer a ping.
+const SILENCE: Duration = Duration::from_secs(10);
+/// Calls under way on one router's connection.
+const STREAMS: u32 = 4096;
+
+/// Accepts connections until [`Stage::Draining`]. Beyond the limit they wait in the backlog.
+pub(super) async fn accept<T>(shared: Arc<Shared>, incoming: impl Stream<Item = (T, Option<SocketAddr>)>)
+where
+    T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let mut incoming = pin!(incoming.take_until(shared.reached(Stage::Draining)));
+    while let Ok(slot) = Arc::clone(&shared.connections).acquire_owned().await
+        && let Some((io, from)) = incoming.next().await
+    {
+        shared.spawn(serve(Arc::clone(&shared), shared.access.accept(io, from), slot));
+    }
+}
+
+/// Serves a connection until it ends or is upgraded. Its errors are the client's to report.
+async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE).auto_date_header(false);
+    server
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(SILENCE)
+        .keep_alive_timeout(SILENCE)
+        .max_concurrent_streams(STREAMS)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .auto_date_header(false);
+    let (peer, had_request) = (io.peer(), AtomicBool::new(false));
+    let service = service_fn(|request: Request<Incoming>| {
+        had_request.store(true, Ordering::Relaxed);
+        answer(Arc::clone(&shared), peer.clone(), request.map(Body::new))
+    });
+    let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(io), service));
+    let silent = async {
+        sleep(SILENCE).await;
+        had_request.load(Ordering::Relaxed)
+    };
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        false = silent => return,
+        () = shared.reached(Stage::Draining) => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    drop(connection.await);
+}
+
+async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    let check = |route, headers: &HeaderMap| {
+        shared.access.check(route, Rule::Member, &peer, headers).map_err(Rejection::Denied)
+    };
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    let answer = match request.uri().path() {
+        TUNNEL_PATH => {
+            let opened = match check(TUNNEL_PATH, request.headers()) {
+                Ok(()) => Box::pin(session::open(&shared, request)).await,
+                Err(denied) => Err(denied),
+            };
+            shared.metrics.requested(opened.as_ref().map_or_else(Rejection::reason, |_| "accepted"));
+            opened
+        }
+        MANAGER_PATH => match check(MANAGER_PATH, request.headers()) {
+            Ok(()) => Box::pin(carry(&shared, request)).await,
+            Err(denied) => Err(denied),
+        },
+        _ if is_grpc => Ok(relay(&shared, &peer, request).await),
+        _ => {
+            let detail = "this port is for tunnels; callers use the gateway's listen.http";
+            Ok(Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail).into_response().map(Body::new))
+        }
+    };
+    Ok(answer.unwrap_or_else(|rejection| {
+        debug!(%peer, %rejection, "an executor's request was rejected");
+        rejection.into_response()
+    }))
+}
+
+/// Carries an executor's own connection to a manager.
+async fn carry(shared: &Shared, request: Request<Body>) -> Result<Response<Body>, Rejection> {
+    shared.check_serving()?;
+    let request = request.map(drop);
+    let carried = shared.carrier.connect(request.headers()).await?;
+    let response = carried.response();
+    shared.spawn(async move {
+        match hyper::upgrade::on(request).await {
+            Ok(io) => carried.run(TokioIo::new(io)).await,
+            Err(error) => debug!(%error, "an executor left before its connection to a manager began"),
+        }
+    });
+    Ok(response)
+}
+
+/// G10: a call that arrives here goes down a local tunnel or nowhere, so no call is relayed twice.
+async fn relay(shared: &Shared, peer: &Peer, request: Request<Body>) -> Response<Body> {
+    let from_gateway = is_from_peer(request.headers(), &shared.members());
+    let call = match RelayedCall::admit(request, &shared.access, peer, from_gateway) {
+        Ok(call) => call,
+        Err(status) => {
+            shared.metrics.relayed("refused");
+            return status.into_http();
+        }
+    };
+    let pass = async {
+        let link = shared.registry.get(call.executor).ok_or_else(|| shared.registry.not_here())?;
+        call.pass(link.grpc()?).await
+    };
+    let passed = pass.await;
+    shared.metrics.relayed(match passed {
+        Ok(_) => "answered",
+        Err(CallError::Refused(_)) => "refused",
+        Err(CallError::Unreachable(_)) => "not_here",
+        Err(CallError::Unknown(_)) => "unknown",
+    });
+    passed.unwrap_or_else(|error| status(&error).into_http())
+}

@@ -1,0 +1,276 @@
+//! A gateway that holds tunnels for executors that nobody can dial. `docs/tunnels.md` describes it for operators.
+//!
+//! ```text
+//! executor ─▶ listener ─▶ session ─▶ registry ◀── this gateway's router, and other routers through the listener
+//!                            └─ claim, clean-up ─▶ driver (member) ─▶ manager
+//! ```
+//!
+//! The network and the random identity are arguments, and the only clock is tokio's, so a simulation can run all of it.
+
+mod driver;
+mod listener;
+mod member;
+mod metrics;
+pub(crate) mod registry;
+mod session;
+#[cfg(test)]
+mod tests;
+
+use crate::router::Router;
+use driver::Driver;
+use futures::Stream;
+use leasehold_model::membership::{GatewayId, Join, MAX_NOTICES, Members, Notice, Secret};
+use leasehold_model::message::LeaseKey;
+use leasehold_model::{Address, CallError};
+use leasehold_rpc::managers::Managers;
+use leasehold_rpc::security::peer::PeerCredential;
+use leasehold_rpc::server::Access;
+use leasehold_rpc::tunnel::{Carrier, Rejection, Timing};
+use member::Status;
+use metrics::Metrics;
+use registry::Registry;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::warn;
+
+/// The bounds of a gateway's tunnels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Settings {
+    /// Tunnels at once: 10,000 by default.
+    pub tunnels: u32,
+    /// Connections at once that were not upgraded: 4,096 by default.
+    pub connections: u32,
+    /// How long the first join may take: 30 s by default.
+    pub join_deadline: Duration,
+    /// How long a stop waits for executors, routers and the manager together: 5 s by default.
+    pub stop_deadline: Duration,
+    /// How long a stop also waits for running calls: 15 s by default.
+    pub grace: Duration,
+    /// The pings of each tunnel.
+    pub timing: Timing,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            tunnels: 10_000,
+            connections: 4096,
+            join_deadline: Duration::from_secs(30),
+            stop_deadline: Duration::from_secs(5),
+            grace: Duration::from_secs(15),
+            timing: Timing::default(),
+        }
+    }
+}
+
+/// Who one gateway process is.
+#[derive(Debug, Clone)]
+pub struct Identity {
+    /// Where routers dial its listener.
+    pub address: Address,
+    /// Its id.
+    pub gateway: GatewayId,
+    /// What it shows to managers.
+    pub key: Secret,
+    /// What it shows to other gateways.
+    pub credential: PeerCredential,
+}
+
+impl Identity {
+    /// A new process at `address`.
+    #[must_use]
+    pub fn random(address: Address) -> Self {
+        let (key, credential) = (LeaseKey(rand::random()), PeerCredential::new(&LeaseKey(rand::random())));
+        Self { address, gateway: GatewayId(uuid::Uuid::new_v4()), key, credential }
+    }
+}
+
+/// What [`Tunnels`] is made of.
+pub struct Parts {
+    /// Who it is.
+    pub identity: Identity,
+    /// Its bounds.
+    pub settings: Settings,
+    /// The gateway's router. It supplies the table, and calls through these tunnels from now on.
+    pub router: Router,
+    /// For joining and beating, with a deadline well below the membership's liveness.
+    pub managers: Managers,
+    /// Carries executors' connections to the managers.
+    pub carrier: Carrier,
+    /// The gateway's TLS and tokens.
+    pub access: Access,
+}
+
+/// The steps of a gateway's life, in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Serving,
+    /// No tunnel is accepted, and the executors are asked to move.
+    Leaving,
+    /// No call is accepted. Each tunnel closes after its last call.
+    Draining,
+    Deregistering,
+    /// Every task ends.
+    Stopped,
+}
+
+struct Shared {
+    gateway: GatewayId,
+    settings: Settings,
+    router: Router,
+    registry: Arc<Registry>,
+    carrier: Carrier,
+    access: Access,
+    /// One permit for each session.
+    slots: Arc<Semaphore>,
+    connections: Arc<Semaphore>,
+    notices: mpsc::Sender<Notice>,
+    status: watch::Sender<Status>,
+    stage: watch::Sender<Stage>,
+    metrics: Metrics,
+}
+
+impl Shared {
+    fn members(&self) -> Arc<Members> {
+        self.router.routing().map(|(routing, _)| routing.members).unwrap_or_default()
+    }
+
+    /// Whether another gateway could take this one's tunnels.
+    fn has_peer(&self) -> bool {
+        self.members().gateways.iter().any(|(id, gateway)| *id != self.gateway && !gateway.leaving)
+    }
+
+    fn check_serving(&self) -> Result<(), Rejection> {
+        if *self.stage.borrow() == Stage::Serving { Ok(()) } else { Err(Rejection::Leaving) }
+    }
+
+    fn reached(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
+        let mut stages = self.stage.subscribe();
+        // An error means that the gateway is gone, which is past every stage.
+        async move { drop(stages.wait_for(|current| *current >= stage).await) }
+    }
+
+    /// Runs `task` until the gateway has stopped.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let (task, stopped) = (Box::pin(task), self.reached(Stage::Stopped));
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = stopped => {}
+                () = task => {}
+            }
+        })
+    }
+}
+
+/// A gateway's membership, its listener and its tunnels. Dropping it cuts them all at once.
+pub struct Tunnels {
+    shared: Arc<Shared>,
+    started: Instant,
+    /// Taken by the first stop.
+    driver: Option<JoinHandle<()>>,
+}
+
+impl Tunnels {
+    /// Joins the cluster in the background and serves `incoming`: connections, each with its remote address if known.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime, or if the router has tunnels already.
+    #[must_use]
+    pub fn start<T>(parts: Parts, incoming: impl Stream<Item = (T, Option<SocketAddr>)> + Send + 'static) -> Self
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let Parts { identity, settings, router, managers, carrier, access } = parts;
+        let Identity { address, gateway, key, credential } = identity;
+        let join = Join { cluster: None, gateway, address: address.clone(), key, peer_hash: credential.hash() };
+        let registry = Arc::new(Registry::new(address, credential));
+        router.use_tunnels(Arc::clone(&registry));
+        let (notices, noticed) = mpsc::channel(MAX_NOTICES);
+        let shared = Arc::new(Shared {
+            gateway,
+            settings,
+            router,
+            registry,
+            carrier,
+            access,
+            slots: Arc::new(Semaphore::new(settings.tunnels as usize)),
+            connections: Arc::new(Semaphore::new(settings.connections as usize)),
+            notices,
+            status: watch::Sender::new(Status::Joining(None)),
+            stage: watch::Sender::new(Stage::Serving),
+            metrics: Metrics::default(),
+        });
+        let driver = shared.spawn(Driver { shared: Arc::clone(&shared), managers, join }.run(noticed));
+        shared.spawn(listener::accept(Arc::clone(&shared), incoming));
+        Self { shared, started: Instant::now(), driver: Some(driver) }
+    }
+
+    /// G1: waits for the first join. Also succeeds under a manager that knows no tunnels; the gateway then only routes.
+    ///
+    /// # Errors
+    /// The last attempt's error, once [`Settings::join_deadline`] has passed.
+    pub async fn joined(&self) -> Result<(), CallError> {
+        let mut status = self.shared.status.subscribe();
+        let joined = status.wait_for(|status| !matches!(status, Status::Joining(_)));
+        // The status says how it ended.
+        drop(timeout_at(self.started + self.shared.settings.join_deadline, joined).await);
+        let Status::Joining(error) = status.borrow().clone() else { return Ok(()) };
+        Err(error.unwrap_or_else(|| CallError::Unreachable("no manager has answered".to_owned())))
+    }
+
+    /// A probe that says why the gateway is not ready, if it is not.
+    pub fn readiness(&self) -> impl Fn() -> Option<&'static str> + Send + Sync + use<> {
+        let status = self.shared.status.subscribe();
+        move || matches!(*status.borrow(), Status::Joining(_)).then_some("the gateway has not joined the cluster yet")
+    }
+
+    /// Adds the metrics named `tunnels_…`.
+    pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
+        self.shared.metrics.register(registry, Arc::clone(&self.shared.registry));
+    }
+
+    /// G4: moves the executors to other gateways, lets running calls end, and deregisters. A second stop does nothing.
+    ///
+    /// `callers` closes the gateway's other ports and must bound itself. The tunnels serve until it resolves.
+    pub async fn stop(&mut self, callers: impl Future<Output = ()>) {
+        let Some(driver) = self.driver.take() else { return callers.await };
+        let (shared, Settings { tunnels, connections, stop_deadline, grace, .. }) =
+            (&self.shared, self.shared.settings);
+        let last_step = stop_deadline / 5;
+        let moved_by = Instant::now() + (stop_deadline - last_step);
+
+        shared.stage.send_replace(Stage::Leaving);
+        // A tunnel leaves the registry when the table shows its successor.
+        let moved = async {
+            if shared.has_peer() && timeout_at(moved_by, shared.registry.emptied()).await.is_err() {
+                warn!(executors = shared.registry.count(), "some executors found no other gateway in time");
+            }
+        };
+        tokio::join!(moved, callers);
+
+        shared.stage.send_replace(Stage::Draining);
+        if timeout_at(moved_by + grace, shared.slots.acquire_many(tunnels)).await.is_err() {
+            warn!(?grace, "calls outlasted tunnels.grace; their tunnels are cut");
+        }
+
+        shared.stage.send_replace(Stage::Deregistering);
+        // The last answers may still be on their way to other routers.
+        let flushed = timeout(last_step, shared.connections.acquire_many(connections));
+        if tokio::join!(timeout(last_step, driver), flushed).0.is_err() {
+            warn!("the gateway could not deregister in time; the manager will reap it");
+        }
+        shared.stage.send_replace(Stage::Stopped);
+    }
+}
+
+impl Drop for Tunnels {
+    fn drop(&mut self) {
+        self.shared.stage.send_replace(Stage::Stopped);
+    }
+}

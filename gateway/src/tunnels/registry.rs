@@ -1,0 +1,107 @@
+//! The tunnels that new calls may use: at most one for each executor life.
+
+use leasehold_model::membership::TunnelNumber;
+use leasehold_model::{Address, CallError, ExecutorId, Refusal};
+use leasehold_rpc::security::peer::PeerCredential;
+use leasehold_rpc::tunnel::{Serves, Tunnel};
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::sync::{Notify, oneshot};
+
+type Links = BTreeMap<ExecutorId, Arc<Link>>;
+
+/// A registered tunnel. It is not closed while somebody holds this, so hold it for one call only.
+pub(crate) struct Link {
+    pub(crate) tunnel: Tunnel,
+    number: TunnelNumber,
+    _in_use: oneshot::Sender<()>,
+}
+
+impl Link {
+    /// The tunnel, if its executor serves gRPC.
+    pub(crate) fn grpc(&self) -> Result<&Tunnel, Refusal> {
+        match self.tunnel.serves() {
+            Serves::Agents => Ok(&self.tunnel),
+            Serves::Http => {
+                Err(Refusal::UnknownMethod { what: "the owner is an HTTP service without agents".to_owned() })
+            }
+        }
+    }
+}
+
+/// What a gateway's router needs to reach tunnelled executors.
+pub(crate) struct Registry {
+    /// This gateway's address in the routing table.
+    pub(crate) address: Address,
+    /// What it shows to other gateways.
+    pub(crate) credential: PeerCredential,
+    links: RwLock<Links>,
+    shrunk: Notify,
+}
+
+impl Registry {
+    pub(super) fn new(address: Address, credential: PeerCredential) -> Self {
+        Self { address, credential, links: RwLock::default(), shrunk: Notify::new() }
+    }
+
+    /// The open tunnel of `executor`.
+    pub(crate) fn get(&self, executor: ExecutorId) -> Option<Arc<Link>> {
+        self.read().get(&executor).filter(|link| !link.tunnel.is_closed()).cloned()
+    }
+
+    /// The error for a call that finds no tunnel here. Nothing was passed on, so the call is safe to repeat.
+    pub(crate) fn not_here(&self) -> CallError {
+        CallError::Unreachable(format!("the executor has no tunnel at gateway {}", self.address))
+    }
+
+    /// Registers a tunnel unless a newer one is there. The result resolves once it is neither registered nor held by a call.
+    pub(super) fn insert(&self, executor: ExecutorId, number: TunnelNumber, tunnel: Tunnel) -> oneshot::Receiver<()> {
+        let (_in_use, unused) = oneshot::channel();
+        let mut links = self.write();
+        if links.get(&executor).is_none_or(|link| link.number < number) {
+            links.insert(executor, Arc::new(Link { tunnel, number, _in_use }));
+        }
+        unused
+    }
+
+    /// Removes this tunnel, and never its successor.
+    pub(super) fn remove(&self, executor: ExecutorId, number: TunnelNumber) {
+        let mut links = self.write();
+        if links.get(&executor).is_some_and(|link| link.number == number) {
+            links.remove(&executor);
+            self.shrunk.notify_waiters();
+        }
+    }
+
+    pub(super) fn retain(&self, keep: impl Fn(ExecutorId, TunnelNumber) -> bool) {
+        self.write().retain(|executor, link| keep(*executor, link.number));
+        self.shrunk.notify_waiters();
+    }
+
+    /// Resolves when no tunnel is registered.
+    pub(super) async fn emptied(&self) {
+        loop {
+            let shrunk = self.shrunk.notified();
+            if self.read().is_empty() {
+                return;
+            }
+            shrunk.await;
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.read().len()
+    }
+
+    pub(super) fn open_calls(&self) -> usize {
+        self.read().values().map(|link| link.tunnel.open_calls() as usize).sum()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Links> {
+        self.links.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Links> {
+        self.links.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}

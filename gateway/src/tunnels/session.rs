@@ -1,0 +1,139 @@
+//! One tunnel, from the executor's request to its clean-up.
+
+use super::member::Status;
+use super::{Shared, Stage};
+use axum::http::{Request, Response};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use leasehold_model::membership::{Notice, TunnelRecord};
+use leasehold_model::{ExecutorName, InvalidValue};
+use leasehold_rpc::security::peer;
+use leasehold_rpc::tunnel::{self, Body, Hello, Rejection, Tunnel};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tracing::{debug, info};
+
+/// How long a request waits for the routing table to show its executor's registration.
+const TABLE_LAG: Duration = Duration::from_secs(2);
+
+/// Decides on a member's request for a tunnel, and starts its session.
+pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Rejection> {
+    let hello = Hello::parse(request.headers())?;
+    if matches!(*shared.status.borrow(), Status::Joining(_) | Status::Unsupported) {
+        return Err(Rejection::NoManager);
+    }
+    let record = timeout(TABLE_LAG, record_of(shared, &hello)).await.ok().flatten().ok_or(Rejection::NotAccepted)?;
+    if hello.number <= record.number {
+        let accepted = format!("a number above {}", record.number);
+        return Err(Rejection::Invalid(InvalidValue::new("tunnel_number", hello.number, accepted)));
+    }
+    shared.check_serving()?;
+    // Without a manager nobody would learn of the tunnel, unless the table points here already.
+    if *shared.status.borrow() != Status::Member && record.address.as_ref() != Some(&shared.registry.address) {
+        return Err(Rejection::NoManager);
+    }
+    let _slot = Arc::clone(&shared.slots).try_acquire_owned().map_err(|_| Rejection::Full)?;
+    let session = Session { shared: Arc::clone(shared), hello, name: record.name, _slot };
+    shared.spawn(session.run(hyper::upgrade::on(request)));
+    Ok(tunnel::accepted())
+}
+
+/// G13: waits for a record with the secret of `hello`. A wrong secret waits just as an unknown executor does.
+async fn record_of(shared: &Shared, hello: &Hello) -> Option<TunnelRecord> {
+    let shown = peer::hash(&hello.secret.0);
+    let mut tables = shared.router.subscribe();
+    loop {
+        if let Some(record) = shared.members().tunnels.get(&hello.executor)
+            && peer::same(&record.secret_hash, &shown)
+        {
+            return Some(record.clone());
+        }
+        tables.changed().await.ok()?;
+    }
+}
+
+struct Session {
+    shared: Arc<Shared>,
+    hello: Hello,
+    name: ExecutorName,
+    _slot: OwnedSemaphorePermit,
+}
+
+/// Closes a tunnel whose session is cut off while calls still hold it.
+struct CloseOnDrop(Tunnel);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl Session {
+    async fn run(self, upgrade: OnUpgrade) {
+        let (Hello { executor, number, .. }, name) = (&self.hello, &self.name);
+        // Boxed, so that an idle tunnel does not keep the handshake's memory.
+        let guard = match Box::pin(self.start(upgrade)).await {
+            Ok(tunnel) => CloseOnDrop(tunnel),
+            Err(error) => return info!(%name, %executor, %number, %error, "a tunnel failed to open"),
+        };
+        let tunnel = &guard.0;
+        let unused = self.shared.registry.insert(*executor, *number, tunnel.clone());
+        info!(%name, %executor, %number, "tunnel opened");
+        self.notify(false).await;
+        let retired = async {
+            tokio::select! {
+                biased;
+                _ = unused => {}
+                () = self.leave(tunnel) => {}
+            }
+            tunnel.idle().await;
+        };
+        let why = tokio::select! {
+            biased;
+            why = tunnel.closed() => why,
+            () = retired => "it was replaced, or the gateway is stopping".to_owned(),
+        };
+        self.shared.registry.remove(*executor, *number);
+        info!(%name, %executor, %number, why, "tunnel ended");
+        self.notify(true).await;
+    }
+
+    async fn start(&self, upgrade: OnUpgrade) -> io::Result<Tunnel> {
+        let start = async {
+            Tunnel::start_with(
+                TokioIo::new(upgrade.await.map_err(io::Error::other)?),
+                self.hello.serves,
+                self.shared.settings.timing,
+            )
+            .await
+        };
+        timeout(self.shared.settings.timing.step_deadline, start).await?
+    }
+
+    /// Does this tunnel's part when the gateway stops. Never resolves.
+    async fn leave(&self, tunnel: &Tunnel) {
+        self.shared.reached(Stage::Leaving).await;
+        let ask = async {
+            if self.shared.has_peer()
+                && let Err(error) = Box::pin(tunnel.ask_to_move()).await
+            {
+                debug!(name = %self.name, %error, "an executor did not confirm its move");
+            }
+        };
+        let unregister = async {
+            self.shared.reached(Stage::Draining).await;
+            self.shared.registry.remove(self.hello.executor, self.hello.number);
+        };
+        tokio::join!(ask, unregister, std::future::pending::<()>());
+    }
+
+    async fn notify(&self, ended: bool) {
+        let Hello { executor, number, secret, .. } = &self.hello;
+        let notice = Notice { executor: *executor, number: *number, secret: secret.clone(), ended };
+        // This fails only after the gateway has deregistered, which clears all its records.
+        drop(self.shared.notices.send(notice).await);
+    }
+}

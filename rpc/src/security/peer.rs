@@ -1,0 +1,54 @@
+//! The credential that one gateway shows to another (G13).
+
+use leasehold_model::LeaseKeyHash;
+use leasehold_model::membership::{Members, Secret, SecretHash};
+use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
+
+const HEADER: &str = "leasehold-peer";
+
+/// The peer credential of one gateway process. `Debug` does not show it.
+#[derive(Debug, Clone)]
+pub struct PeerCredential(HeaderValue);
+
+impl PeerCredential {
+    /// A credential made of random bytes.
+    #[must_use]
+    pub fn new(secret: &Secret) -> Self {
+        let text = secret.0.map(|byte| format!("{byte:02x}")).concat();
+        let mut value = HeaderValue::try_from(text).expect("hexadecimal digits");
+        value.set_sensitive(true);
+        Self(value)
+    }
+
+    /// What is published with the gateway's membership.
+    #[must_use]
+    pub fn hash(&self) -> SecretHash {
+        hash(self.0.as_bytes())
+    }
+
+    /// Adds it to a request for another gateway.
+    pub fn present(&self, headers: &mut HeaderMap) {
+        headers.insert(HEADER, self.0.clone());
+    }
+}
+
+/// Whether a request shows the credential of one of the gateways in `members`.
+#[must_use]
+pub fn is_from_peer(headers: &HeaderMap, members: &Members) -> bool {
+    let Some(shown) = headers.get(HEADER).map(|value| hash(value.as_bytes())) else { return false };
+    members.gateways.iter().any(|(_, gateway)| same(&gateway.peer_hash, &shown))
+}
+
+/// SHA-256 of a secret.
+#[must_use]
+pub fn hash(secret: &[u8]) -> SecretHash {
+    LeaseKeyHash(digest(&SHA256, secret).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// Compares two hashes in constant time.
+#[must_use]
+pub fn same(ours: &SecretHash, theirs: &SecretHash) -> bool {
+    ours.0.ct_eq(&theirs.0).into()
+}
