@@ -8,5 +8,6 @@ pub mod lease_key;
 pub mod manager;
 #[doc(hidden)]
 pub mod planted;
+pub mod quotas;
 pub mod shard_log;
 pub mod throttle;

@@ -8,7 +8,7 @@ use super::super::message::Pulse;
 use super::super::metrics::ExecutorMetrics;
 use super::*;
 use leasehold_actors::clock::{Clock, VirtualClock};
-use leasehold_actors::holder::message::{Assign, Cleared, Inspect, Sweep};
+use leasehold_actors::holder::message::{Assign, Cleared, Inspect, RenewNow, Sweep};
 use leasehold_model::agents::AgentQuery;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::WorkId;
@@ -98,6 +98,12 @@ impl Handler<Cleared> for Holder {
     fn handle(&mut self, cleared: Cleared, _: &mut Self::Context) {
         self.cleared.lock().unwrap().push(cleared);
     }
+}
+
+impl Handler<RenewNow> for Holder {
+    type Result = ();
+
+    fn handle(&mut self, _: RenewNow, _: &mut Self::Context) {}
 }
 
 impl Handler<Assign> for Holder {
@@ -342,6 +348,7 @@ fn front(rig: &Rig, holder: Holder) -> ExecutorFront {
         delete: rig.host.clone().recipient(),
         queue: HostQueue::default(),
         list: rig.host.clone().recipient(),
+        renew: holder.clone().recipient(),
         assign: holder.clone().recipient(),
         inspect: holder.recipient(),
         draining: Draining::default(),

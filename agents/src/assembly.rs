@@ -16,6 +16,7 @@ use leasehold_actors::holder::host::ShardHost;
 use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder, Shutdown, spawn_on_own_thread};
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::CurrentLife;
+use leasehold_actors::quotas::Quotas;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_persistence::OplogStore;
@@ -66,6 +67,8 @@ pub struct Executor {
     pub holder: Addr<LeaseHolder>,
     /// Tells how the executor ended.
     pub exit: ExitWatch,
+    /// Its part of the cluster's quotas.
+    pub quotas: Quotas,
     /// What the gRPC services call.
     pub front: Arc<ExecutorFront>,
 }
@@ -112,6 +115,8 @@ impl ExecutorParts {
         let Self { types, store, archiver, pulse, limits, queue, .. } = self;
         let (name, fence) = (identity.name.clone(), keeper.fence());
         let metrics = ExecutorMetrics::register(registry);
+        let quotas = Quotas::new(Arc::clone(&clock));
+        quotas.register_metrics(registry);
         // Holder and host need each other's address. Messages wait in the host's mailbox until it runs.
         let context = Context::<AgentHost>::new();
         let host = context.address();
@@ -123,6 +128,7 @@ impl ExecutorParts {
             keeper,
             clock: Arc::clone(&clock),
             current: life.clone(),
+            quotas: quotas.clone(),
             host: wrap_host(Box::new(HostLink::new(&host, Arc::clone(&pulse)))),
             metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
         })?;
@@ -136,6 +142,7 @@ impl ExecutorParts {
             delete: host.clone().recipient(),
             queue,
             list: host.recipient(),
+            renew: holder.clone().recipient(),
             assign: holder.clone().recipient(),
             inspect: holder.clone().recipient(),
             draining: Draining::default(),
@@ -145,6 +152,6 @@ impl ExecutorParts {
             Surroundings { fence, clock, store, archiver, store_timeout: limits.store_timeout, metrics, pulse };
         let fenced = holder.clone().recipient();
         context.run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }));
-        Ok(Executor { holder, exit, front })
+        Ok(Executor { holder, exit, quotas, front })
     }
 }

@@ -7,7 +7,7 @@ use super::metrics::ExecutorMetrics;
 use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
 use leasehold_actors::clock::SharedClock;
-use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect};
+use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
@@ -67,6 +67,8 @@ pub struct ExecutorFront {
     pub list: Recipient<ListAgents>,
     /// The `LeaseHolder`, for pushes.
     pub assign: Recipient<Assign>,
+    /// The `LeaseHolder`, for hints to renew.
+    pub renew: Recipient<RenewNow>,
     /// The `LeaseHolder`, for questions.
     pub inspect: Recipient<Inspect>,
     /// Whether this executor is leaving.
@@ -176,6 +178,13 @@ impl ExecutorApi for ExecutorFront {
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
         let answer = self.assign.send(Assign(push)).timeout(HOLDER_WAIT).await;
         answer.unwrap_or_else(|error| Err(lost("LeaseHolder", &error, HOLDER_WAIT)))
+    }
+
+    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+        // Only a push that has proved itself gets an answer.
+        let answer = self.assign(push).await?;
+        let hinted = self.renew.send(RenewNow).timeout(HOLDER_WAIT).await;
+        hinted.map(|()| answer).map_err(|error| lost("LeaseHolder", &error, HOLDER_WAIT))
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

@@ -18,6 +18,18 @@ pub enum Bug {
     EpochKept,
     /// Shards left over by rounding go to anybody, and not first to who has them already (L3).
     RoundsUpAnybody,
+    /// An executor keeps its quota totals under a new registration (Q2).
+    QuotaTotalsKept,
+    /// A late quota grant of a manager that is not followed counts (Q2).
+    QuotaAnyManager,
+    /// The quota grant that arrives last counts, not the one with the highest `seq` (Q2).
+    QuotaAnyOrder,
+    /// An executor keeps the greater share of a rate, not the newer one (Q2).
+    QuotaGreaterShare,
+    /// An executor returns slots that are in use (Q1).
+    QuotaReturnsInUse,
+    /// Work keeps its slots after the lease has ended (Q3).
+    QuotaSlotsOutliveLease,
     /// A write that is stored in parts begins with its removals.
     RemovesFirst,
     /// A claim of an older tunnel replaces the record of a newer one (G2).

@@ -100,6 +100,7 @@ impl<H: Handler> LeaseThread<H> {
             keeper,
             clock: Arc::clone(&member.clock),
             current: member.life.clone(),
+            quotas: member.quotas.clone(),
             host: Box::new(Link { host: Arc::clone(&host), holder: Arc::clone(&address) }),
             metrics: LeaseMetrics::register(
                 &mut lock(&member.metrics),
@@ -107,6 +108,7 @@ impl<H: Handler> LeaseThread<H> {
                 Arc::clone(&member.clock),
             ),
         };
+        member.quotas.register_metrics(&mut lock(&member.metrics));
         let (holder, mut exit) = LeaseHolder::new(parts, managers);
         let holder = address.get_or_init(|| holder.launch());
         let stop = async {

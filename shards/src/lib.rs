@@ -38,6 +38,7 @@
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
 //! | fence writes, stop background work | [`Lease`] |
+//! | share a limit with other processes | [`Shards::quotas`], [`Reservation`] |
 //! | test a handler without a manager | [`testkit`] |
 //!
 //! A process can be paused between any check and its write. Only your storage can refuse that write: make it check
@@ -67,6 +68,7 @@ pub use builder::{Builder, join, join_via};
 pub use error::Error;
 pub use handler::{Handler, Lost, Refusal};
 pub use lease::{Lease, Over, WriteError};
+pub use leasehold_actors::quotas::{QuotaError, Quotas, Reservation};
 pub use not_mine::{NotMine, Owner};
 pub use shards::Shards;
 pub use slots::Entry;

@@ -1,6 +1,6 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
-use crate::{Error, Refusal, lock};
+use crate::{Error, Quotas, Refusal, lock};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::Fence;
@@ -30,6 +30,7 @@ pub(crate) struct Member {
     pub(crate) routing: Mutex<Option<Routing>>,
     /// Set if calls arrive through a tunnel.
     pub(crate) tunnel: OnceLock<watch::Receiver<TunnelStatus>>,
+    pub(crate) quotas: Quotas,
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
@@ -73,6 +74,7 @@ impl Member {
             identity,
             life,
             fence,
+            quotas: Quotas::new(clock.clone()),
             clock,
             routing: Mutex::default(),
             tunnel: OnceLock::new(),

@@ -2,7 +2,7 @@
 
 use crate::host::Host;
 use crate::member::Member;
-use crate::{Entry, Error, Handler, Lease, NotMine, Owner, lock, tunnel};
+use crate::{Entry, Error, Handler, Lease, NotMine, Owner, Quotas, lock, tunnel};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
@@ -137,6 +137,12 @@ impl<H: Handler> Shards<H> {
             && member.unfit.borrow().is_none()
             && !member.leaving.initialized()
             && member.tunnel.get().is_none_or(|status| status.borrow().gateway.is_some())
+    }
+
+    /// The cluster's quotas. They need this process's lease, but no shard.
+    #[must_use]
+    pub fn quotas(&self) -> &Quotas {
+        &self.host.member.quotas
     }
 
     /// Your handler.

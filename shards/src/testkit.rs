@@ -31,9 +31,11 @@ use crate::member::Member;
 use crate::{Handler, Lease, Lost, Over, Shards, join, lock};
 use leasehold_actors::clock::Clock;
 use leasehold_actors::lease_key;
+use leasehold_actors::quotas::TestManager;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::Identity;
 use leasehold_model::message::{Owner, Route, RoutingTable};
+use leasehold_model::quota::{Definition, Limit, WhenExhausted};
 use leasehold_model::{ManagerId, Revision, ShardCount, ShardEpoch, ShardId, Tick};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +55,40 @@ impl Clock for StoppedClock {
     }
 }
 
+/// A limit for [`TestShards::define_quota`]. Reservations wait when it is exhausted.
+#[derive(Debug, Clone, Copy)]
+#[must_use]
+pub struct Quota(Definition);
+
+impl Quota {
+    /// A rate such as `"600/min"`. It starts with a full burst.
+    ///
+    /// # Panics
+    /// If `rate` is not a whole number per `s`, `min`, `h` or `day`.
+    pub fn rate(rate: &str, burst: u64) -> Self {
+        Self::of(Limit::Rate { rate: rate.parse().unwrap_or_else(|error| panic!("{error}")), burst })
+    }
+
+    /// So many slots at once.
+    pub const fn concurrency(slots: u64) -> Self {
+        Self::of(Limit::Concurrency { slots, linger_ms: 0 })
+    }
+
+    /// A budget that does not renew.
+    pub const fn capacity(amount: u64) -> Self {
+        Self::of(Limit::Capacity { amount, renews: None })
+    }
+
+    /// The same with `when_exhausted = "reject"`.
+    pub const fn rejecting(self) -> Self {
+        Self(Definition { when_exhausted: WhenExhausted::Reject, ..self.0 })
+    }
+
+    const fn of(limit: Limit) -> Self {
+        Self(Definition { limit, when_exhausted: WhenExhausted::Wait })
+    }
+}
+
 /// A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
 ///
 /// The methods panic when a step makes no sense, such as revoking a shard that was never assigned.
@@ -60,6 +96,7 @@ impl Clock for StoppedClock {
 pub struct TestShards<H: Handler> {
     shards: Shards<H>,
     keeper: FenceKeeper,
+    quotas: Arc<TestManager>,
 }
 
 impl<H: Handler> TestShards<H> {
@@ -82,7 +119,9 @@ impl<H: Handler> TestShards<H> {
         let identity = |name: &str| join("").name(name).identity().expect("the name is valid");
         let owner = |Identity { name, address, .. }| Owner { executor: lease_key::fresh().0, name, address };
         let owners = vec![owner(identity("test")), owner(identity("other"))];
-        let member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock), Default::default());
+        let mut member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock), Default::default());
+        let quotas = Arc::new(TestManager::start());
+        member.quotas = quotas.quotas();
         member.life.begin(owners[0].executor);
         let table = Arc::new(RoutingTable {
             cluster: member.identity.cluster.clone(),
@@ -94,12 +133,14 @@ impl<H: Handler> TestShards<H> {
         member.set_routing(table.into());
         let host = Host::new(handler, member, grace);
         let shards = Shards::new(Arc::clone(&host), count);
+        let granter = Arc::clone(&quotas);
         tokio::spawn(async move {
             host.member.leaving.wait().await;
             host.finish_all().await;
+            granter.end_lease();
             host.member.left.set(Ok(())).ok();
         });
-        Self { shards, keeper }
+        Self { shards, keeper, quotas }
     }
 
     /// The handle to give to the code under test.
@@ -156,6 +197,7 @@ impl<H: Handler> TestShards<H> {
     /// has run yet. Write through an earlier [`Entry`](crate::Entry) to check that your storage refuses it.
     pub fn freeze(&self) {
         self.keeper.close_all();
+        self.quotas.end_lease();
     }
 
     /// Ends a [`freeze`](Self::freeze): every shard is lost, and the process registers again as a new writer.
@@ -166,6 +208,12 @@ impl<H: Handler> TestShards<H> {
         }
         self.shards.host.member.life.begin(lease_key::fresh().0);
         self.keeper.arm(Tick::ZERO.plus(LEASE));
+        self.quotas.register();
+    }
+
+    /// Defines or changes the resource `name`. This process gets all of it. A [`freeze`](Self::freeze) loses its slots.
+    pub fn define_quota(&self, name: &str, quota: Quota) {
+        self.quotas.define(name, quota.0);
     }
 
     /// What the code under test gave to [`Shards::unfit`], while it is unfit. The testkit moves no shard because of it.
@@ -199,6 +247,7 @@ impl<H: Handler> TestShards<H> {
 
 impl<H: Handler> Drop for TestShards<H> {
     fn drop(&mut self) {
+        self.quotas.end_lease();
         self.shards.host.lose_all();
     }
 }

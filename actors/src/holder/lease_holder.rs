@@ -1,4 +1,4 @@
-//! `LeaseHolder`: owns the lease and the admission fence. One per process, on a thread of its own in production
+//! `LeaseHolder`: owns the lease, the admission fence and the quota allotments. One per process, on a thread of its own in production
 //! ([`spawn_on_own_thread`]), so that nothing that the executor works on delays a renewal (R45); in tests on any `LocalSet`.
 //!
 //! It calls the manager (register, renew, deregister; one call in flight, never retried below the core) and sends `Sweep` and
@@ -16,22 +16,24 @@ mod following;
 use super::change_log::{Change, ChangeLog};
 use super::host::{HostWork, ShardHost};
 use super::lease_metrics::LeaseMetrics;
-use super::message::{Assign, Cleared, CurrentLife, Fenced, FromHost, Inspect, Recover, Sweep};
+use super::message::{Assign, Cleared, CurrentLife, Fenced, FromHost, Inspect, Recover, RenewNow, Sweep};
 use super::tunnel::TunnelLives;
 use crate::clock::SharedClock;
 use crate::labels::{Outcome, Reason};
 use crate::lease_key::{key_hash, same_hash};
 use crate::planted::{self, Bug};
+use crate::quotas::{QuotaKeeper, Quotas};
 use actix::{
-    Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, MessageResult, SpawnHandle,
-    WrapFuture,
+    Actor, ActorContext, ActorFutureExt, ActorStreamExt, Addr, AsyncContext, Context, Handler, Message, MessageResult,
+    SpawnHandle, WrapFuture, WrapStream,
 };
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, HostEvent, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
-use leasehold_model::{CallError, Grant, LeaseKeyHash, Refusal, Tick, Ttl};
+use leasehold_model::quota::Granted;
+use leasehold_model::{CallError, LeaseKeyHash, Refusal, Tick, Ttl};
 use leasehold_rpc::api::ManagerApi;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -84,6 +86,8 @@ pub struct HolderParts {
     pub clock: SharedClock,
     /// Where the life in force is published.
     pub current: CurrentLife,
+    /// Gets its allotments from this holder's grants. It must read the same clock.
+    pub quotas: Quotas,
     /// What works on the shards.
     pub host: Box<dyn ShardHost>,
     /// Counters.
@@ -107,6 +111,7 @@ pub struct LeaseHolder {
     clock: SharedClock,
     current: CurrentLife,
     tunnel: TunnelLives,
+    quotas: QuotaKeeper,
     host: Box<dyn ShardHost>,
     metrics: LeaseMetrics,
     exit: watch::Sender<Option<Exit>>,
@@ -123,7 +128,7 @@ impl LeaseHolder {
     /// A holder that begins when it is started. `manager` must belong to the thread that it will run on.
     #[must_use]
     pub fn new(parts: HolderParts, manager: Arc<dyn ManagerApi>) -> (Self, ExitWatch) {
-        let HolderParts { settings, identity, mut mint, seed, keeper, clock, current, host, metrics } = parts;
+        let HolderParts { settings, identity, mut mint, seed, keeper, clock, current, quotas, host, metrics } = parts;
         let life = mint();
         current.begin(life.executor);
         let (exit, watch) = watch::channel(None);
@@ -140,6 +145,7 @@ impl LeaseHolder {
             clock,
             tunnel: current.take_tunnel(),
             current,
+            quotas: QuotaKeeper::new(&quotas),
             host,
             metrics,
             exit,
@@ -166,6 +172,8 @@ impl Actor for LeaseHolder {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
+        let early = self.quotas.early_renewals().into_actor(self);
+        ctx.spawn(early.map(|(), holder, ctx| holder.step(Event::RenewNow, ctx)).finish());
         self.step(Event::Started { seed: self.seed }, ctx);
     }
 }
@@ -175,6 +183,14 @@ impl Handler<Assign> for LeaseHolder {
 
     fn handle(&mut self, Assign(push): Assign, ctx: &mut Context<Self>) -> Self::Result {
         self.receive(push, ctx)
+    }
+}
+
+impl Handler<RenewNow> for LeaseHolder {
+    type Result = ();
+
+    fn handle(&mut self, _: RenewNow, ctx: &mut Context<Self>) {
+        self.step(Event::RenewNow, ctx);
     }
 }
 
@@ -248,8 +264,25 @@ impl LeaseHolder {
         same_hash(&self.key_hash, &push.key_hash)
     }
 
-    /// Takes one step, and those that its effects bring about at once.
+    /// Takes the answer to a registration or renewal.
+    fn answered(
+        &mut self,
+        attempt: Attempt,
+        answer: Result<Granted, CallError>,
+        within: Duration,
+        ctx: &mut Context<Self>,
+    ) {
+        let result = answer.as_ref().map(|granted| granted.grant.clone()).map_err(Clone::clone);
+        self.follow(&result, within, ctx);
+        self.step_with(Event::Answered { attempt, result }, answer.ok().map(|granted| (attempt, granted)), ctx);
+    }
+
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
+        self.step_with(event, None, ctx);
+    }
+
+    /// Takes one step, and those that its effects bring about at once. `granted` is the whole answer that `event` tells of.
+    fn step_with(&mut self, event: Event, mut granted: Option<(Attempt, Granted)>, ctx: &mut Context<Self>) {
         // A sweep may clear its shards one by one. They are logged together with the next other step.
         let within_sweep = matches!(event, Event::Cleared { .. });
         let mut events = VecDeque::from([event]);
@@ -258,6 +291,12 @@ impl LeaseHolder {
             self.core.step(self.clock.now(), event, &mut effects);
             // Before the effects: whoever finds a shard closed finds the revision that closed it.
             self.keeper.know(self.core.applied());
+            // Also before the effects: a renewal among them confirms this grant's allotments.
+            if let Some((attempt, granted)) = granted.take()
+                && let Some(receipt) = self.core.receipt(attempt, &granted.grant)
+            {
+                self.quotas.hear(&receipt, granted.quotas.as_ref());
+            }
             for effect in effects.drain(..) {
                 events.extend(self.perform(effect, ctx));
             }
@@ -281,8 +320,7 @@ impl LeaseHolder {
     }
 
     fn arm(&mut self, purpose: Purpose, at: Tick, ctx: &mut Context<Self>) {
-        let nap = at.since(self.clock.now()).clamp(SHORTEST_NAP, LONGEST_NAP);
-        let handle = ctx.run_later(nap, move |holder, ctx| holder.wake(purpose, ctx));
+        let handle = ctx.run_later(nap(self.clock.now(), at), move |holder, ctx| holder.wake(purpose, ctx));
         if let Some(before) = self.timers.insert(purpose, Timer { at, handle }) {
             ctx.cancel_future(before.handle);
         }
@@ -307,7 +345,13 @@ impl LeaseHolder {
             Effect::CloseShard(_) if planted::is(Bug::ShardNotClosed) => {}
             Effect::CloseShard(shard) => self.keeper.close(shard),
             Effect::ArmFence(deadline) => self.keeper.arm(deadline),
-            Effect::CloseFence => self.keeper.close_all(),
+            Effect::CloseFence => {
+                self.keeper.close_all();
+                // The step that notices a lapse may also bring the next lease.
+                if self.core.deadline() <= self.clock.now() {
+                    self.quotas.end_lease();
+                }
+            }
             Effect::Lost { shards, why } => self.host.lost(&shards, why),
             Effect::Sweep { id, shards, grace } => {
                 self.metrics.sweeps.inc();
@@ -327,6 +371,7 @@ impl LeaseHolder {
             Effect::AnswerPush { answer, .. } => self.answer = Some(answer),
             Effect::AskIdentity => {
                 self.tunnel.publish(None);
+                self.quotas.begin_life();
                 let life = (self.mint)();
                 self.key_hash = key_hash(&life.lease_key);
                 if !planted::is(Bug::LifeNotRenewed) {
@@ -347,29 +392,28 @@ impl LeaseHolder {
         let handle = match request {
             Request::Register(registration, mut extras) => {
                 extras.tunnel_hash = self.tunnel.hash(self.core.life());
-                let answer =
-                    timed(within, async move { Ok(manager.register_with(registration, *extras).await?.grant) });
+                let answer = timed(within, async move { manager.register_with(registration, *extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
                     if result.is_ok() {
                         holder.tunnel.publish(Some(holder.core.life()));
                     }
-                    holder.follow(&result, within, ctx);
-                    holder.step(Event::Answered { attempt, result }, ctx);
+                    holder.answered(attempt, result, within, ctx);
                 }))
             }
-            Request::Renew(mut renewal, extras) => {
+            Request::Renew(mut renewal, mut extras) => {
+                extras.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
-                let answer = timed(within, async move { Ok(manager.renew_with(renewal, *extras).await?.grant) });
+                let answer = timed(within, async move { manager.renew_with(renewal, *extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);
                     let result = result.map(|grant| anchored(grant, holder.clock.now().since(attempt.noted)));
-                    holder.follow(&result, within, ctx);
-                    holder.step(Event::Answered { attempt, result }, ctx);
+                    holder.answered(attempt, result, within, ctx);
                 }))
             }
             Request::Deregister(deregistration) => {
-                let answer = timed(within, async move { manager.deregister(deregistration).await });
+                let totals = Some(self.quotas.final_report());
+                let answer = timed(within, async move { manager.deregister_with(deregistration, totals).await });
                 let handle = ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.deregistrations, "done", &result);
                     holder.step(Event::Deregistered { attempt, result }, ctx);
@@ -462,13 +506,18 @@ impl LeaseHolder {
     }
 }
 
+/// How long a timer for `at` sleeps before it reads the holder's clock again.
+pub(crate) fn nap(now: Tick, at: Tick) -> Duration {
+    at.since(now).clamp(SHORTEST_NAP, LONGEST_NAP)
+}
+
 /// A grant whose answer took `late`.
-fn anchored(grant: Grant, late: Duration) -> Grant {
+fn anchored(mut granted: Granted, late: Duration) -> Granted {
     if planted::is(Bug::LeaseAnchoredAtReceipt) {
-        let ttl = Ttl::from_duration(grant.ttl.as_duration() + late).unwrap_or(grant.ttl);
-        return Grant { ttl, ..grant };
+        let ttl = granted.grant.ttl;
+        granted.grant.ttl = Ttl::from_duration(ttl.as_duration() + late).unwrap_or(ttl);
     }
-    grant
+    granted
 }
 
 /// Waits for `call` for at most `within`: after that its outcome is unknown.

@@ -61,6 +61,11 @@ pub struct Fenced {
 #[rtype(result = "Result<PushAnswer, CallError>")]
 pub struct Assign(pub Push);
 
+/// rpc to `LeaseHolder`: the leader asks for a renewal at once, because it has news about quotas.
+#[derive(Debug, Clone, Copy, Message)]
+#[rtype(result = "()")]
+pub struct RenewNow;
+
 /// rpc to `LeaseHolder`: what does this process hold?
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Inspection")]

@@ -8,6 +8,7 @@ use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Recover, Sweep};
 use leasehold_actors::lease_key::{fresh, key_hash};
+use leasehold_actors::quotas::Quotas;
 use leasehold_agents::link::HostLink;
 use leasehold_agents::message::Pulse;
 use leasehold_model::fence::{Closed, Fence, FenceKeeper};
@@ -338,6 +339,7 @@ impl Bench {
         let hash = Arc::new(Mutex::new(LeaseKeyHash([0; 32])));
         let minted = Arc::clone(&hash);
         let parts = HolderParts {
+            quotas: Quotas::new(shared.clone()),
             settings: settings(floor),
             identity: identity(),
             mint: Box::new(move || {

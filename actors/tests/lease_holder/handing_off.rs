@@ -7,6 +7,7 @@ use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder};
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Assign, CurrentLife};
 use leasehold_actors::lease_key::key_hash;
+use leasehold_actors::quotas::Quotas;
 use leasehold_agents::agent::Surroundings;
 use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
 use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
@@ -74,6 +75,7 @@ impl Executor {
         let (keeper, current, pulse) = (FenceKeeper::new(), CurrentLife::new(LIFE), Arc::new(Pulse::default()));
         let (fence, store) = (keeper.fence(), Arc::new(MemoryOplogStore::new()));
         let parts = HolderParts {
+            quotas: Quotas::new(shared.clone()),
             settings: settings(FLOOR),
             identity: identity(),
             mint: Box::new(|| Life { executor: LIFE, lease_key: KEY }),

@@ -7,6 +7,7 @@ use leasehold_actors::holder::lease_holder::{HolderParts, Shutdown, spawn_on_own
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{CurrentLife, Inspect};
 use leasehold_actors::lease_key::fresh;
+use leasehold_actors::quotas::Quotas;
 use leasehold_agents::link::HostLink;
 use leasehold_agents::message::Pulse;
 use leasehold_model::ShardId;
@@ -41,6 +42,7 @@ async fn renewals_go_out_while_the_works_runtime_is_blocked_for_two_leases() {
         let keeper = FenceKeeper::new();
         let fence = keeper.fence();
         let parts = HolderParts {
+            quotas: Quotas::new(clock.clone()),
             settings: settings(Duration::from_secs(1)),
             identity: identity(),
             mint: Box::new(|| {

@@ -7,6 +7,7 @@ use leasehold_actors::holder::host::{HostWork, ShardHost};
 use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder};
 use leasehold_actors::holder::message::{CurrentLife, FromHost, Recover, Sweep};
 use leasehold_actors::lease_key::fresh_follower;
+use leasehold_actors::quotas::Quotas;
 use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::{HostEvent, Identity, Settings};
 use leasehold_model::message::Condition;
@@ -45,10 +46,10 @@ fn address() -> Address {
     Address::new("127.0.0.1:80").unwrap()
 }
 
-async fn follower(name: &str, manager: Arc<dyn ManagerApi>) -> (Addr<LeaseHolder>, Fence) {
-    let keeper = FenceKeeper::new();
-    let fence = keeper.fence();
-    let parts = HolderParts {
+/// A follower whose host does nothing.
+pub fn holder_parts(name: &str) -> HolderParts {
+    let clock = Arc::new(VirtualClock::start());
+    HolderParts {
         settings: Settings {
             handoff_grace: LEASE / 6,
             call_deadline_floor: LEASE / 6,
@@ -67,12 +68,18 @@ async fn follower(name: &str, manager: Arc<dyn ManagerApi>) -> (Addr<LeaseHolder
         },
         mint: Box::new(fresh_follower),
         seed: 1,
-        keeper,
-        clock: Arc::new(VirtualClock::start()),
+        keeper: FenceKeeper::new(),
+        quotas: Quotas::new(clock.clone()),
+        clock,
         current: CurrentLife::new(fresh_follower().executor),
         host: Box::new(IdleHost),
         metrics: Default::default(),
-    };
+    }
+}
+
+async fn follower(name: &str, manager: Arc<dyn ManagerApi>) -> (Addr<LeaseHolder>, Fence) {
+    let parts = holder_parts(name);
+    let fence = parts.keeper.fence();
     let holder = LeaseHolder::new(parts, manager).0.launch();
     sleep(MOMENT).await;
     (holder, fence)

@@ -5,8 +5,9 @@ use super::leaving::Manner;
 use super::{Following, Holder, Phase};
 use crate::extras::RegistrationExtras;
 use crate::ids::{GrantSeq, ManagerId, Revision};
-use crate::lease::{attempt_deadline, retry_pause};
+use crate::lease::{attempt_deadline, holder_deadline, retry_pause};
 use crate::message::{Condition, Registration, Renewal};
+use crate::quota::account::Receipt;
 use crate::refusal::{CallError, Refusal};
 use crate::routing::HASH_SCHEME;
 use crate::set::{Grant, Holdings};
@@ -172,6 +173,20 @@ impl Holder {
             Err(error) if expected => self.failed(now, error, out),
             Err(_) => {}
         }
+    }
+
+    /// What the quota accounts need to know about `grant`, after the step that took it. `None` if it was for another life.
+    #[must_use]
+    pub fn receipt(&self, attempt: Attempt, grant: &Grant) -> Option<Receipt> {
+        (attempt.executor == self.life.executor).then(|| Receipt {
+            manager: grant.set.manager,
+            followed: self.following.is_some_and(|following| following.manager == grant.set.manager),
+            seq: grant.seq,
+            noted: attempt.noted,
+            expires: holder_deadline(attempt.noted, grant.ttl, self.settings.allowance),
+            deadline: self.deadline(),
+            allowance: self.settings.allowance,
+        })
     }
 
     fn granted(&mut self, now: Tick, attempt: Attempt, grant: &Grant, out: &mut Vec<Effect>) {

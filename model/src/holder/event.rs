@@ -130,6 +130,8 @@ pub enum Event {
     Host(HostEvent),
     /// The stream that brought a follower its sets has ended: another manager may lead.
     StreamEnded,
+    /// A quota needs a renewal now, or the leader has hinted at one.
+    RenewNow,
     /// The answer to [`Effect::AskIdentity`].
     NewIdentity(Life),
     /// The agents' host is gone: nothing can be swept or recovered any more.

@@ -185,6 +185,7 @@ impl Holder {
             Event::Fenced { shard, held, recorded } => self.fenced(now, shard, (held, recorded), out),
             Event::Host(event) => self.on_host_event(now, event, out),
             Event::StreamEnded => self.look_for_leader(now, out),
+            Event::RenewNow => self.call_at_once(now, out),
             Event::NewIdentity(life) => self.reborn(now, life, out),
             Event::HostGone => self.host_gone(now, out),
             Event::Shutdown => self.shutdown(now, out),

@@ -4,8 +4,9 @@
 //! and its answer a [`QuotaGrant`].
 //!
 //! The [`Ledger`] is what the store keeps, and a [`QuotaCommand`] never takes it above a limit. The leader's allocator
-//! decides who gets what.
+//! decides who gets what. The executor's side is in [`account`].
 
+pub mod account;
 pub(crate) mod allocator;
 mod command;
 mod definition;

@@ -102,3 +102,17 @@ async fn not_mine_is_421_with_the_owner_or_503_with_retry_after() {
     assert_eq!(field("address"), "other.invalid:1");
     assert_eq!(respond(1).status(), 400);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_testkit_limits_reservations_and_a_freeze_loses_their_slots() {
+    let test = TestShards::new(Service::default(), 1);
+    test.define_quota("jobs", crate::testkit::Quota::concurrency(1).rejecting());
+    let shards = test.shards();
+    let slot = shards.quotas().reserve("jobs", 1).await.unwrap();
+    assert_eq!(shards.quotas().reserve("jobs", 1).await.unwrap_err().code(), "QUOTA_EXHAUSTED");
+    test.freeze();
+    test.thaw().await;
+    assert!(slot.is_lost());
+    drop(slot);
+    assert!(!shards.quotas().reserve("jobs", 1).await.unwrap().is_lost());
+}

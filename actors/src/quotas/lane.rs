@@ -1,0 +1,145 @@
+//! The fast path. A lane holds a loan from one account for one thread, so that threads write to no common cache line.
+//!
+//! A reservation is one compare-and-swap on the lane, and so is its end. Whatever a lane cannot do is done under the lock.
+
+use super::state::Shared;
+use leasehold_model::Tick;
+use leasehold_model::quota::account::{Loan, Ticket};
+use leasehold_model::quota::{Kind, ResourceName};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+
+/// Lanes of one resource. Further threads share them.
+const LANES: usize = 32;
+/// Chains of the table of names.
+const CHAINS: usize = 64;
+/// The width of each count in [`Lane::word`].
+const COUNT_BITS: u32 = 24;
+/// The most that a lane can hold.
+pub(super) const MAX_LOAN: u64 = (1 << COUNT_BITS) - 1;
+
+/// Aligned, so that the counts of its `Arc` have a cache line of their own too.
+#[repr(align(128))]
+pub(super) struct Lane {
+    /// From the lowest bit: idle units, units in use, and the low bits of the generation. 0 without a loan.
+    word: AtomicU64,
+    /// Of the loan. Written before `word`.
+    until: AtomicU64,
+    /// Of the loan. Written before `word`.
+    generation: AtomicU64,
+    pub(super) name: ResourceName,
+    pub(super) kind: Kind,
+    pub(super) shared: Arc<Shared>,
+}
+
+const fn idle(word: u64) -> u64 {
+    word & MAX_LOAN
+}
+
+const fn in_use(word: u64) -> u64 {
+    (word >> COUNT_BITS) & MAX_LOAN
+}
+
+impl Lane {
+    #[inline]
+    pub(super) fn reserve(&self, now: Tick, amount: u64) -> Option<Ticket> {
+        let mut generation = 0;
+        let taken = self.word.fetch_update(AcqRel, Acquire, |word| {
+            generation = self.generation.load(Acquire);
+            let fits = word != 0 && amount <= idle(word) && now.0 < self.until.load(Acquire);
+            fits.then(|| word - amount + (amount << COUNT_BITS))
+        });
+        taken.ok().map(|_| Ticket { generation, amount })
+    }
+
+    /// Returns whether the lane could end the reservation. Units of one generation are interchangeable, so the ticket
+    /// need not come from the present loan.
+    #[inline]
+    pub(super) fn settle(&self, ticket: Ticket, used: u64) -> bool {
+        let freed = match self.kind {
+            Kind::Concurrency => ticket.amount,
+            // Tokens count as spent from the start.
+            Kind::Rate if used == ticket.amount => return true,
+            Kind::Rate | Kind::Capacity if used > ticket.amount => return false,
+            Kind::Rate | Kind::Capacity => ticket.amount - used,
+        };
+        let settled = self.word.fetch_update(AcqRel, Acquire, |word| {
+            let fits = ticket.amount <= in_use(word) && self.generation.load(Acquire) == ticket.generation;
+            fits.then(|| word - (ticket.amount << COUNT_BITS) + freed)
+        });
+        settled.is_ok()
+    }
+
+    /// Gives an empty lane a loan. Called under the lock.
+    pub(super) fn fill(&self, loan: Loan) {
+        self.until.store(loan.until.0, Release);
+        self.generation.store(loan.generation, Release);
+        self.word.store(loan.generation << (2 * COUNT_BITS) | loan.amount, Release);
+    }
+
+    /// Takes the loan back, as idle units and units in use. Called under the lock.
+    pub(super) fn drain(&self) -> (u64, u64) {
+        let word = self.word.swap(0, AcqRel);
+        (idle(word), in_use(word))
+    }
+}
+
+/// The lanes of one resource.
+struct Entry {
+    name: ResourceName,
+    kind: Kind,
+    lanes: [OnceLock<Arc<Lane>>; LANES],
+    next: OnceLock<Box<Self>>,
+}
+
+/// Finds lanes by name. It only grows, so a look-up writes nothing. Only names that a manager has defined get in.
+pub(super) struct Lanes([OnceLock<Box<Entry>>; CHAINS]);
+
+impl Lanes {
+    pub(super) const fn new() -> Self {
+        Self([const { OnceLock::new() }; CHAINS])
+    }
+
+    /// Reserves from this thread's lane.
+    #[inline]
+    pub(super) fn reserve(&self, now: Tick, name: &str, amount: u64) -> Option<(&Arc<Lane>, Ticket)> {
+        let mut entry = self.chain(name).get()?;
+        loop {
+            // A name has a second entry if a replaced store gave it another kind.
+            if entry.name.as_str() == name
+                && let Some(lane) = entry.lanes[this_thread()].get()
+                && let Some(ticket) = lane.reserve(now, amount)
+            {
+                return Some((lane, ticket));
+            }
+            entry = entry.next.get()?;
+        }
+    }
+
+    /// This thread's lane, made on first use.
+    pub(super) fn lane(&self, name: &ResourceName, kind: Kind, shared: &Arc<Shared>) -> &Arc<Lane> {
+        let new = || Box::new(Entry { name: name.clone(), kind, lanes: Default::default(), next: OnceLock::new() });
+        let mut entry = self.chain(name.as_str()).get_or_init(new);
+        while (&entry.name, entry.kind) != (name, kind) {
+            entry = entry.next.get_or_init(new);
+        }
+        entry.lanes[this_thread()].get_or_init(|| {
+            let [word, until, generation] = Default::default();
+            Arc::new(Lane { word, until, generation, name: name.clone(), kind, shared: Arc::clone(shared) })
+        })
+    }
+
+    #[inline]
+    fn chain(&self, name: &str) -> &OnceLock<Box<Entry>> {
+        &self.0[name.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(5).wrapping_add(byte.into())) % CHAINS]
+    }
+}
+
+/// The index of this thread's lanes. No decision depends on it.
+#[inline]
+fn this_thread() -> usize {
+    static THREADS: AtomicUsize = AtomicUsize::new(0);
+    thread_local!(static INDEX: usize = THREADS.fetch_add(1, Relaxed) % LANES);
+    INDEX.with(|index| *index)
+}

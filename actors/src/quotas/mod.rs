@@ -1,0 +1,192 @@
+//! Reserving from quotas in a process that holds a lease.
+//!
+//! The rules are in [`leasehold_model::quota::account`]. This module adds the lock around them, a fast path that needs no
+//! lock, and the waking of callers. The `LeaseHolder` carries reports and grants in its renewals.
+
+mod keeper;
+mod lane;
+mod metrics;
+mod reservation;
+mod state;
+mod test_manager;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use keeper::QuotaKeeper;
+pub use leasehold_model::quota::account::QuotaError;
+pub use reservation::Reservation;
+pub use test_manager::TestManager;
+
+use crate::clock::SharedClock;
+use lane::{Lane, Lanes};
+use leasehold_model::Tick;
+use leasehold_model::quota::Limit;
+use leasehold_model::quota::account::{Account, Reserved, WaitId};
+use state::{Outcome, Shared, Users};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// This process's access to the cluster's quotas. Cheap to clone.
+#[derive(Clone)]
+pub struct Quotas {
+    /// A copy of the one in `shared`, whose cache line the lock takes away from readers.
+    clock: SharedClock,
+    lanes: Arc<Lanes>,
+    shared: Arc<Shared>,
+}
+
+impl Quotas {
+    /// A handle that refuses everything until a `LeaseHolder` with the same `clock` has a lease for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(clock: SharedClock) -> Self {
+        Self { shared: Arc::new(Shared::new(Arc::clone(&clock))), lanes: Arc::new(Lanes::new()), clock }
+    }
+
+    /// Reserves `amount` of the resource `name`. If this process has too little, it asks the manager. If the cluster has too
+    /// little, it waits in line or is refused, as the resource's `when_exhausted` says. An amount of 0 never waits.
+    ///
+    /// Cancel safe: dropping the future leaves the line.
+    ///
+    /// # Errors
+    /// See [`QuotaError`]. A wait ends with the lease at the latest.
+    #[inline]
+    pub fn reserve(&self, name: &str, amount: u64) -> impl Future<Output = Result<Reservation, QuotaError>> + Send {
+        self.reserve_within(name, amount, Duration::MAX)
+    }
+
+    /// Like [`reserve`](Self::reserve), but waits for at most `patience`.
+    ///
+    /// # Errors
+    /// [`QuotaError::Exhausted`] also when the time runs out.
+    #[inline]
+    pub async fn reserve_within(&self, name: &str, amount: u64, patience: Duration) -> Result<Reservation, QuotaError> {
+        if patience.is_zero() {
+            return self.try_reserve(name, amount);
+        }
+        let now = self.clock.now();
+        match self.lanes.reserve(now, name, amount) {
+            Some((lane, ticket)) => Ok(Reservation::new(lane, ticket)),
+            None => self.reserve_in_line(name, amount, now.plus(patience)).await.inspect_err(|error| self.count(error)),
+        }
+    }
+
+    /// Reserves only from what this process holds now. A refusal asks the manager for more, for later calls.
+    ///
+    /// A process holds nothing before it first asks, and never holds a rate whose burst is too small to split. To be
+    /// refused only at the cluster's limit, use [`reserve`](Self::reserve) with `when_exhausted = "reject"`.
+    ///
+    /// # Errors
+    /// See [`QuotaError`].
+    #[inline]
+    pub fn try_reserve(&self, name: &str, amount: u64) -> Result<Reservation, QuotaError> {
+        let (lane, ticket) = match self.lanes.reserve(self.clock.now(), name, amount) {
+            Some(reserved) => reserved,
+            None => self
+                .under_lock(name, amount, |account, _, now| account.try_reserve(now, amount))
+                .inspect_err(|error| self.count(error))?,
+        };
+        Ok(Reservation::new(lane, ticket))
+    }
+
+    /// The limit of the resource `name`, if this process has heard of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limit(&self, name: &str) -> Option<Limit> {
+        self.shared.lock().0.accounts.get(name).map(|account| account.definition().limit)
+    }
+
+    /// The error that a waiting reservation would get if its time ran out now. It changes nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exhausted(&self, name: &str, amount: u64) -> QuotaError {
+        let (mut state, now) = self.shared.lock();
+        state.accounts.find(now, name).map_or_else(|error| error, |account| account.exhausted(now, amount))
+    }
+
+    async fn reserve_in_line(&self, name: &str, amount: u64, until: Tick) -> Result<Reservation, QuotaError> {
+        loop {
+            let (lane, served) = self.under_lock(name, amount, |account, users, now| {
+                Ok(match account.reserve(now, amount)? {
+                    Reserved::Now(ticket) => Ok(ticket),
+                    Reserved::Waiting(id) => {
+                        let (sender, outcome) = oneshot::channel();
+                        users.waiting.insert(id, sender);
+                        Err((id, outcome))
+                    }
+                })
+            })?;
+            let reservation = match served {
+                Ok(ticket) => return Ok(Reservation::new(lane, ticket)),
+                // Boxed, so that the future of the fast path stays small.
+                Err((id, outcome)) => Box::pin(Waiting { lane, id, outcome }.wait(until)).await?,
+            };
+            // The lease may have ended between the decision and this poll.
+            if reservation.is_current() {
+                return Ok(reservation);
+            }
+            reservation.cancel();
+        }
+    }
+
+    /// Runs `reserve` on the account of `name`, with as many loans repaid as `amount` needs.
+    fn under_lock<T>(
+        &self,
+        name: &str,
+        amount: u64,
+        reserve: impl FnOnce(&mut Account, &mut Users, Tick) -> Result<T, QuotaError>,
+    ) -> Result<(&Arc<Lane>, T), QuotaError> {
+        let (mut state, now) = self.shared.lock();
+        let account = state.accounts.find(now, name)?;
+        let lane = self.lanes.lane(account.name(), account.kind(), &self.shared);
+        state.change(now, lane, |account, users| {
+            if !account.can_serve(now, amount) {
+                users.recall(now, account, |_| true);
+            }
+            Ok((lane, reserve(account, users, now)?))
+        })
+    }
+}
+
+impl fmt::Debug for Quotas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Quotas").finish_non_exhaustive()
+    }
+}
+
+/// A place in line. Dropping it gives up the place, and returns what was served meanwhile.
+struct Waiting<'a> {
+    lane: &'a Arc<Lane>,
+    id: WaitId,
+    outcome: oneshot::Receiver<Outcome>,
+}
+
+impl Waiting<'_> {
+    async fn wait(mut self, until: Tick) -> Result<Reservation, QuotaError> {
+        let patience = until.since(self.lane.shared.clock.now());
+        let outcome = if until == Tick::NEVER {
+            (&mut self.outcome).await.ok()
+        } else {
+            tokio::time::timeout(patience, &mut self.outcome).await.map_or_else(|_| self.give_up(), Result::ok)
+        };
+        outcome.expect("every waiter is answered").map(|ticket| Reservation::new(self.lane, ticket))
+    }
+
+    fn give_up(&mut self) -> Option<Outcome> {
+        let (mut state, now) = self.lane.shared.lock();
+        state.change(now, self.lane, |account, _| account.give_up(now, self.id));
+        self.outcome.try_recv().ok()
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if !self.outcome.is_terminated()
+            && let Some(Ok(ticket)) = self.give_up()
+        {
+            Reservation::new(self.lane, ticket).cancel();
+        }
+    }
+}

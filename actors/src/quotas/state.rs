@@ -1,0 +1,138 @@
+//! The accounts behind their lock, with their loans and the callers that wait. No caller's code runs under the lock.
+
+use super::lane::{Lane, MAX_LOAN};
+use super::metrics::Counters;
+use crate::clock::SharedClock;
+use leasehold_model::Tick;
+use leasehold_model::quota::ResourceName;
+use leasehold_model::quota::account::{Account, Accounts, Loan, QuotaError, Ticket, WaitId};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Notify, oneshot};
+
+/// The outcome of a reservation that waited.
+pub(super) type Outcome = Result<Ticket, QuotaError>;
+
+/// What handles, reservations and the keeper share.
+pub(super) struct Shared {
+    pub(super) clock: SharedClock,
+    state: Mutex<State>,
+    /// Wakes the keeper's timer when something is due earlier than it thought.
+    pub(super) timer: Notify,
+    /// Wakes those who watch their slots when the lease has changed.
+    pub(super) lease_changed: Notify,
+    pub(super) counters: Counters,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) accounts: Accounts,
+    users: BTreeMap<ResourceName, Users>,
+    /// When the keeper's timer looks next.
+    timer_at: Tick,
+}
+
+/// Who borrows from one account, and who waits for it.
+#[derive(Default)]
+pub(super) struct Users {
+    loans: Vec<(Arc<Lane>, Loan)>,
+    pub(super) waiting: BTreeMap<WaitId, oneshot::Sender<Outcome>>,
+}
+
+impl Users {
+    /// Ends the loans that have run out, and those of the lanes that `which` picks.
+    pub(super) fn recall(&mut self, now: Tick, account: &mut Account, which: impl Fn(&Arc<Lane>) -> bool) {
+        for (lane, loan) in self.loans.extract_if(.., |(lane, loan)| now >= loan.until || which(lane)) {
+            let (idle, in_use) = lane.drain();
+            account.repay(now, loan, idle, in_use);
+        }
+    }
+
+    fn deliver(&mut self, account: &mut Account) {
+        for (id, outcome) in account.take_decided() {
+            let delivered = self.waiting.remove(&id).is_some_and(|caller| caller.send(outcome).is_ok());
+            debug_assert!(delivered, "the caller of {id:?} left without giving up");
+        }
+    }
+}
+
+fn due_at(account: &Account, may_renew: bool) -> Tick {
+    account.advance_at().min(if may_renew { account.renew_at() } else { Tick::NEVER })
+}
+
+impl State {
+    /// Runs `change` on the account of `lane`, with that lane's loan repaid. Then wakes whom it concerns, and lends again.
+    pub(super) fn change<T>(
+        &mut self,
+        now: Tick,
+        lane: &Arc<Lane>,
+        change: impl FnOnce(&mut Account, &mut Users) -> T,
+    ) -> T {
+        let may_renew = self.accounts.may_renew(now);
+        let account = self.accounts.get_mut(lane.name.as_str()).expect("an account is never dropped");
+        let users = self.users.entry(lane.name.clone()).or_default();
+        users.recall(now, account, |other| Arc::ptr_eq(other, lane));
+        let result = change(account, users);
+        users.deliver(account);
+        if lane.kind == account.kind()
+            && let Some(loan) = account.lend(now, MAX_LOAN)
+        {
+            lane.fill(loan);
+            users.loans.push((Arc::clone(lane), loan));
+        }
+        let due = due_at(account, may_renew);
+        if due < self.timer_at {
+            self.timer_at = due;
+            lane.shared.timer.notify_one();
+        }
+        result
+    }
+
+    /// Serves the waiters whose time has come. An account with waiters has no loans.
+    pub(super) fn advance(&mut self, now: Tick) {
+        self.each_used(|account, users| {
+            if account.advance_at() <= now {
+                account.advance(now);
+                users.deliver(account);
+            }
+        });
+    }
+
+    /// Notes and returns when the keeper's timer must look next.
+    pub(super) fn arm(&mut self, now: Tick) -> Tick {
+        let may_renew = self.accounts.may_renew(now);
+        self.timer_at = self.accounts.iter_mut().map(|account| due_at(account, may_renew)).fold(Tick::NEVER, Tick::min);
+        self.timer_at
+    }
+
+    fn each_used(&mut self, mut visit: impl FnMut(&mut Account, &mut Users)) {
+        for (name, users) in &mut self.users {
+            visit(self.accounts.get_mut(name.as_str()).expect("an account is never dropped"), users);
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn new(clock: SharedClock) -> Self {
+        let (state, timer, lease_changed, counters) = Default::default();
+        Self { clock, state, timer, lease_changed, counters }
+    }
+
+    /// Reads the clock under the lock, so that the accounts never see time go back.
+    pub(super) fn lock(&self) -> (MutexGuard<'_, State>, Tick) {
+        (self.state.lock().unwrap_or_else(PoisonError::into_inner), self.clock.now())
+    }
+
+    /// Runs `change` with every loan repaid. Then wakes whom it concerns.
+    pub(super) fn change_all<T>(&self, change: impl FnOnce(&mut Accounts, Tick) -> T) -> T {
+        let (mut state, now) = self.lock();
+        state.each_used(|account, users| users.recall(now, account, |_| true));
+        let result = change(&mut state.accounts, now);
+        state.each_used(|account, users| users.deliver(account));
+        let before = state.timer_at;
+        if state.arm(now) < before {
+            self.timer.notify_one();
+        }
+        result
+    }
+}

@@ -1,0 +1,169 @@
+//! All accounts of one executor, and which grants count.
+
+use super::{Account, QuotaError};
+use crate::ids::{GrantSeq, ManagerId};
+use crate::lease::Allowance;
+use crate::planted::{self, Bug};
+use crate::quota::{Catalog, QuotaGrant, QuotaReport, ResourceName, Usage};
+use crate::time::Tick;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// An unknown name is cut to this many characters before it is compared or shown. No valid name is as long.
+const SHOWN_NAME: usize = 80;
+
+/// What the lease holder knows about a grant to its present life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Receipt {
+    /// Who granted.
+    pub manager: ManagerId,
+    /// Whether the holder follows that manager. `false` for a late answer of another one.
+    pub followed: bool,
+    /// The grant's number.
+    pub seq: GrantSeq,
+    /// The instant before the request was sent.
+    pub noted: Tick,
+    /// When the lease of this grant ends.
+    pub expires: Tick,
+    /// When the holder's lease ends, with this grant taken into account.
+    pub deadline: Tick,
+    /// What clock rates may differ by.
+    pub allowance: Allowance,
+}
+
+/// One executor's accounts. An account, once made, stays: its reservations may still be open.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Accounts {
+    accounts: BTreeMap<ResourceName, Account>,
+    /// With its version.
+    catalog: Option<(u64, Arc<Catalog>)>,
+    /// The newest grant that was applied.
+    heard: Option<(ManagerId, GrantSeq)>,
+    deadline: Tick,
+    last_report: QuotaReport,
+    /// A renewal was asked for or sent, and no grant has come since. Retrying is the holder's job.
+    renewing: bool,
+}
+
+impl Accounts {
+    /// The account to reserve from.
+    ///
+    /// # Errors
+    /// There is no lease, or no such resource (Q8).
+    pub fn find(&mut self, now: Tick, name: &str) -> Result<&mut Account, QuotaError> {
+        let resource = || name.chars().take(SHOWN_NAME).collect::<String>();
+        if now >= self.deadline {
+            return Err(QuotaError::NoLease { resource: resource() });
+        }
+        let Some((_, catalog)) = &self.catalog else { return Err(QuotaError::NoQuotas { resource: resource() }) };
+        if catalog.removed.contains(name) {
+            return Err(QuotaError::Removed { resource: resource() });
+        }
+        self.accounts.get_mut(name).filter(|account| !account.terms.removed).ok_or_else(|| {
+            let resource = resource();
+            let distance = |known: &&ResourceName| strsim::osa_distance(known.as_str(), &resource);
+            let nearest = catalog.resources.keys().min_by_key(distance).map(ResourceName::to_string);
+            QuotaError::Unknown { resource, nearest }
+        })
+    }
+
+    /// The account of a resource that is or was defined.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Account> {
+        self.accounts.get(name)
+    }
+
+    /// The same, to settle a reservation or give one up.
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Account> {
+        self.accounts.get_mut(name)
+    }
+
+    /// Every account, by name.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Account> {
+        self.accounts.values_mut()
+    }
+
+    /// Takes a grant. Only the one with the highest `seq` of the manager that is followed changes an allotment (Q2).
+    pub fn hear(&mut self, now: Tick, receipt: &Receipt, grant: Option<&QuotaGrant>) {
+        if !receipt.followed && !planted::is(Bug::QuotaAnyManager) {
+            return;
+        }
+        self.renewing = false;
+        match self.heard.filter(|(manager, _)| *manager == receipt.manager) {
+            Some((_, seq)) if receipt.seq <= seq && !planted::is(Bug::QuotaAnyOrder) => {
+                return self.set_deadline(now, receipt.deadline);
+            }
+            Some(_) => {}
+            None => self.iter_mut().for_each(Account::follow_another_manager),
+        }
+        self.heard = Some((receipt.manager, receipt.seq));
+        self.deadline = receipt.deadline;
+        self.take_catalog(grant);
+        for (name, account) in &mut self.accounts {
+            let definition = self.catalog.as_ref().and_then(|(_, catalog)| catalog.resources.get(name)).copied();
+            let allotment = grant.and_then(|grant| grant.allotments.get(name)).copied().unwrap_or_default();
+            account.hear(now, receipt, definition, &allotment);
+        }
+    }
+
+    fn take_catalog(&mut self, grant: Option<&QuotaGrant>) {
+        match grant {
+            None => self.catalog = None,
+            Some(QuotaGrant { catalog: None, .. }) => {}
+            Some(QuotaGrant { catalog: Some(catalog), catalog_version, .. }) => {
+                for (name, definition) in &catalog.resources {
+                    self.accounts.entry(name.clone()).or_insert_with(|| Account::new(name.clone(), *definition));
+                }
+                self.catalog = Some((*catalog_version, Arc::clone(catalog)));
+            }
+        }
+    }
+
+    /// The lease ends at `deadline`. One that has passed ends it now.
+    pub fn set_deadline(&mut self, now: Tick, deadline: Tick) {
+        self.deadline = deadline;
+        for account in self.iter_mut() {
+            account.move_deadline(now, deadline);
+            account.advance(now);
+        }
+    }
+
+    /// The registration is gone, and every allotment with it.
+    pub fn begin_life(&mut self, now: Tick) {
+        self.set_deadline(now, Tick::ZERO);
+        self.heard = None;
+        self.iter_mut().for_each(|account| account.start_over(now));
+    }
+
+    /// The report for a renewal that is sent now.
+    pub fn report(&mut self, now: Tick) -> QuotaReport {
+        self.renewing = true;
+        let all = self.accounts.iter_mut().map(|(name, account)| (name.clone(), account.report(now)));
+        let usage: BTreeMap<_, _> = all.filter(|(_, usage)| *usage != Usage::default()).collect();
+        self.last_report = QuotaReport {
+            number: self.last_report.number + u64::from(usage != self.last_report.usage),
+            catalog_version: self.catalog.as_ref().map_or(0, |(version, _)| *version),
+            usage,
+        };
+        self.last_report.clone()
+    }
+
+    /// Ends the lease, and returns the report for `Deregister` (Q4).
+    pub fn final_report(&mut self, now: Tick) -> QuotaReport {
+        self.set_deadline(now, Tick::ZERO);
+        self.report(now)
+    }
+
+    /// Whether an early renewal may start. There is one at a time for all resources, and none without a lease.
+    #[must_use]
+    pub fn may_renew(&self, now: Tick) -> bool {
+        !self.renewing && now < self.deadline
+    }
+
+    /// Whether to renew early now. After `true`, it is `false` until the next grant.
+    pub fn start_renewal(&mut self, now: Tick) -> bool {
+        let due = self.may_renew(now) && self.accounts.values().any(|account| account.renew_at() <= now);
+        self.renewing |= due;
+        due
+    }
+}

@@ -1,0 +1,124 @@
+//! How a grant, a lapse and a new life change an account.
+
+use super::bucket::Bucket;
+use super::{Account, Receipt};
+use crate::planted::{self, Bug};
+use crate::quota::{Allotment, Definition, Kind, Supply, Usage};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// What the newest grant says beside its amounts. See [`Allotment`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(super) struct Terms {
+    pub(super) heard_at: Tick,
+    pub(super) removed: bool,
+    pub(super) linger: Duration,
+    pub(super) keep: Option<u64>,
+    pub(super) return_idle: bool,
+    pub(super) period_end: Option<Tick>,
+    pub(super) confirm: bool,
+    pub(super) supply: Supply,
+    /// The time that `supply` names.
+    pub(super) retry_at: Option<Tick>,
+    pub(super) used: u64,
+}
+
+impl Account {
+    /// Applies the newest grant. `definition` is `None` for a resource that was removed.
+    pub(super) fn hear(&mut self, now: Tick, receipt: &Receipt, definition: Option<Definition>, allotment: &Allotment) {
+        self.bucket.fill(now);
+        // Only a replaced store can give a name another kind.
+        let other_kind = definition.is_some_and(|new| new.limit.kind() != self.kind());
+        if other_kind {
+            self.debt = 0;
+        }
+        if other_kind || allotment.number != self.totals.number {
+            self.start_over(now);
+        }
+        self.move_deadline(now, receipt.deadline);
+        self.definition = definition.unwrap_or(self.definition);
+        let wait = match allotment.supply {
+            Supply::Open => None,
+            Supply::Pending { ask_again } => Some(ask_again),
+            Supply::Exhausted { retry_after, .. } => retry_after,
+        };
+        self.terms = Terms {
+            heard_at: now,
+            removed: definition.is_none(),
+            linger: receipt.allowance.shorten(self.definition.limit.linger()),
+            keep: allotment.keep,
+            return_idle: allotment.return_idle,
+            period_end: allotment.period_left.map(|left| receipt.noted.plus(receipt.allowance.shorten(left))),
+            confirm: allotment.confirm,
+            supply: allotment.supply,
+            retry_at: wait.map(|wait| now.plus(wait)),
+            used: allotment.used,
+        };
+        self.take_amounts(now < receipt.expires, allotment);
+        if !matches!(allotment.supply, Supply::Pending { .. }) {
+            self.reported.answered = self.reported.last_waiter;
+            if self.reported.demand != (0, 0) {
+                self.tried = 0;
+            }
+        }
+        self.refuse_invalid(now);
+        self.serve(now);
+        self.advance(now);
+    }
+
+    fn take_amounts(&mut self, in_time: bool, allotment: &Allotment) {
+        self.totals.number = allotment.number;
+        if self.kind() != Kind::Rate {
+            self.totals.granted = self.totals.granted.max(allotment.granted);
+            return;
+        }
+        if !(planted::is(Bug::QuotaGreaterShare) && allotment.share.rate < self.bucket.share.rate) {
+            self.bucket.share = allotment.share;
+        }
+        if in_time {
+            self.bucket.add(allotment.tokens);
+        }
+    }
+
+    /// A rate's totals are not stored, so they start at zero with each manager.
+    pub(super) fn follow_another_manager(&mut self) {
+        if self.kind() == Kind::Rate {
+            self.totals = Usage::default();
+            self.reported.returned = 0;
+        }
+    }
+
+    pub(super) fn move_deadline(&mut self, now: Tick, deadline: Tick) {
+        if now >= self.deadline {
+            self.advance(now);
+        }
+        if deadline <= now {
+            if now < self.deadline {
+                self.bucket.fill(now);
+                self.close();
+            }
+            // `linger` counts from the instant at which the lease ended.
+            self.deadline = self.deadline.min(now);
+            return;
+        }
+        if now >= self.deadline.plus(self.terms.linger) {
+            self.generation += 1;
+        }
+        self.deadline = deadline;
+    }
+
+    /// Q2: totals and reservations belong to one allotment. The debt stays, because the units were really used.
+    pub(super) fn start_over(&mut self, now: Tick) {
+        if planted::is(Bug::QuotaTotalsKept) {
+            return;
+        }
+        self.lingering.insert(self.generation, self.deadline.min(now).plus(self.terms.linger));
+        self.lingering.retain(|_, until| now < *until);
+        self.generation += 1;
+        self.counted_from = self.generation;
+        self.totals = Usage::default();
+        self.bucket = Bucket::default();
+        self.bucket.fill(now);
+        self.reported.returned = 0;
+    }
+}

@@ -1,0 +1,43 @@
+//! Parts of an account that threads spend without taking its lock.
+//!
+//! Every loan must be repaid before a reservation waits or is refused, before a debt is made, and before any call to
+//! [`Accounts`](super::Accounts) that takes a grant, changes the lease or writes a report. So loans change no decision.
+
+use super::{Account, Kind};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// Lent tokens take up room in the bucket until their loan ends, so a full bucket can miss this much of its refill.
+const RATE_LOAN: Duration = Duration::from_millis(1);
+
+/// Units that one thread may reserve by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Loan {
+    /// How many.
+    pub amount: u64,
+    /// Nothing is reserved from this instant on.
+    pub until: Tick,
+    /// For the tickets.
+    pub generation: u64,
+}
+
+impl Account {
+    /// Lends half of what is available, up to `most`. Lends nothing while each reservation needs the account's decision.
+    pub fn lend(&mut self, now: Tick, most: u64) -> Option<Loan> {
+        let amount = self.available(now).div_ceil(2).min(most).min(self.limit());
+        if amount == 0 || self.debt > 0 || self.terms.removed || !self.queue.is_empty() {
+            return None;
+        }
+        self.lent += amount;
+        let longest = if self.kind() == Kind::Rate { now.plus(RATE_LOAN) } else { Tick::NEVER };
+        Some(Loan { amount, until: self.usable_until().min(longest), generation: self.generation })
+    }
+
+    /// Ends a loan of which `idle` is left and `in_use` is held by open reservations. The rest was spent.
+    pub fn repay(&mut self, now: Tick, loan: Loan, idle: u64, in_use: u64) {
+        self.bucket.fill(now.min(loan.until));
+        self.lent -= loan.amount;
+        self.spend(loan.amount - idle - in_use);
+        self.open(in_use);
+    }
+}

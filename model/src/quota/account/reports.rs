@@ -1,0 +1,101 @@
+//! What an account tells the leader, and when that cannot wait for the next regular renewal.
+
+use super::{Account, WaitId};
+use crate::quota::{Demand, Kind, MAX_AMOUNT, Supply, Usage, WhenExhausted};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// The least time from a grant to an early renewal.
+const RENEWAL_GAP: Duration = Duration::from_millis(2);
+/// The same after a grant that brought nothing for those who wait.
+const EMPTY_GRANT_GAP: Duration = Duration::from_millis(20);
+
+/// What the last report said.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(super) struct LastReport {
+    pub(super) returned: u64,
+    /// [`Demand::first`] and [`Demand::smallest`].
+    pub(super) demand: (u64, u64),
+    /// Waiters up to this one were in it.
+    pub(super) last_waiter: WaitId,
+    /// Waiters up to this one were in a report that got a final answer.
+    pub(super) answered: WaitId,
+    /// A waiter was served after it.
+    pub(super) served_since: bool,
+}
+
+impl Account {
+    /// The totals, and what waits.
+    #[must_use]
+    pub fn usage(&self, now: Tick) -> Usage {
+        let (first, smallest) = self.first_and_smallest();
+        if first == 0 {
+            return self.totals;
+        }
+        let sum = self.queue.iter().map(|waiter| waiter.amount).fold(0, u64::saturating_add);
+        let waited = self.queue.first().map_or(Duration::ZERO, |waiter| now.since(waiter.since));
+        let demand = Demand {
+            total: self.cost(sum).max(first).min(MAX_AMOUNT),
+            first,
+            smallest,
+            waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
+            tokens: self.bucket.tokens(),
+        };
+        Usage { demand, ..self.totals }
+    }
+
+    fn first_and_smallest(&self) -> (u64, u64) {
+        match self.queue.first().zip(self.queue.smallest()) {
+            Some((first, smallest)) => (self.need(first), self.need(smallest).min(self.need(first))),
+            None => (self.tried, self.tried),
+        }
+    }
+
+    pub(super) fn report(&mut self, now: Tick) -> Usage {
+        self.advance(now);
+        self.reported = LastReport {
+            returned: self.totals.returned,
+            demand: self.first_and_smallest(),
+            last_waiter: self.queue.last_id(),
+            answered: self.reported.answered,
+            served_since: false,
+        };
+        self.usage(now)
+    }
+
+    /// When the holder ends its lease, what is idle pays the debt. The tokens that are left go back to the leader.
+    pub(super) fn close(&mut self) {
+        self.pay_debt(self.idle());
+        self.totals.returned = self.totals.returned.saturating_add(self.bucket.tokens());
+        self.bucket.clear();
+    }
+
+    /// Whether something was returned since the last report.
+    pub(super) const fn has_returned(&self) -> bool {
+        self.totals.returned > self.reported.returned
+    }
+
+    /// When this account wants an early renewal; [`Tick::NEVER`] if it wants none.
+    #[must_use]
+    pub fn renew_at(&self) -> Tick {
+        let (soon, later) = (self.terms.heard_at.plus(RENEWAL_GAP), self.terms.heard_at.plus(EMPTY_GRANT_GAP));
+        let is_rate = self.kind() == Kind::Rate;
+        if self.terms.confirm || self.has_returned() {
+            return soon;
+        }
+        let demand = self.first_and_smallest();
+        let changed = demand != self.reported.demand;
+        let rejects = self.definition.when_exhausted == WhenExhausted::Reject;
+        let retry_at = self.terms.retry_at.unwrap_or(Tick::NEVER).max(soon);
+        match self.terms.supply {
+            // The leader keeps this executor's place in line, and must hear what it is for.
+            Supply::Exhausted { .. } if !is_rate && !rejects && changed => later,
+            Supply::Open | Supply::Pending { .. } | Supply::Exhausted { .. } if demand == (0, 0) => Tick::NEVER,
+            Supply::Open if changed || self.reported.served_since => soon,
+            Supply::Open => later,
+            Supply::Exhausted { .. } if !is_rate && rejects => later,
+            Supply::Exhausted { available, .. } if is_rate && (rejects || changed) && demand.1 <= available => later,
+            Supply::Pending { .. } | Supply::Exhausted { .. } => retry_at,
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Serving and refusing the reservations that wait.
+
+use super::error::DEFAULT_RETRY;
+use super::queue::Waiter;
+use super::{Account, MAX_OVERTAKES, QuotaError, Ticket, WaitId};
+use crate::planted::{self, Bug};
+use crate::quota::{Kind, Supply, WhenExhausted};
+use crate::time::Tick;
+
+impl Account {
+    /// Brings the account up to `now`: decides what can be decided, and returns what the leader wants back.
+    pub fn advance(&mut self, now: Tick) {
+        self.bucket.fill(now);
+        if now >= self.deadline {
+            // The share may belong to others by now, and so may what was saved of it.
+            self.bucket.clear();
+            self.tried = 0;
+            return self.refuse_invalid(now);
+        }
+        if let Some(keep) = self.terms.keep {
+            self.give_back(self.held().saturating_sub(keep));
+        }
+        self.serve(now);
+        while self.reject(now) {
+            self.serve(now);
+        }
+        if self.terms.return_idle {
+            self.give_back(self.held());
+        }
+        self.totals.returned = self.totals.returned.saturating_add(self.bucket.trim());
+    }
+
+    /// When [`Account::advance`] has something to decide without any other event; [`Tick::NEVER`] while nobody waits.
+    #[must_use]
+    pub fn advance_at(&self) -> Tick {
+        let Some(first) = self.queue.first() else { return Tick::NEVER };
+        let next = [Some(first), self.queue.smallest().filter(|_| self.may_overtake(first))];
+        next.into_iter().filter_map(|waiter| self.bucket.ready_at(self.need(waiter?))).fold(self.deadline, Tick::min)
+    }
+
+    /// The outcomes of waiting reservations since the last call.
+    pub fn take_decided(&mut self) -> Vec<(WaitId, Result<Ticket, QuotaError>)> {
+        std::mem::take(&mut self.decided)
+    }
+
+    /// Refuses a reservation whose caller waits no longer, unless it is decided. The next in line moves up.
+    pub fn give_up(&mut self, now: Tick, id: WaitId) {
+        self.advance(now);
+        self.dismiss(now, id);
+        self.advance(now);
+    }
+
+    fn dismiss(&mut self, now: Tick, id: WaitId) {
+        if let Some(waiter) = self.queue.remove(id) {
+            let error = self.refuse(now, waiter.amount);
+            self.decided.push((id, Err(error)));
+        }
+    }
+
+    fn give_back(&mut self, most: u64) {
+        self.totals.returned += if planted::is(Bug::QuotaReturnsInUse) { most } else { most.min(self.idle()) };
+    }
+
+    /// Q10: first come, first served. While the first does not fit, a few smaller ones may overtake it.
+    pub(super) fn serve(&mut self, now: Tick) {
+        while let Some(first) = self.queue.first() {
+            let available = self.available(now);
+            let fits = |waiter: &Waiter| self.need(*waiter) <= available;
+            if fits(&first) {
+                self.admit(first);
+            } else if self.may_overtake(first)
+                && let Some(smallest) = self.queue.smallest().filter(fits)
+            {
+                let next = self.queue.iter().find(fits).unwrap_or(smallest);
+                self.queue.put(Waiter { overtaken: first.overtaken.saturating_add(1), ..first });
+                self.admit(next);
+            } else {
+                break;
+            }
+        }
+    }
+
+    /// A capacity does not refill, so a reservation that the leader could not serve holds nobody up.
+    pub(super) fn may_overtake(&self, first: Waiter) -> bool {
+        first.overtaken < MAX_OVERTAKES || (self.kind() == Kind::Capacity && first.id <= self.reported.answered)
+    }
+
+    pub(super) fn need(&self, waiter: Waiter) -> u64 {
+        self.next_payment(waiter.amount, waiter.prepaid)
+    }
+
+    /// A cost above the limit is never available at once. It is paid in two steps, the debt first.
+    pub(super) fn next_payment(&self, amount: u64, prepaid: bool) -> u64 {
+        match self.cost(amount) {
+            _ if prepaid => amount,
+            cost if cost > self.limit() => cost - amount,
+            cost => cost,
+        }
+    }
+
+    fn admit(&mut self, waiter: Waiter) {
+        self.reported.served_since = true;
+        if !waiter.prepaid {
+            let in_two_steps = self.cost(waiter.amount) > self.limit();
+            self.pay_debt(waiter.amount);
+            if in_two_steps {
+                return self.queue.put(Waiter { prepaid: true, ..waiter });
+            }
+        }
+        self.queue.remove(waiter.id);
+        let ticket = self.open(waiter.amount);
+        self.decided.push((waiter.id, Ok(ticket)));
+    }
+
+    /// Reject mode: refuses the reservations for which the leader has said that the whole cluster has too little.
+    /// Returns whether there were any.
+    fn reject(&mut self, now: Tick) -> bool {
+        let (WhenExhausted::Reject, Supply::Exhausted { available, .. }) =
+            (self.definition.when_exhausted, self.terms.supply)
+        else {
+            return false;
+        };
+        let still_exhausted =
+            self.kind() == Kind::Rate && !self.has_returned() && self.terms.retry_at.is_some_and(|at| now < at);
+        let most = available.max(self.available(now));
+        let answered = self.queue.iter().take_while(|waiter| still_exhausted || waiter.id <= self.reported.answered);
+        let refused: Vec<_> = answered.filter(|waiter| self.need(*waiter) > most).collect();
+        refused.iter().for_each(|waiter| self.dismiss(now, waiter.id));
+        !refused.is_empty()
+    }
+
+    /// Refuses the waiters that a lapse or a new definition has ruled out.
+    pub(super) fn refuse_invalid(&mut self, now: Tick) {
+        let invalid = |waiter: Waiter| Some((waiter.id, self.check(now, waiter.amount).err()?));
+        for (id, error) in self.queue.iter().filter_map(invalid).collect::<Vec<_>>() {
+            self.queue.remove(id);
+            self.decided.push((id, Err(error)));
+        }
+    }
+
+    /// Counts a refusal for lack of units, and describes it.
+    pub(super) fn refuse(&mut self, now: Tick, amount: u64) -> QuotaError {
+        if self.kind() == Kind::Rate {
+            self.totals.refused = self.totals.refused.saturating_add(amount);
+        }
+        self.exhausted(now, amount)
+    }
+
+    /// Q12: the error for a reservation of `amount` that waits no longer.
+    #[must_use]
+    pub fn exhausted(&self, now: Tick, amount: u64) -> QuotaError {
+        let chances = [self.bucket.ready_at(self.cost(amount)), self.terms.retry_at];
+        let retry_at = chances.into_iter().flatten().filter(|at| *at > now).min();
+        QuotaError::Exhausted {
+            resource: self.name.to_string(),
+            used: if matches!(self.terms.supply, Supply::Exhausted { .. }) { self.terms.used } else { self.limit() },
+            limit: self.limit(),
+            retry_after: retry_at.map_or(DEFAULT_RETRY, |at| at.since(now)),
+        }
+    }
+}
