@@ -6,5 +6,6 @@ mod make;
 mod membership;
 mod other_clients;
 mod properties;
+mod quota;
 mod rogue;
 pub(crate) mod samples;

@@ -6,6 +6,7 @@ mod hosts;
 mod moving;
 mod oplog_store;
 mod passes;
+mod quotas;
 mod registering;
 mod returning;
 mod standing_still;

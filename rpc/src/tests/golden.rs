@@ -1,6 +1,6 @@
 //! Golden bytes: what this release writes, and that it still reads what an earlier one wrote.
 
-use super::{membership, samples};
+use super::{membership, quota, samples};
 use crate::{decode, encode, fuzzing, wire};
 use prost::Message;
 use std::fmt::Write as _;
@@ -49,6 +49,10 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("DeleteResponse", encode::deletion_answer(samples::deletion_answer()).encode_to_vec()),
         ("InvokeRequest", encode::invocation(samples::invocation()).encode_to_vec()),
         ("InvokeResponse", encode::answer(samples::answer()).encode_to_vec()),
+        ("QuotaReport", encode::quota::report(&quota::report()).encode_to_vec()),
+        ("QuotaGrant", encode::quota::grant(&quota::grant()).encode_to_vec()),
+        ("ChangeQuotaRequest", encode::quota::change(quota::credit()).encode_to_vec()),
+        ("GetQuotasResponse", encode::quota::statuses(quota::statuses()).encode_to_vec()),
         ("HostReport", encode::host_report(samples::host_report()).unwrap().encode_to_vec()),
         ("FollowShardsRequest", encode::subscription(&samples::subscription()).encode_to_vec()),
         ("FollowShardsResponse", encode::followed(&samples::push()).encode_to_vec()),
@@ -101,6 +105,10 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         DeleteResponse, w => decode::deletion_answer(w), samples::deletion_answer();
         InvokeRequest, w => decode::invocation(w), samples::invocation();
         InvokeResponse, w => decode::answer(w), samples::answer();
+        QuotaReport, w => decode::quota::report(w), quota::report();
+        QuotaGrant, w => decode::quota::grant(w), quota::grant();
+        ChangeQuotaRequest, w => decode::quota::change(w), quota::credit();
+        GetQuotasResponse, w => decode::quota::statuses(w), quota::statuses();
         HostReport, w => decode::host_report(Some(w)), samples::host_report();
         FollowShardsRequest, w => decode::subscription(&w), samples::subscription();
         FollowShardsResponse, w => decode::followed(w), samples::push();
