@@ -516,7 +516,8 @@ impl Handler<AreYouThere> for Leader {
 
 impl Handler<Stop> for Leader {
     type Result = ResponseActFuture<Self, ()>;
-    fn handle(&mut self, _: Stop, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) -> Self::Result {
+        self.step(Event::Stopping, ctx);
         let quiet = self.persistence.send(Quiesce);
         Box::pin(quiet.into_actor(self).map(|_, actor, ctx| actor.end(LeadershipEnd::Stopped, ctx)))
     }

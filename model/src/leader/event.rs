@@ -123,6 +123,8 @@ pub enum Event {
     Quota(RequestId, QuotaChange),
     /// The manager's configuration has these quotas. Sent once, after the first [`Event::Utc`].
     ConfigureQuotas(Definitions),
+    /// The leadership is being given up, after the writes that this causes.
+    Stopping,
     /// The UTC clock reads this, in Unix milliseconds. Only the periods of renewing capacities depend on it.
     Utc(i64),
     /// An operator asks an executor to leave, or to stay.

@@ -185,6 +185,7 @@ impl Leader {
             }
             Event::Quota(request, change) => self.change_quota(now, request, change, out),
             Event::ConfigureQuotas(definitions) => self.quotas.configure(&self.state, definitions),
+            Event::Stopping => self.save_tokens(now, out),
             Event::Utc(at_ms) => self.quotas.set_utc(now, at_ms),
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
@@ -221,6 +222,7 @@ impl Leader {
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }
             | Event::ConfigureQuotas(_)
+            | Event::Stopping
             | Event::Utc(_)
             | Event::Timer => {}
         }

@@ -41,6 +41,12 @@ impl Leader {
         self.quotas.last_totals(executors).into_iter().map(Command::Quota).chain([removal]).collect()
     }
 
+    pub(super) fn save_tokens(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        for (name, command) in self.quotas.stop(now) {
+            self.commit(Purpose::Quota(name), vec![Command::Quota(command)], out);
+        }
+    }
+
     /// Last in every step.
     pub(super) fn plan_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let Some(actions) = self.quotas.plan(now, &self.state).filter(|_| !self.over) else { return };

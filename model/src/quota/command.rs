@@ -60,6 +60,10 @@ pub enum QuotaCommand {
     Allot(ResourceName, Vec<HoldingUpdate>),
     /// Stores shares. A share is raised only as far as the rate is free.
     SetShares(ResourceName, Vec<(ExecutorId, Share)>),
+    /// Leaves the tokens of a stopping leader's bucket to the next leader.
+    SaveTokens(ResourceName, u64),
+    /// Takes those tokens out of the store.
+    TakeTokens(ResourceName),
     /// Returns all that a stopping executor has not spent. Its removal follows in the same batch.
     Close(ExecutorId, QuotaReport),
     /// Begins the next period, if the stored one is over at this time.
@@ -88,6 +92,8 @@ impl QuotaCommand {
             Self::SetShares(name, shares) => {
                 ledger.set_shares(name, shares.iter().filter(|(id, _)| executors.contains_key(id)));
             }
+            Self::SaveTokens(name, tokens) => ledger.row(name)?.saved_tokens = *tokens,
+            Self::TakeTokens(name) => ledger.row(name)?.saved_tokens = 0,
             Self::Close(executor, report) => ledger.close(*executor, report),
             Self::NextPeriod(name, at_ms) => ledger.next_period(name, *at_ms),
             Self::EndLinger(name, over) => ledger.row(name)?.lingering.retain(|it| it != over),
@@ -125,6 +131,7 @@ impl Resource {
             spent: 0,
             written_off: 0,
             lingering: Vec::new(),
+            saved_tokens: 0,
             credits: Vec::new(),
         }
     }

@@ -26,6 +26,8 @@ pub struct Resource {
     pub written_off: u64,
     /// Slots of former executors whose work may still run.
     pub lingering: Vec<Lingering>,
+    /// The tokens of a rate that a stopping leader left. The next one takes them out before it uses them.
+    pub saved_tokens: u64,
     /// The latest credits with their amounts, oldest first. A repeated one changes nothing.
     pub credits: Vec<(CreditId, u64)>,
 }

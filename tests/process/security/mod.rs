@@ -3,6 +3,7 @@
 mod client;
 mod commands;
 pub mod credentials;
+mod quota_commands;
 mod rotation;
 mod routes;
 mod transition;

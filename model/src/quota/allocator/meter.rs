@@ -20,6 +20,8 @@ pub(super) struct Meter {
     /// Thousandths of units that it asked for within `span_ms`.
     asked: u64,
     span_ms: u64,
+    /// What waited then. If it has been served since, only its next report counts it.
+    waiting: u64,
     /// Its largest recent reservation that had to wait, and when.
     size: (u64, Tick),
 }
@@ -29,7 +31,7 @@ impl Meter {
     pub fn new(now: Tick, window: Duration, stored: Share) -> Self {
         let span_ms = if stored.rate > 0 { millis(window) } else { 0 };
         let asked = scale(stored.rate, span_ms * 10, NANO * 13);
-        Self { at: now, active_at: (stored.rate > 0).then_some(now), asked, span_ms, size: (1, now) }
+        Self { at: now, active_at: (stored.rate > 0).then_some(now), asked, span_ms, waiting: 0, size: (1, now) }
     }
 
     /// Since its last report it was served or refused `asked` units.
@@ -41,6 +43,7 @@ impl Meter {
             self.asked = scale(self.asked, kept, self.span_ms);
         }
         (self.asked, self.span_ms, self.at) = (sum([self.asked, asked.saturating_mul(1000)]), kept + elapsed, now);
+        self.waiting = demand.total;
         if asked > 0 || demand.first > 0 {
             self.active_at = Some(now);
         }
@@ -49,10 +52,17 @@ impl Meter {
         }
     }
 
+    /// Whether it has seen too little time for a good estimate.
+    pub fn is_guessing(&self, window: Duration) -> bool {
+        self.span_ms < millis(window) / 2
+    }
+
     /// Recent use times 1.3 plus what waits, with the size of a reservation as the burst. `None` if it is idle.
-    pub fn want(&self, window: Duration, waiting: u64) -> Option<Share> {
+    pub fn want(&self, window: Duration) -> Option<Share> {
         self.active_at.filter(|at| self.at.since(*at) < window)?;
-        let asked = sum([scale(self.asked, 13, 10), waiting.saturating_mul(1000)]);
+        // Small counts vary by more than 30 %. Three standard deviations keep their shares steady.
+        let noise = if self.is_guessing(window) { 0 } else { 3 * self.asked.saturating_mul(1000).isqrt() };
+        let asked = sum([self.asked, scale(self.asked, 3, 10).max(noise), self.waiting.saturating_mul(1000)]);
         Some(Share { rate: scale(asked, NANO, self.span_ms.max(millis(window) / 10)), burst: self.size.0 })
     }
 }

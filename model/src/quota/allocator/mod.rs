@@ -4,6 +4,7 @@
 //! the committed state, so nothing is told before it is stored, and no renewal waits for a write.
 
 mod bucket;
+mod context;
 mod counted;
 mod meter;
 mod rate;
@@ -12,14 +13,13 @@ mod turns;
 mod view;
 
 use super::{
-    Catalog, Definitions, Holding, Kind, Lingering, QuotaCommand, QuotaGrant, QuotaReport, Resource, ResourceName,
-    Usage, WhenExhausted,
+    Catalog, Definitions, Kind, Lingering, QuotaCommand, QuotaGrant, QuotaReport, Resource, ResourceName, Usage,
 };
 use crate::ids::{ExecutorId, GrantSeq};
-use crate::leader::millis;
 use crate::planted::{self, Bug};
 use crate::state::ClusterState;
 use crate::time::Tick;
+use context::{Context, Times};
 use counted::CountedPool;
 use rate::RatePool;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,50 +46,6 @@ impl Actions {
     }
 }
 
-/// One committed resource at one instant.
-struct Context<'a> {
-    now: Tick,
-    lease: Duration,
-    state: &'a ClusterState,
-    name: &'a ResourceName,
-    resource: &'a Resource,
-    utc_ms: i64,
-}
-
-impl Context<'_> {
-    fn holding(&self, executor: ExecutorId) -> Holding {
-        self.state.quotas().holding(self.name, executor).copied().unwrap_or_default()
-    }
-
-    /// A superseded executor gets no more grants.
-    fn can_hear(&self, executor: ExecutorId) -> bool {
-        self.state.executor(executor).is_some_and(|row| !row.superseded)
-    }
-
-    fn rejects(&self) -> bool {
-        self.resource.definition.when_exhausted == WhenExhausted::Reject
-    }
-
-    fn has_slots(&self) -> bool {
-        self.resource.definition.limit.kind() == Kind::Concurrency
-    }
-
-    fn period_left(&self) -> Option<Duration> {
-        let left = self.resource.period_ends_ms?.saturating_sub(self.utc_ms);
-        Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
-    }
-
-    /// For how long a refusal is put off while another executor is asked to give something back.
-    fn patience(&self) -> Duration {
-        (self.lease / 3).min(Duration::from_secs(1))
-    }
-
-    /// When an executor that expects a hint asks again by itself.
-    fn ask_again(&self) -> Duration {
-        self.patience() / 4
-    }
-}
-
 /// What one renewal says about one resource.
 struct Heard {
     number: u64,
@@ -113,25 +69,6 @@ impl Pool {
     }
 }
 
-/// The times that a [`Context`] is made of.
-#[derive(Debug, Clone, Copy, Hash)]
-struct Times {
-    lease: Duration,
-    /// The last reading of the UTC clock, and when it was taken.
-    utc: (i64, Tick),
-}
-
-impl Times {
-    fn utc_ms(self, now: Tick) -> i64 {
-        self.utc.0.saturating_add_unsigned(millis(now.since(self.utc.1)))
-    }
-
-    fn context<'a>(self, now: Tick, state: &'a ClusterState, name: &'a ResourceName) -> Context<'a> {
-        let resource = state.quotas().resource(name).expect("a pool has a committed resource");
-        Context { now, lease: self.lease, state, name, resource, utc_ms: self.utc_ms(now) }
-    }
-}
-
 /// See the module.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Allocator {
@@ -152,10 +89,12 @@ pub(crate) struct Allocator {
     expected: BTreeSet<ExecutorId>,
     /// The catalog has changed, and executors have not had their hint.
     announce: bool,
+    /// The buckets were left to the next leader.
+    stopping: bool,
 }
 
 impl Allocator {
-    /// Q6: stored allotments are held, and the leader's buckets are empty.
+    /// Q6: stored allotments are held, and the leader's buckets start empty.
     pub fn take_over(now: Tick, lease: Duration, state: &ClusterState) -> Self {
         let mut allocator = Self {
             times: Times { lease, utc: (0, now) },
@@ -168,6 +107,7 @@ impl Allocator {
             not_before: Tick::ZERO,
             expected: BTreeSet::new(),
             announce: false,
+            stopping: false,
         };
         for (name, _) in state.quotas().resources() {
             allocator.track(now, state, name, planted::is(Bug::QuotaFreshBurst));
@@ -218,6 +158,11 @@ impl Allocator {
             }
             if new.is_some() {
                 self.track(now, state, name, true);
+            }
+            if let (Some(old), Some(Resource { saved_tokens: 0, .. }), Some(Pool::Rate(pool))) =
+                (old, new, self.pools.get_mut(name))
+            {
+                pool.bucket.add(now, old.saved_tokens);
             }
             let listed = |row: &Resource| (row.definition, row.removed);
             redefined |= old.map(listed) != new.map(listed);
@@ -325,6 +270,17 @@ impl Allocator {
         self.dirty.insert(name);
     }
 
+    /// Empties the buckets into one write each. Nothing is planned after this.
+    pub fn stop(&mut self, now: Tick) -> Vec<(ResourceName, QuotaCommand)> {
+        self.stopping = true;
+        let save = |(name, pool): (&ResourceName, &mut Pool)| {
+            let Pool::Rate(pool) = pool else { return None };
+            let tokens = pool.bucket.take(now, u64::MAX);
+            (tokens > 0).then(|| (name.clone(), QuotaCommand::SaveTokens(name.clone(), tokens)))
+        };
+        self.pools.iter_mut().filter_map(save).collect()
+    }
+
     /// Time has passed.
     pub fn review_all(&mut self) {
         self.dirty.extend(self.pools.keys().chain(self.configured.keys()).cloned());
@@ -332,7 +288,7 @@ impl Allocator {
 
     /// Plans for the resources that need it. `None` if there is none.
     pub fn plan(&mut self, now: Tick, state: &ClusterState) -> Option<Actions> {
-        if self.dirty.is_empty() {
+        if self.dirty.is_empty() || self.stopping {
             return None;
         }
         let mut actions = Actions::default();
@@ -376,6 +332,9 @@ impl Allocator {
             } else {
                 actions.wake_at(*end);
             }
+        }
+        if context.resource.saved_tokens > 0 {
+            commands.push(QuotaCommand::TakeTokens(name.clone()));
         }
         match context.period_left() {
             Some(Duration::ZERO) => commands.push(QuotaCommand::NextPeriod(name.clone(), context.utc_ms)),

@@ -4,18 +4,20 @@ mod tokens;
 
 use super::bucket::Bucket;
 use super::meter::{Meter, window};
-use super::sharing::share_out;
+use super::sharing::{scale, share_out};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::leader::millis;
 use crate::planted::{self, Bug};
-use crate::quota::{Allotment, Demand, HolderStatus, QuotaCommand, Share, Usage, sum};
+use crate::quota::{Allotment, Demand, HolderStatus, NANO, QuotaCommand, Share, Usage, sum};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The least time between two changes of shares, unless somebody has no share that can serve it.
-const RESHARE_PAUSE: Duration = Duration::from_millis(200);
+const RESHARE_PAUSE: Duration = Duration::from_millis(50);
+/// From this share on, the wait for a token is about as short as the time to send a report.
+const HIGH_RATE: u64 = 100 * NANO;
 
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct User {
@@ -58,6 +60,14 @@ impl User {
         Some(self.target.at_most(stored)).filter(|share| share.burst > 0 && share.rate > 0).unwrap_or_default()
     }
 
+    /// At a high rate a reservation waits so briefly that reports miss it. Then an early renewal that has `spent` the whole
+    /// share shows that the share is too small.
+    fn is_saturated(&self, now: Tick, window: Duration, spent: u64) -> bool {
+        let (rate, elapsed) = (self.may_use().rate, now.since(self.meter.at));
+        let refill = scale(rate, millis(elapsed), 1000 * NANO);
+        rate >= HIGH_RATE && elapsed < window / 2 && refill > 0 && spent >= refill - refill / 20
+    }
+
     pub fn describe(&self, context: &Context<'_>, status: &mut HolderStatus) {
         (status.held, status.rate_nanos) = (self.may_use().burst, self.may_use().rate);
         status.waiting = self.demand.total;
@@ -78,6 +88,8 @@ pub(super) struct RatePool {
     redefined: bool,
     /// Somebody was short at the last plan.
     contended: bool,
+    /// The targets rest on first guesses. They are checked once more when every use is measured.
+    guessed: bool,
     reshared_at: Tick,
 }
 
@@ -101,6 +113,7 @@ impl RatePool {
             out,
             redefined: out.at_most(whole) != out,
             contended: false,
+            guessed: false,
             reshared_at: Tick::ZERO,
         }
     }
@@ -154,20 +167,21 @@ impl RatePool {
         }
         // An executor refuses what is above the burst by itself, once it has the catalog.
         let demand = Some(usage.demand).filter(|demand| demand.first <= self.whole.burst).unwrap_or_default();
+        let saturated = !context.rejects() && user.is_saturated(now, window, spent);
+        let was_guessing = user.meter.is_guessing(window);
         user.meter.record(now, window, sum([spent, refused]), demand);
-        (user.report, user.demand, user.short) = (heard.number, demand, demand.first > 0 || refused > 0);
+        (user.report, user.demand, user.short) = (heard.number, demand, demand.first > 0 || refused > 0 || saturated);
         let (after, short) = (user.may_use(), user.short);
         self.account(now, before, after);
         self.bucket.add(now, returned);
-        short || self.contended || after != context.holding(executor).share
+        short || self.contended || (self.guessed && was_guessing) || after != context.holding(executor).share
     }
 
     /// The shares that fit what each wants now, in the order of `users`.
     fn fair_shares(&self, context: &Context<'_>) -> Vec<Share> {
         let executors = context.state.executors().len().max(1) as u64;
         let want = |(executor, user): (&ExecutorId, &User)| {
-            let want =
-                user.meter.want(window(self.whole), user.demand.total).filter(|_| context.can_hear(*executor))?;
+            let want = user.meter.want(window(self.whole)).filter(|_| context.can_hear(*executor))?;
             // Callers that wait ask no faster than they are served, so their use understates what they want.
             let probe = if user.short { (user.told().rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
             Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })
@@ -195,11 +209,15 @@ impl RatePool {
     pub fn plan(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
         let now = context.now;
         self.contended = self.users.values().any(|user| user.short);
-        if self.contended || self.redefined {
+        let guessing = self.users.values().any(|user| user.meter.is_guessing(window(self.whole)));
+        let measured = !guessing && std::mem::take(&mut self.guessed);
+        if self.contended || self.redefined || measured {
             let shares = self.fair_shares(context);
-            if std::mem::take(&mut self.redefined) || self.is_worth(now, &shares) {
+            let too_low = |(user, share): (&User, &Share)| share.rate > user.target.rate + user.target.rate / 5;
+            let misjudged = measured && self.users.values().zip(&shares).any(too_low);
+            if std::mem::take(&mut self.redefined) || misjudged || (self.contended && self.is_worth(now, &shares)) {
                 self.users.values_mut().zip(shares).for_each(|(user, share)| user.target = share);
-                self.reshared_at = now;
+                (self.reshared_at, self.guessed) = (now, guessing);
             }
         }
         // Targets stay as they are until this write has ended, so no grant meanwhile tells more than it leaves stored.

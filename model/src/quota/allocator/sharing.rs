@@ -8,6 +8,8 @@ const RESERVE_PARTS: u64 = 50;
 const USEFUL_BUCKET: u64 = 4;
 /// Up to this many reservations a second, a call to the leader for each is better than buckets that small.
 const CHEAP_CALLS: u64 = 20;
+/// Below ten units a minute, tokens that another executor has saved would be missed for a long time.
+const SLOW_RATE: u64 = NANO / 6;
 
 /// `amount * part / whole`, rounded down.
 pub(super) fn scale(amount: u64, part: u64, whole: u64) -> u64 {
@@ -33,11 +35,12 @@ pub(super) fn fair_level(whole: u64, wants: impl Iterator<Item = u64>) -> u64 {
 ///
 /// Wants are met from the smallest up, and the rest goes evenly to all `executors`. Each gets burst for one reservation; of
 /// the remaining burst half goes evenly and half with the rate. The parts of executors without a want stay with the leader.
-/// So does everything if the burst is too small to divide.
+/// So does everything if the rate or the burst is too small to divide.
 pub(super) fn share_out(whole: Share, wants: &[Share], executors: u64) -> Vec<Share> {
     let (users, sizes) = (wants.len() as u64, sum(wants.iter().map(|want| want.burst)));
     let cheap = wants.iter().all(|want| whole.rate / want.burst.max(1) <= CHEAP_CALLS * NANO);
-    if sizes > whole.burst || (users > 1 && cheap && sizes * USEFUL_BUCKET > whole.burst) {
+    let better_together = whole.rate < SLOW_RATE || (cheap && sizes * USEFUL_BUCKET > whole.burst);
+    if sizes > whole.burst || (users > 1 && better_together) {
         return vec![Share::default(); wants.len()];
     }
     let spare = whole.burst - sizes;

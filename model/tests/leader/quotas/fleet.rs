@@ -123,8 +123,10 @@ impl Fleet {
         for at in 0..self.members.len() {
             let (now, member) = (self.w.now, &mut self.members[at]);
             if !member.dead {
+                let early = member.accounts.start_renewal(now);
                 member.advance(now);
-                if member.accounts.start_renewal(now)
+                if early
+                    || member.accounts.start_renewal(now)
                     || member.renew_at <= now
                     || pushed.contains(&executor(at as u128 + 1))
                 {

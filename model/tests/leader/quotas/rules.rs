@@ -81,11 +81,11 @@ fn an_allotment_is_stored_before_it_is_told_and_a_failed_write_costs_no_lease() 
 
 #[test]
 fn a_share_is_given_away_only_after_its_holder_confirms_to_this_leader() {
-    let mut w = World::with_quota(rate("100/s", 100), 2);
-    w.obtain(1, 50);
+    let mut w = World::with_quota(rate("100/s", 1000), 2);
+    w.obtain(1, 100);
     let old = w.stored_rate(1);
     assert!(old > 90 * NANO);
-    w.obtain(2, 50);
+    w.obtain(2, 100);
     let lowered = w.tell(1, Usage::default());
     assert!(lowered.confirm && lowered.share.rate == 50 * NANO, "{lowered:?}");
     w.send(1, 1, report(Usage::default()));
@@ -184,6 +184,21 @@ fn periods_end_at_midnight_on_monday_and_on_the_first_of_the_month() {
             let ends = [Renews::Daily, Renews::Weekly, Renews::Monthly].map(|renews| renews.period_end(at_ms));
             assert_eq!(ends, left.map(|left| (day + left) * 86_400_000), "day {day}");
         }
+    }
+}
+
+/// Case 52
+#[test]
+fn clean_stops_pass_on_the_tokens_that_are_left_and_a_crash_none() {
+    let mut w = World::with_quota(rate("10/h", 10), 1);
+    let tokens = w.tell(1, wants(4)).tokens + w.tell(1, Usage { spent: 4, ..Usage::default() }).tokens;
+    w.stop(1, report(Usage { spent: 4, returned: tokens - 4, ..Usage::default() }));
+    w.step(Event::Stopping);
+    assert_eq!((tokens, w.quota().free), (10, 0));
+    for left in [6, 0] {
+        w.fail_over();
+        w.step(Event::Utc(0));
+        assert_eq!(w.quota().free, left);
     }
 }
 

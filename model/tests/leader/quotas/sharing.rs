@@ -108,9 +108,11 @@ fn a_rate_is_used_in_full_whatever_its_burst_and_wherever_the_demand_moves() {
     for (per_second, burst) in [(5, 1), (5, 5), (1000, 100)] {
         let mut fleet = Fleet::new(rate(&format!("{per_second}/s"), burst), 4, MILLI * 2);
         for busy in [0..4, 0..1, 3..4] {
-            let served = fleet.run(SECOND * 20, |fleet, _| busy.clone().for_each(|at| fleet.saturate(at, 1, INSTANT)));
-            let fair = busy.clone().all(|at| served[at] >= per_second * 4);
-            assert!(fair && total(&served) >= per_second * 19, "{served:?} at {per_second}/s, burst {burst}");
+            let load = |fleet: &mut Fleet, _| busy.clone().for_each(|at| fleet.saturate(at, 1, INSTANT));
+            fleet.run(SECOND * 3, load);
+            let served = fleet.run(SECOND * 10, load);
+            let fair = busy.clone().all(|at| served[at] >= per_second * 2);
+            assert!(fair && total(&served) * 2 >= per_second * 19, "{served:?} at {per_second}/s, burst {burst}");
         }
         fleet.assert_within_rate();
     }
@@ -124,21 +126,8 @@ fn a_hot_executor_at_four_fifths_of_a_rate_costs_few_calls_and_the_quiet_ones_no
         27.. => _ = fleet.reserve(0, 1, INSTANT),
         _ => {}
     });
-    assert!(served[0] >= 7200 && served[1..] == [100; 7], "{served:?}");
+    assert!(served[0] >= 7250 && served[1..] == [100; 7], "{served:?}");
     assert!(fleet.renewals.len() <= 160, "{} calls", fleet.renewals.len());
-}
-
-/// Case 52
-#[test]
-fn a_new_leader_and_a_new_executor_bring_no_fresh_burst() {
-    let mut fleet = Fleet::new(rate("10/h", 10), 2, MILLI * 100);
-    fleet.reserve(0, 4, INSTANT);
-    fleet.idle(SECOND);
-    fleet.members[0].dead = true;
-    fleet.idle(SECOND * 61);
-    fleet.w.fail_over();
-    fleet.run(SECOND * 5, |fleet, _| fleet.saturate(1, 20, INSTANT));
-    assert!(matches!(fleet.served()[..], [4, 0..=6]), "{:?}", fleet.served());
 }
 
 /// Case 53

@@ -1,6 +1,6 @@
 //! Serving reservations from the leader's bucket. Executors whose share cannot serve them take turns, ahead of the others.
 
-use super::{Bucket, Context, RatePool, User};
+use super::{Bucket, Context, RESHARE_PAUSE, RatePool, User};
 use crate::ids::ExecutorId;
 use crate::quota::{Allotment, Demand, Supply, sum};
 use crate::time::Tick;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// For how long tokens are kept for an executor that is late for its turn.
 const TURN_GRACE: Duration = Duration::from_millis(100);
-/// The least pause between the early renewals of an executor that has a share to serve from.
+/// The least pause between the early renewals of an executor that has a share to serve from, once shares are steady.
 const PAUSE_WITH_SHARE: Duration = Duration::from_millis(250);
 /// The same for one that depends on the leader's bucket.
 const PAUSE_WITHOUT_SHARE: Duration = Duration::from_millis(2);
@@ -52,8 +52,13 @@ impl RatePool {
     pub(super) fn answer_demand(&mut self, context: &Context<'_>, executor: ExecutorId, allotment: &mut Allotment) {
         let (now, user) = (context.now, self.users.entry(executor).or_default());
         let (turn, pending_since) = (user.turn.take(), user.pending_since.take());
-        let Demand { total, first, smallest, tokens: own, .. } = user.demand;
+        let Demand { total, first, tokens: own, .. } = user.demand;
         let reach = sum([own, allotment.tokens]);
+        let pause = now.since(self.reshared_at).clamp(RESHARE_PAUSE, PAUSE_WITH_SHARE);
+        if first == 0 && user.short && !context.rejects() {
+            allotment.supply = Supply::Exhausted { available: 0, retry_after: Some(pause) };
+            allotment.used = self.whole.burst;
+        }
         if first == 0 || reach >= total {
             (user.demand, user.short) = (Demand::default(), user.short && first == 0);
             return;
@@ -67,7 +72,7 @@ impl RatePool {
         let from_share =
             Bucket::empty(now, allotment.share).time_for(now, missing).filter(|_| allotment.share.burst >= first);
         let wait = match (from_share, from_leader) {
-            (Some(own), leader) => own.min(leader.unwrap_or(own)).max(PAUSE_WITH_SHARE),
+            (Some(own), leader) => own.min(leader.unwrap_or(own)).max(pause),
             (None, Some(leader)) => leader.max(PAUSE_WITHOUT_SHARE),
             (None, None) => context.patience(),
         };
@@ -82,8 +87,6 @@ impl RatePool {
             user.pending_since = pending.then_some(since);
             allotment.supply = Supply::Pending { ask_again: wait.min(context.ask_again()) };
         } else {
-            // A smaller reservation may be served sooner, and the executor is silent until then.
-            let wait = if context.rejects() && smallest <= available { PAUSE_WITHOUT_SHARE } else { wait };
             allotment.supply = Supply::Exhausted { available, retry_after: Some(wait) };
             allotment.used = self.whole.burst.saturating_sub(available);
             if context.rejects() {

@@ -1,0 +1,71 @@
+//! What a pool reads: the committed rows of its resource, and the time.
+
+use crate::ids::ExecutorId;
+use crate::leader::millis;
+use crate::quota::{Holding, Kind, Resource, ResourceName, WhenExhausted};
+use crate::state::ClusterState;
+use crate::time::Tick;
+use std::time::Duration;
+
+/// One committed resource at one instant.
+pub(super) struct Context<'a> {
+    pub now: Tick,
+    pub lease: Duration,
+    pub state: &'a ClusterState,
+    pub name: &'a ResourceName,
+    pub resource: &'a Resource,
+    pub utc_ms: i64,
+}
+
+impl Context<'_> {
+    pub fn holding(&self, executor: ExecutorId) -> Holding {
+        self.state.quotas().holding(self.name, executor).copied().unwrap_or_default()
+    }
+
+    /// A superseded executor gets no more grants.
+    pub fn can_hear(&self, executor: ExecutorId) -> bool {
+        self.state.executor(executor).is_some_and(|row| !row.superseded)
+    }
+
+    pub fn rejects(&self) -> bool {
+        self.resource.definition.when_exhausted == WhenExhausted::Reject
+    }
+
+    pub fn has_slots(&self) -> bool {
+        self.resource.definition.limit.kind() == Kind::Concurrency
+    }
+
+    pub fn period_left(&self) -> Option<Duration> {
+        let left = self.resource.period_ends_ms?.saturating_sub(self.utc_ms);
+        Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
+    }
+
+    /// For how long a refusal is put off while another executor is asked to give something back.
+    pub fn patience(&self) -> Duration {
+        (self.lease / 3).min(Duration::from_secs(1))
+    }
+
+    /// When an executor that expects a hint asks again by itself.
+    pub fn ask_again(&self) -> Duration {
+        self.patience() / 4
+    }
+}
+
+/// The times that a [`Context`] is made of.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Times {
+    pub lease: Duration,
+    /// The last reading of the UTC clock, and when it was taken.
+    pub utc: (i64, Tick),
+}
+
+impl Times {
+    pub fn utc_ms(self, now: Tick) -> i64 {
+        self.utc.0.saturating_add_unsigned(millis(now.since(self.utc.1)))
+    }
+
+    pub fn context<'a>(self, now: Tick, state: &'a ClusterState, name: &'a ResourceName) -> Context<'a> {
+        let resource = state.quotas().resource(name).expect("a pool has a committed resource");
+        Context { now, lease: self.lease, state, name, resource, utc_ms: self.utc_ms(now) }
+    }
+}
