@@ -10,6 +10,7 @@ mod following;
 mod managers;
 mod membership;
 mod own_thread;
+mod quotas;
 mod standing_still;
 mod store;
 mod supervision;
