@@ -214,6 +214,15 @@ fn g5_a_new_leader_waits_the_stored_liveness_and_dates_by_its_take_over() {
 }
 
 #[test]
+fn g5_an_unregistered_executor_departs_without_a_clean_up() {
+    with_tunnel(async |w, g1, e1| {
+        e1.deregister(&w.manager).await.unwrap();
+        w.beat_for(&g1, 6).await;
+        assert_eq!(w.record(&e1).holder(), None);
+    });
+}
+
+#[test]
 fn g6_status_and_explain_show_gateways_and_presence() {
     with_tunnel(async |w, g1, e1| {
         sleep(16 * SECOND).await;

@@ -44,6 +44,9 @@ pub enum Change {
     },
     /// Ends a membership. Its tunnels have departed at the given time, in Unix milliseconds.
     Remove(MembershipId, i64),
+    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never come:
+    /// a restored store has forgotten those that were heeded.
+    EndUnregistered(i64),
     /// Deletes the records of unregistered executors, except those with a tunnel after the given time, in Unix milliseconds.
     Purge(i64),
 }
@@ -59,6 +62,11 @@ impl ClusterState {
     #[must_use]
     pub fn lacks_tunnel(&self, id: ExecutorId) -> bool {
         self.members().tunnels.get(&id).is_some_and(|record| record.holder().is_none())
+    }
+
+    /// What [`Change::EndUnregistered`] ends.
+    pub(super) fn held_for_nobody(&self) -> impl Iterator<Item = (&ExecutorId, &TunnelRecord)> {
+        self.members().tunnels.iter().filter(|(id, record)| record.holder().is_some() && self.executor(**id).is_none())
     }
 
     /// What [`Change::Purge`] deletes. A registered executor needs its secret's hash and its number to come back.
@@ -95,6 +103,15 @@ impl ClusterState {
                 members.gateways.insert(from.0, row) || changed
             }
             Change::Remove(membership, since_ms) => members.remove(*membership, *since_ms),
+            Change::EndUnregistered(at_ms) => {
+                let ended: Vec<_> =
+                    self.held_for_nobody().map(|(id, it)| (*id, it.cleared(it.number, *at_ms, true))).collect();
+                let changed = !ended.is_empty();
+                for (id, record) in ended {
+                    self.records.members.tunnels.insert(id, record);
+                }
+                changed
+            }
             Change::Purge(until_ms) => {
                 let old: Vec<_> = self.purgeable(*until_ms).collect();
                 for id in &old {

@@ -164,7 +164,8 @@ impl Tracker {
         let reaped =
             lapsed.map(|(membership, lease)| Change::Remove(*membership, self.calendar.unix_ms(lease.heard_at)));
         let until_ms = self.calendar.unix_ms(now).saturating_sub_unsigned(millis(self.settings.retention()));
-        reaped.chain(state.purgeable(until_ms).next().map(|_| Change::Purge(until_ms))).collect()
+        let ended = state.held_for_nobody().next().map(|_| Change::EndUnregistered(self.calendar.unix_ms(now)));
+        reaped.chain(ended).chain(state.purgeable(until_ms).next().map(|_| Change::Purge(until_ms))).collect()
     }
 
     /// A sweep that is very late shows that the leader was paused. Gateways heard since its last pause get a full lease.
