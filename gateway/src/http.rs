@@ -40,6 +40,7 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
         .route("/v1/agents/{type}/{id}", delete(remove))
         .layer(DefaultBodyLimit::max(BODY_MOST))
         .with_state(Gateway { router: router.clone(), call_deadline })
+        .merge(crate::presence::at_gateway(router.clone()))
         .merge(crate::lookup::at_gateway(router))
         .merge(operations)
         .fallback(|uri: Uri| async move {

@@ -2,6 +2,7 @@
 
 use crate::http::unreadable;
 use crate::problem::Problem;
+use crate::router::Router;
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::http::{Uri, header};
@@ -12,9 +13,27 @@ use leasehold_rpc::api::ManagerApi;
 use serde_json::json;
 use std::time::Duration;
 
+/// A gateway asks for the table again when it is older than this. A quiet cluster sends none by itself.
+const FRESH: Duration = Duration::from_secs(1);
+/// How long it waits for that table before it answers from the old one.
+const PATIENCE: Duration = Duration::from_millis(250);
+
 /// The route of a manager. One that does not lead answers `NOT_LEADER`.
 pub(crate) fn at_manager(manager: impl ManagerApi + Clone) -> axum::Router {
     route(move |name| async move { Ok((manager.presence(name).await?, Duration::ZERO)) })
+}
+
+/// G8: the route of a gateway. It answers from the router's table, so also while no manager runs.
+pub(crate) fn at_gateway(router: Router) -> axum::Router {
+    route(move |name| async move {
+        if router.routing().is_none_or(|(_, age)| age > FRESH) {
+            // The age in the answer tells whether this succeeded.
+            tokio::time::timeout(PATIENCE, router.refreshed()).await.ok();
+        }
+        let missing = || CallError::Unreachable(router.not_ready().unwrap_or("no routing table yet").to_owned());
+        let (routing, age) = router.routing().ok_or_else(missing)?;
+        Ok((routing.presence(name, age), age))
+    })
 }
 
 /// `find` also gives the age of the table that it answers from.

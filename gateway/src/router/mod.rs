@@ -173,6 +173,13 @@ impl Router {
         self.0.tables.routing().map(|(routing, received)| (routing, received.elapsed()))
     }
 
+    /// Asks for the table, and resolves when a manager has sent it, changed or not.
+    pub(crate) async fn refreshed(&self) {
+        let received = self.0.tables.received.notified();
+        self.0.tables.refresh();
+        received.await;
+    }
+
     pub(crate) fn cluster(&self) -> Option<ClusterName> {
         self.0.tables.cluster()
     }

@@ -63,6 +63,8 @@ pub(super) struct Tables {
     /// Set while the managers refuse this router's credentials for good.
     pub(super) rejected: watch::Sender<Option<Refusal>>,
     wanted: Notify,
+    /// Told each time that `routing` is set.
+    pub(super) received: Notify,
     metrics: Arc<RouterMetrics>,
     /// Whose tables are used, if that was said.
     cluster: Option<ClusterName>,
@@ -159,6 +161,7 @@ impl Tables {
             }
             if !judgement.is_of_no_use() && known.as_ref().is_some_and(|known| known.revision == heard.revision) {
                 *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some((routing, Instant::now()));
+                self.received.notify_waiters();
             }
             judgement == Heard::News
         });
@@ -211,6 +214,7 @@ pub(super) fn start(
         routing: RwLock::default(),
         rejected: watch::Sender::new(None),
         wanted: Notify::new(),
+        received: Notify::new(),
         metrics,
         cluster: settings.cluster.clone(),
         doubt: settings.doubt,
