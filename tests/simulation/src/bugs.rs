@@ -39,7 +39,10 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
-const IN_THE_MODEL: [(&str, planted::Bug); 7] = [
+const IN_THE_MODEL: [(&str, planted::Bug); 10] = [
+    ("a second tunnel claim is unconditional", planted::Bug::AnyClaimWins),
+    ("tunnels are cleaned up by name", planted::Bug::CleansUpByName),
+    ("a tunnel's departure is dated twice", planted::Bug::DatesDepartureTwice),
     ("balance ignores what a host refuses", planted::Bug::BalanceIgnoresRefusals),
     ("an unfit host is given shards", planted::Bug::GivesToUnfit),
     ("late grants count as unheard", planted::Bug::LateGrantsCount),

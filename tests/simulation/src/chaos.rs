@@ -1,5 +1,7 @@
 //! What goes wrong, and when: drawn from the seed.
 
+mod gateways;
+
 use crate::cluster::{CALLERS, Cluster, EXECUTORS, MANAGERS, SPARE};
 use crate::coverage;
 use crate::invariants::Violation;
@@ -111,7 +113,13 @@ impl Chaos {
         if cluster.runs(SPARE) {
             cluster.crash(SPARE);
         }
-        for host in MANAGERS.iter().chain(&EXECUTORS).filter(|host| !cluster.runs(host)).collect::<Vec<_>>() {
+        for host in MANAGERS
+            .iter()
+            .chain(&EXECUTORS)
+            .chain(cluster.gateways())
+            .filter(|host| !cluster.runs(host))
+            .collect::<Vec<_>>()
+        {
             cluster.begin(host);
         }
     }
@@ -187,6 +195,9 @@ impl Chaos {
         }
         if cluster.has_followers() && self.rng.random_bool(0.5) {
             self.trouble_host(cluster);
+        }
+        if !cluster.gateways().is_empty() {
+            self.trouble_tunnel(cluster);
         }
         if self.restores {
             self.restore(cluster);
@@ -277,7 +288,9 @@ impl Chaos {
 
     fn stop_clock(&mut self, cluster: &mut Cluster<'_>, span: Duration) {
         let mut candidates = cluster.executors();
-        candidates.extend(MANAGERS.iter().filter(|host| cluster.runs(host)).map(|host| (*host).to_owned()));
+        candidates.extend(
+            MANAGERS.iter().chain(cluster.gateways()).filter(|host| cluster.runs(host)).map(|host| (*host).to_owned()),
+        );
         let Some(host) = self.one_of(&candidates) else { return };
         let Some(machine) = cluster.machine(&host).cloned() else { return };
         let until = cluster.now() + span;

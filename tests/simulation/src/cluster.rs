@@ -3,7 +3,7 @@
 use crate::clock;
 use crate::invariants::{Invariants, Violation};
 use crate::process::callers::{self, Drain, Inbox, Load};
-use crate::process::{Machine, Orders, Site, executor, manager};
+use crate::process::{Machine, Orders, Site, executor, gateway, manager};
 use crate::storage::{STORE, Storage};
 use crate::trace::Trace;
 use crate::world::{TICK, World, lock};
@@ -19,6 +19,8 @@ use tokio::sync::mpsc;
 pub const CALLERS: &str = "callers";
 /// Managers.
 pub const MANAGERS: [&str; 2] = ["m0", "m1"];
+/// Gateways, in the seeds that have tunnels.
+pub const GATEWAYS: [&str; 3] = ["g0", "g1", "g2"];
 /// Executors that are there from the beginning.
 pub const EXECUTORS: [&str; 3] = ["e0", "e1", "e2"];
 /// An executor's host on which another one's name may turn up.
@@ -28,6 +30,8 @@ pub const JOINER: &str = "j0";
 
 /// In one seed of so many the executors are followers, and their hosts have faults too.
 const FOLLOWS: u64 = 3;
+/// In every second of those seeds they are reached through tunnels only.
+const TUNNELS: u64 = 2 * FOLLOWS;
 
 /// How much of latency there is when nothing is wrong.
 const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
@@ -78,6 +82,7 @@ impl Cluster<'_> {
             world: Arc::clone(&world),
             storage: Arc::clone(&storage),
             managers,
+            tunnels: seed % TUNNELS == TUNNELS - 1,
             followers: seed % FOLLOWS == FOLLOWS - 1,
         };
         let ((drains, drained), (late, arriving)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -101,7 +106,7 @@ impl Cluster<'_> {
         };
         clock::between(Some(Duration::ZERO));
         cluster.host_the_rest(seed, Inbox { drains: drained, late: arriving });
-        MANAGERS.iter().chain(&EXECUTORS).for_each(|host| cluster.begin(host));
+        MANAGERS.iter().chain(&EXECUTORS).chain(cluster.gateways()).for_each(|host| cluster.begin(host));
         cluster
     }
 
@@ -141,6 +146,8 @@ impl Cluster<'_> {
                 let freezer = machine.freezer.clone();
                 if manages {
                     freezer.run(manager::run(site, machine)).await;
+                } else if GATEWAYS.contains(&machine.host.as_str()) {
+                    freezer.run(gateway::run(site, machine)).await;
                 } else {
                     freezer.run(executor::run(site, machine)).await;
                 }
@@ -173,8 +180,15 @@ impl Cluster<'_> {
 
     /// Executors' hosts on which a process runs.
     pub fn executors(&self) -> Vec<String> {
-        let executor = |host: &&String| !MANAGERS.contains(&host.as_str()) && self.runs(host);
+        let executor = |host: &&String| {
+            !MANAGERS.contains(&host.as_str()) && !GATEWAYS.contains(&host.as_str()) && self.runs(host)
+        };
         self.machines.keys().filter(executor).cloned().collect()
+    }
+
+    /// The gateways' hosts; none in a seed without tunnels.
+    pub const fn gateways(&self) -> &'static [&'static str] {
+        if self.site.tunnels { &GATEWAYS } else { &[] }
     }
 
     /// Whether the executors are followers.

@@ -130,6 +130,19 @@ const REQUIRED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "Gateways and tunnels",
+        &[
+            "log: a silent gateway was removed",
+            "tunnel: a newer one is recorded",
+            "tunnel: cleaned up",
+            "tunnel: cleared with its gateway",
+            "tunnel: claimed again",
+            "tunnel: cleaned up after its gateway was reaped",
+            "tunnel: a late claim",
+            "tunnel: a late clean-up",
+        ],
+    ),
+    (
         "The cluster's store",
         &[
             "store: write refused",

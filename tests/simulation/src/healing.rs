@@ -1,6 +1,7 @@
 //! L1, L2, L3: what must come about once nothing fails any more.
 
 pub mod hosts;
+pub mod tunnels;
 
 use crate::cluster::{Cluster, EXECUTORS, JOINER};
 use crate::invariants::Violation;

@@ -36,6 +36,9 @@ fn live(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     chaos.rage(cluster)?;
     chaos.heal(cluster);
     healing::after_faults(cluster)?;
+    if !cluster.gateways().is_empty() {
+        healing::tunnels::restarts(cluster)?;
+    }
     match seed % 5 {
         0 | 1 if cluster.has_followers() => healing::hosts::unfit(cluster)?,
         2 | 3 if cluster.has_followers() => healing::hosts::refusals(cluster)?,

@@ -5,15 +5,18 @@ use crate::process::Machine;
 use leasehold_actors::clock::Clock;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::{Admitted, Fence};
+use leasehold_model::membership::Beat;
 use leasehold_model::message::Registration;
 use leasehold_model::routing::shard_of;
 use leasehold_model::state::ClusterState;
-use leasehold_model::{AgentId, ExecutorId, ManagerId, ShardCount, ShardId, ShardSet};
+use leasehold_model::{Address, AgentId, ExecutorId, ManagerId, ShardCount, ShardId, ShardSet};
 use leasehold_persistence::oplog::{EntryIndex, Writer};
+use leasehold_rpc::tunnel::TunnelStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How many shards the simulated cluster has.
 pub const SHARDS: u32 = 16;
@@ -58,6 +61,8 @@ pub enum Event {
     Superseded { host: String },
     /// An executor asks to leave.
     Leaving(ExecutorId),
+    /// A beat with claims or clean-ups reached a manager.
+    Beat(Beat),
     /// An oplog was claimed.
     Claimed { agent: AgentId, writer: Writer, next: EntryIndex },
     /// Entries with these keys, sent by the executor on `host`, were appended.
@@ -144,6 +149,12 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// See the module.
 #[derive(Default)]
 pub struct World {
+    /// What the executor on each host says of its tunnel.
+    pub tunnels: Mutex<BTreeMap<String, watch::Receiver<TunnelStatus>>>,
+    /// Every beat with claims or clean-ups.
+    pub beats: Mutex<Vec<Beat>>,
+    /// A copy of one, which arrives just before the next beat.
+    pub late_beat: Mutex<Option<Beat>>,
     events: Mutex<Vec<(Duration, Event)>>,
     processes: Mutex<Vec<Arc<Process>>>,
     ended: Mutex<Vec<(String, String)>>,
@@ -172,6 +183,16 @@ impl World {
         let alive: BTreeSet<_> = self.processes().iter().filter(|it| it.alive()).map(|it| it.life.read()).collect();
         let registrations = lock(&self.registrations);
         registrations.values().filter(|it| !alive.contains(&it.executor)).cloned().collect()
+    }
+
+    /// Where this executor life runs, or ran.
+    pub fn host_of(&self, executor: ExecutorId) -> Option<String> {
+        lock(&self.registrations).get(&executor).map(|it| crate::net::host(&it.address))
+    }
+
+    /// Where the executor on `host` has its newest tunnel.
+    pub fn gateway_of(&self, host: &str) -> Option<Address> {
+        lock(&self.tunnels).get(host)?.borrow().gateway.clone()
     }
 
     /// Who took over last.

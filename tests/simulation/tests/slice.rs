@@ -21,7 +21,7 @@ fn every_invariant_holds_throughout_chaos_and_every_cluster_heals() {
 /// One seed derives everything: or a failure could not be shown again.
 #[test]
 fn equal_seeds_give_traces_that_are_equal_to_the_byte() {
-    let [first, second] = ["1", "7"].map(|seed| {
+    let [first, second] = ["5", "7"].map(|seed| {
         let (one, other) = (simulate(&["seed", seed]), simulate(&["seed", seed]));
         assert!(one.stdout.len() > 10_000, "a trace of {} bytes", one.stdout.len());
         assert!(one.stdout == other.stdout, "seed {seed} gave two traces");

@@ -14,6 +14,7 @@ mod registrations;
 mod stale_writers;
 mod stored_first;
 mod successors;
+mod tunnel_records;
 
 use crate::storage::Storage;
 use crate::world::{Event, LEASE, Process, World};
@@ -92,6 +93,7 @@ impl Invariants {
             Box::new(stale_writers::StaleWriters::new(storage.look_at_oplogs())),
             Box::new(registrations::Registrations::default()),
             Box::new(one_leader::OneLeader::new(Arc::clone(&world))),
+            Box::new(tunnel_records::TunnelRecords::new(Arc::clone(&world))),
             Box::new(outcomes::Outcomes::default()),
             Box::new(let_go::LetGo::default()),
             Box::new(successors::Successors),

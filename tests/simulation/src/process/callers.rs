@@ -62,7 +62,7 @@ impl Load {
     }
 }
 
-fn settings() -> RouterSettings {
+pub(super) fn settings() -> RouterSettings {
     RouterSettings {
         attempt_timeout: Duration::from_millis(400),
         back_off_most: Duration::from_millis(200),
@@ -73,7 +73,7 @@ fn settings() -> RouterSettings {
     }
 }
 
-fn managers(site: &Site) -> Managers {
+pub(super) fn managers(site: &Site) -> Managers {
     let addresses: Vec<_> = site.managers.iter().map(|host| address(host)).collect();
     Managers::dial(dialer(), &addresses).deadline(Duration::from_secs(1))
 }

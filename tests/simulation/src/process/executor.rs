@@ -32,9 +32,13 @@ const GRACE: Duration = Duration::from_millis(150);
 
 /// Lives until it ends by itself or is told to stop; then it waits for its machine to take it away.
 pub async fn run(site: Site, machine: Arc<Machine>) {
-    let mut actors = start(&site, &machine);
+    let (life, lives) = site.tunnels.then(CurrentLife::tunnelled).unzip();
+    let mut actors = start(&site, &machine, life.unwrap_or_default());
     let orders = machine.orders.subscribe();
-    let serving = tokio::spawn(serve(Arc::clone(&actors.front), orders.clone()));
+    let serving = match lives {
+        Some(lives) => tokio::spawn(super::gateway::dial_out(&site, &machine.host, lives, &actors.front)),
+        None => tokio::spawn(serve(Arc::clone(&actors.front), orders.clone())),
+    };
     let end = tokio::select! {
         biased;
         end = actors.exit.ended() => end,
@@ -80,10 +84,10 @@ fn host_limits() -> HostLimits {
     }
 }
 
-fn start(site: &Site, machine: &Machine) -> Executor {
+fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
     let forgets = bugs::is(Around::ExecutorForgetsSleep);
     let clock = if forgets { machine.clock.sleepless() } else { machine.clock.clone() };
-    let (keeper, life) = (FenceKeeper::new(), CurrentLife::default());
+    let keeper = FenceKeeper::new();
     let process = site.world.begin(machine, clock.clone(), keeper.fence(), life.clone());
     let name = ExecutorName::new(crate::world::lock(&machine.name).as_str()).expect("a plain name");
     let (orders, world) = (machine.orders.subscribe(), Arc::clone(&site.world));

@@ -66,7 +66,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             settle: Duration::from_millis(300),
             max_moves: 1024,
         },
-        membership: Default::default(),
+        membership: super::gateway::MEMBERSHIP,
         quotas: Default::default(),
         push_deadline: Duration::from_millis(500),
         store_patience: ELECTION_TTL,

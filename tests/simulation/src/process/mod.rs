@@ -2,6 +2,7 @@
 
 pub mod callers;
 pub mod executor;
+pub mod gateway;
 mod host;
 pub mod manager;
 mod observed;
@@ -70,6 +71,8 @@ pub struct Site {
     pub storage: Arc<Storage>,
     /// The managers' hosts.
     pub managers: Vec<String>,
+    /// Whether the executors are reached through tunnels.
+    pub tunnels: bool,
     /// Whether the executors are followers.
     pub followers: bool,
 }

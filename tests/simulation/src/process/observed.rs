@@ -2,7 +2,7 @@
 
 use crate::clock::{self, MachineClock};
 use crate::process::Orders;
-use crate::world::{Event, LEASE, World};
+use crate::world::{Event, LEASE, World, lock};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -154,6 +154,16 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
+        if !beat.notices.is_empty() {
+            lock(&self.world.beats).push(beat.clone());
+            self.world.happen(Event::Beat(beat.clone()));
+        }
+        let late = lock(&self.world.late_beat).take();
+        if let Some(late) = late {
+            self.world.happen(Event::Beat(late.clone()));
+            let heeded = self.inner.beat_gateway(late).await.is_ok();
+            tracing::info!(heeded, "a copy of an old beat arrived");
+        }
         self.inner.beat_gateway(beat).await
     }
 
@@ -233,7 +243,9 @@ pub struct HeardExecutor {
 #[async_trait]
 impl InvokeApi for HeardExecutor {
     fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
-        let (host, world) = (self.host.clone(), Arc::clone(&self.world));
+        // Behind a gateway, only the executor that is named may run the call (G10).
+        let behind = self.world.host_of(executor).filter(|_| crate::cluster::GATEWAYS.contains(&self.host.as_str()));
+        let (host, world) = (behind.unwrap_or_else(|| self.host.clone()), Arc::clone(&self.world));
         Some(Arc::new(Self { inner: self.inner.only(executor)?, host, world }))
     }
 
