@@ -69,7 +69,10 @@ impl Cluster<'_> {
     /// A cluster of which everything follows from `seed`.
     pub fn new(seed: u64, world: Arc<World>, trace: Trace) -> Self {
         let storage = Storage::new(Arc::clone(&world), seed ^ 1);
+        let tunnels = seed % TUNNELS == TUNNELS - 1;
         let sim = turmoil::Builder::new()
+            // Gateways also keep dialling a paused manager, and turmoil panics when its backlog is full.
+            .tcp_capacity(if tunnels { 512 } else { 64 })
             .rng_seed(seed ^ 2)
             .tick_duration(TICK)
             .simulation_duration(Duration::from_secs(600))
@@ -82,7 +85,7 @@ impl Cluster<'_> {
             world: Arc::clone(&world),
             storage: Arc::clone(&storage),
             managers,
-            tunnels: seed % TUNNELS == TUNNELS - 1,
+            tunnels,
             followers: seed % FOLLOWS == FOLLOWS - 1,
         };
         let ((drains, drained), (late, arriving)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
