@@ -65,11 +65,16 @@ pub async fn alone() -> Result<Measured> {
 pub async fn on_two_threads() -> Result<Measured> {
     let (keeper, clock) = open()?;
     let fence = keeper.fence();
+    two_threads_against_one(|| admissions(&fence, &clock)).await
+}
+
+/// What `measure` finds on each of two threads at once, against what it finds on one.
+pub async fn two_threads_against_one(measure: impl Fn() -> f64 + Sync) -> Result<Measured> {
     let beside = || {
         let start = Barrier::new(2);
         let run = || {
             start.wait();
-            admissions(&fence, &clock)
+            measure()
         };
         thread::scope(|threads| {
             let other = threads.spawn(run);
@@ -77,7 +82,7 @@ pub async fn on_two_threads() -> Result<Measured> {
         })
     };
     in_turns_sync(ROUNDS, beside, || {
-        thread::scope(|threads| threads.spawn(|| admissions(&fence, &clock)).join().expect("nothing panics there"))
+        thread::scope(|threads| threads.spawn(&measure).join().expect("nothing panics there"))
     })
     .await
 }

@@ -106,11 +106,12 @@ pub async fn manage(
     store: Arc<dyn ClusterStore>,
     links: Arc<dyn ExecutorLinks>,
     (shards, settle): (u32, Duration),
+    lease: Ttl,
 ) -> Result<ManagerHandle> {
     let settings = Settings {
         cluster: cluster_name()?,
         shard_count: ShardCount::new(shards)?,
-        leader: leader::Settings { lease: lease()?, settle, max_moves: 1024 },
+        leader: leader::Settings { lease, settle, max_moves: 1024 },
         membership: Default::default(),
         quotas: Default::default(),
         push_deadline: Duration::from_secs(5),
@@ -154,7 +155,14 @@ impl Manager {
     pub async fn start(path: &Path, shards: u32, settle: Duration) -> Result<Self> {
         let store = SqliteClusterStore::open(path).await?;
         let counters = store.counters();
-        Self::on(Arc::new(store), counters, (shards, settle)).await
+        Self::on(Arc::new(store), counters, (shards, settle), lease()?).await
+    }
+
+    /// The same with one shard and another lease length.
+    pub async fn with_lease(path: &Path, lease: Ttl) -> Result<Self> {
+        let store = SqliteClusterStore::open(path).await?;
+        let counters = store.counters();
+        Self::on(Arc::new(store), counters, (1, Duration::ZERO), lease).await
     }
 
     /// The same on any store, which counts in `counters`.
@@ -162,10 +170,11 @@ impl Manager {
         store: Arc<dyn ClusterStore>,
         counters: Arc<Counters>,
         (shards, settle): (u32, Duration),
+        lease: Ttl,
     ) -> Result<Self> {
         let pushed = Arc::<AtomicU64>::default();
         let links = Arc::new(Obedient(Arc::clone(&pushed)));
-        let handle = manage(store, links, (shards, settle)).await?;
+        let handle = manage(store, links, (shards, settle), lease).await?;
         let (listener, address) = listener().await?;
         let api: Arc<dyn ManagerApi> = Arc::new(handle.clone());
         let server = Serving::start(|stop| serve_manager(listener, api, ServerLimits::default(), stop));

@@ -1,7 +1,8 @@
 //! What is measured, in which unit, and what it must be.
 
 use crate::{
-    admission, etcd, failover, library, memory, oplogs, placement, processes, pushes, recovery, renewals, requests,
+    admission, etcd, failover, library, memory, oplogs, placement, processes, pushes, quotas, recovery, renewals,
+    requests,
 };
 use futures::future::LocalBoxFuture;
 use leasehold::cli::table;
@@ -22,7 +23,7 @@ pub struct Measured {
 }
 
 impl Measured {
-    fn ratio(self) -> f64 {
+    pub fn ratio(self) -> f64 {
         self.value / self.baseline
     }
 }
@@ -36,6 +37,8 @@ pub enum Bound {
     RatioAtMost(f64),
     /// The value, in its unit.
     AtMost(f64),
+    /// The value, in its unit.
+    AtLeast(f64),
     /// Printed, to be looked at.
     None,
 }
@@ -73,6 +76,12 @@ pub const FIGURES: &[Figure] = &[
     figure!("admission_two_threads", "ns", Bound::RatioAtMost(1.3), admission::on_two_threads),
     figure!("enter_ns", "ns", Bound::AtMost(150.0), library::enter),
     figure!("handover_ms", "ms", Bound::AtMost(50.0), library::handover),
+    figure!("reserve_ns", "ns", Bound::AtMost(100.0), quotas::reserve),
+    figure!("reserve_two_threads", "ns", Bound::RatioAtMost(1.5), quotas::reserve_on_two_threads),
+    figure!("quota_calls_per_1000", "calls", Bound::AtMost(20.0), quotas::calls),
+    figure!("quota_use_of_limit", "served/allowed", Bound::AtLeast(0.95), quotas::use_of_limit),
+    figure!("quota_quietest_refused", "refusals/call", Bound::AtMost(0.02), quotas::quietest_refused),
+    figure!("quota_writes_per_steady_renewal", "writes/renewal", Bound::AtMost(0.0), quotas::steady_writes),
     figure!("register_per_s", "registrations/s", Bound::RatioAtLeast(0.3), requests::registrations),
     figure!("routing_table_per_s", "tables/s", Bound::RatioAtLeast(0.6), requests::routing_tables),
     figure!("port_open_ms", "ms", Bound::AtMost(50.0), processes::port_open),
@@ -132,6 +141,7 @@ pub fn holds(bound: Bound, measured: Measured) -> bool {
         Bound::RatioAtLeast(least) => measured.ratio() >= least,
         Bound::RatioAtMost(most) => measured.ratio() <= most,
         Bound::AtMost(most) => measured.value <= most,
+        Bound::AtLeast(least) => measured.value >= least,
         Bound::None => true,
     }
 }
@@ -144,6 +154,7 @@ pub fn summary(outcomes: &[Outcome]) -> String {
             Bound::RatioAtLeast(least) => format!("ratio >= {least}"),
             Bound::RatioAtMost(most) => format!("ratio <= {most}"),
             Bound::AtMost(most) => format!("value <= {most}"),
+            Bound::AtLeast(least) => format!("value >= {least}"),
             Bound::None => "-".to_owned(),
         };
         rows.add_row([

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two calls during a hand-over. The measured gap includes these pauses.
 const CALL_PAUSE: Duration = Duration::from_micros(100);
 
-struct Stateless;
+pub struct Stateless;
 
 impl Handler for Stateless {
     type State = ();
@@ -34,7 +34,7 @@ impl Handler for Stateless {
 }
 
 /// Joins, and waits until the host serves `shards` shards.
-async fn host(manager: &Manager, name: &str, shards: u32) -> Result<Shards<Stateless>> {
+pub async fn host(manager: &Manager, name: &str, shards: u32) -> Result<Shards<Stateless>> {
     let host = join(&manager.address).cluster(cluster_name()?).name(name).start(Stateless).await?;
     let loaded = async {
         while host.held().len() < shards as usize {

@@ -16,6 +16,7 @@ mod oplogs;
 mod placement;
 mod processes;
 mod pushes;
+mod quotas;
 mod raw;
 mod recovery;
 mod renewals;

@@ -1,6 +1,6 @@
 //! How soon a committed set is applied: from the store's answer to the executor's hands.
 
-use crate::cluster::{Idle, applied, folder, manage, registration, settled};
+use crate::cluster::{Idle, applied, folder, lease, manage, registration, settled};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, listener};
 use async_trait::async_trait;
@@ -129,7 +129,7 @@ pub async fn p99_beyond_bare() -> Result<Measured> {
     }
     let store = SqliteClusterStore::open(folder.path().join("manager.db")).await?;
     let store = Arc::new(Timed(store, Arc::clone(&times)));
-    let manager = manage(store, Arc::new(Dialed(Dialer::tcp())), (SHARDS, SETTLE)).await?;
+    let manager = manage(store, Arc::new(Dialed(Dialer::tcp())), (SHARDS, SETTLE), lease()?).await?;
     try_join_all(registrations.iter().map(|registration| manager.register(registration.clone()))).await?;
     settled(&manager).await?;
     let bare: BTreeMap<_, _> = (registrations.iter())

@@ -3,9 +3,12 @@
 use crate::cluster::{Manager, Member, folder, lease, populate};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, clients, listener, rate};
+use crate::quotas::{AMPLE, define};
 use crate::rounds::{in_turns, median};
 use crate::state_cas::{Form, Place, StateCas};
 use leasehold_model::Address;
+use leasehold_model::host_report::RenewalExtras;
+use leasehold_model::quota::{QuotaReport, WhenExhausted};
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::Counters;
 use leasehold_rpc::api::ManagerApi;
@@ -18,6 +21,7 @@ use tempfile::TempDir;
 const EXECUTORS: usize = 1000;
 const SHARDS: u32 = 1024;
 const CONNECTIONS: usize = 64;
+const RESOURCES: usize = 20;
 const ROUNDS: usize = 11;
 const SETTLE: Duration = Duration::from_millis(500);
 
@@ -30,6 +34,11 @@ pub struct Fleet {
 impl Fleet {
     async fn connect(members: &Arc<Vec<Member>>, address: &Address) -> Result<Self> {
         Ok(Self { members: Arc::clone(members), clients: Arc::new(clients(CONNECTIONS, address).await?) })
+    }
+
+    /// From now on each renewal says that it has this catalog of quotas.
+    fn report_catalog(&mut self, version: u64) {
+        self.clients = Arc::new(self.clients.iter().map(|client| client.clone().with_catalog(version)).collect());
     }
 
     /// Renewals per second. Each executor waits for its answer before it renews again.
@@ -77,7 +86,7 @@ impl Subject {
 
     /// On any store, which counts in `counters`.
     pub async fn on(store: Arc<dyn ClusterStore>, counters: Arc<Counters>) -> Result<Self> {
-        Self::of(Manager::on(store, counters, (SHARDS, SETTLE)).await?).await
+        Self::of(Manager::on(store, counters, (SHARDS, SETTLE), lease()?).await?).await
     }
 
     async fn of(manager: Manager) -> Result<Self> {
@@ -110,6 +119,18 @@ impl Subject {
 }
 
 impl Subject {
+    /// Defines resources of every kind, and returns the version of their catalog.
+    async fn define_quotas(&self) -> Result<u64> {
+        for (number, limit) in AMPLE.into_iter().cycle().take(RESOURCES).enumerate() {
+            define(&self.manager, &format!("resource-{number}"), limit, WhenExhausted::Wait).await?;
+        }
+        let mut extras = RenewalExtras::default();
+        extras.quotas = Some(QuotaReport::default());
+        let granted = self.manager.handle.renew_with(self.members[0].renewal(), extras).await?;
+        self.members[0].granted();
+        Ok(granted.quotas.ok_or("the grant has no quotas")?.catalog_version)
+    }
+
     /// The bare service, asked by the same executors.
     async fn bare(&self) -> Result<(Serving, Fleet)> {
         let (listener, address) = listener().await?;
@@ -147,11 +168,14 @@ pub async fn against_state_cas() -> Result<Measured> {
     Ok(measured)
 }
 
-/// `renewal_vs_bare_tonic`.
+/// `renewal_vs_bare_tonic`, with 20 resources defined. The executors know them and reserve nothing.
 pub async fn against_bare_tonic() -> Result<Measured> {
     let folder = folder()?;
-    let subject = Subject::start(&folder).await?;
-    let (server, baseline) = subject.bare().await?;
+    let mut subject = Subject::start(&folder).await?;
+    let (server, mut baseline) = subject.bare().await?;
+    let catalog = subject.define_quotas().await?;
+    subject.fleet.report_catalog(catalog);
+    baseline.report_catalog(catalog);
     let measured =
         in_turns(ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
     drop(baseline);

@@ -45,7 +45,7 @@ impl BareServer {
 
 /// Calls without decoding the answers into a model.
 #[derive(Debug, Clone)]
-pub struct BareClient(ManagerServiceClient<Channel>);
+pub struct BareClient(ManagerServiceClient<Channel>, Option<wire::QuotaReport>);
 
 impl BareClient {
     /// Dials lazily.
@@ -55,7 +55,13 @@ impl BareClient {
     #[must_use]
     pub fn dial(address: &Address) -> Self {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address is a valid authority");
-        Self(ManagerServiceClient::new(endpoint.tcp_nodelay(true).connect_lazy()))
+        Self(ManagerServiceClient::new(endpoint.tcp_nodelay(true).connect_lazy()), None)
+    }
+
+    /// The same client, whose renewals say that it has this catalog of quotas.
+    #[must_use]
+    pub fn with_catalog(self, catalog_version: u64) -> Self {
+        Self(self.0, Some(wire::QuotaReport { catalog_version, ..Default::default() }))
     }
 
     /// One renewal; the message is made anew, as a caller must.
@@ -63,7 +69,8 @@ impl BareClient {
     /// # Errors
     /// The status, as text.
     pub async fn renew(&self, renewal: &Renewal) -> Result<(), String> {
-        let call = self.0.clone().renew_shard_lease(encode::renewal(renewal)).await;
+        let message = wire::RenewShardLeaseRequest { quotas: self.1.clone(), ..encode::renewal(renewal) };
+        let call = self.0.clone().renew_shard_lease(message).await;
         call.map(drop).map_err(|status| status.to_string())
     }
 
