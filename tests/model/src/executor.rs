@@ -302,6 +302,7 @@ impl Process {
             | Event::HostGone
             | Event::Host(_)
             | Event::StreamEnded
+            | Event::RenewNow
             | Event::Shutdown => true,
         }
     }
