@@ -1,5 +1,9 @@
 //! The error contract: every refusal with the evidence for it. `rpc` maps each to a gRPC status; `docs/errors.md` has a section for each.
 
+mod quota;
+
+pub use quota::QuotaExhausted;
+
 use crate::ids::{Address, InvalidValue, Revision, ShardEpoch, ShardId};
 use crate::message::Owner;
 use serde::{Deserialize, Serialize};
@@ -109,8 +113,8 @@ pub enum Refusal {
         /// The caller's.
         actual: String,
     },
-    /// `OVERLOADED`: a bound was reached.
-    #[error("overloaded: {resource} at {used} of {limit}")]
+    /// `OVERLOADED`: a bound was reached. Also `QUOTA_EXHAUSTED`: see [`Refusal::quota_exhausted`].
+    #[error(fmt = quota::describe_overload)]
     Overloaded {
         /// Which bound.
         resource: String,
@@ -267,6 +271,7 @@ impl Refusal {
             Self::Mismatch { what: Mismatch::ShardCount, .. } => "SHARD_COUNT_MISMATCH",
             Self::Mismatch { what: Mismatch::Cluster, .. } => "CLUSTER_ID_MISMATCH",
             Self::Mismatch { what: Mismatch::HashScheme, .. } => "HASH_SCHEME_MISMATCH",
+            Self::Overloaded { .. } if self.quota_retry_after().is_some() => "QUOTA_EXHAUSTED",
             Self::Overloaded { .. } => "OVERLOADED",
             Self::InvalidField(_) => "INVALID_FIELD",
             Self::UnknownMethod { .. } => "UNKNOWN_METHOD",
@@ -283,6 +288,9 @@ impl Refusal {
     /// How long a caller should wait before it tries again, where waiting helps.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
+        if let Some(wait) = self.quota_retry_after() {
+            return Some(wait);
+        }
         match self {
             Self::ShardingNotReady { .. } | Self::HandoffInProgress { .. } | Self::ShardUnassigned { .. } => {
                 Some(Duration::from_millis(50))

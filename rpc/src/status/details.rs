@@ -2,7 +2,7 @@
 
 use crate::bounds::MAX_DETAIL;
 use leasehold_model::message::Owner;
-use leasehold_model::refusal::{Credential, Mismatch};
+use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
 use leasehold_model::{InvalidValue, Refusal};
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
@@ -12,6 +12,15 @@ use std::str::FromStr;
 #[must_use]
 pub fn details(refusal: &Refusal) -> BTreeMap<&'static str, String> {
     let text = |value: &str| cut(value, MAX_DETAIL).to_owned();
+    if let Some(QuotaExhausted { resource, used, limit, retry_after_ms, waited }) = refusal.quota_exhausted() {
+        return BTreeMap::from([
+            ("resource", text(&resource)),
+            ("used", used.to_string()),
+            ("limit", limit.to_string()),
+            ("retry_after_ms", retry_after_ms.to_string()),
+            ("waited", waited.to_string()),
+        ]);
+    }
     match refusal {
         Refusal::ShardingNotReady { executor } | Refusal::Draining { executor } => {
             BTreeMap::from([("executor", text(executor))])
@@ -93,6 +102,13 @@ pub(super) fn refusal(reason: &str, details: &HashMap<String, String>) -> Option
             used: read.number("used")?,
             limit: read.number("limit")?,
         },
+        "QUOTA_EXHAUSTED" => Refusal::from(QuotaExhausted {
+            resource: read.text("resource")?,
+            used: read.number("used")?,
+            limit: read.number("limit")?,
+            retry_after_ms: read.number("retry_after_ms")?,
+            waited: read.number("waited")?,
+        }),
         "INVALID_FIELD" => Refusal::InvalidField(InvalidValue {
             field: read.text("field")?,
             value: read.text("value")?,

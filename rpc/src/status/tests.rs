@@ -1,6 +1,6 @@
 use super::*;
 use leasehold_model::message::Owner;
-use leasehold_model::refusal::Mismatch;
+use leasehold_model::refusal::{Mismatch, QuotaExhausted};
 use leasehold_model::{Address, ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId};
 use std::collections::BTreeSet;
 
@@ -39,6 +39,7 @@ fn every_refusal() -> Vec<Refusal> {
         mismatch(Mismatch::Cluster),
         mismatch(Mismatch::HashScheme),
         Refusal::Overloaded { resource: "calls at once".to_owned(), used: u64::MAX, limit: 0 },
+        QuotaExhausted { resource: "api".to_owned(), used: 9, limit: 10, retry_after_ms: 750, waited: true }.into(),
         Refusal::InvalidField(InvalidValue::new("claim.shards[3].epoch", 0, "1 to 9223372036854775807")),
         Refusal::UnknownMethod { what: "counter.fly".to_owned() },
         Refusal::InvocationRejected { why: why() },
@@ -139,6 +140,7 @@ fn the_codes_are_those_of_the_contract() {
         ("CLUSTER_ID_MISMATCH", Code::FailedPrecondition, 409),
         ("HASH_SCHEME_MISMATCH", Code::FailedPrecondition, 409),
         ("OVERLOADED", Code::ResourceExhausted, 429),
+        ("QUOTA_EXHAUSTED", Code::ResourceExhausted, 429),
         ("INVALID_FIELD", Code::InvalidArgument, 400),
         ("UNKNOWN_METHOD", Code::Unimplemented, 404),
         ("INVOCATION_REJECTED", Code::FailedPrecondition, 422),
@@ -249,6 +251,7 @@ fn facts(error: &CallError) -> String {
     let details = if details.is_empty() { "none".to_owned() } else { details.join(", ") };
     let wait = status(error).get_details_retry_info().and_then(|info| info.retry_delay);
     let wait = wait.map_or_else(|| "none".to_owned(), |wait| format!("{} ms", wait.as_millis()));
+    let wait = if error.reason() == "QUOTA_EXHAUSTED" { "varies" } else { &wait };
     format!("gRPC `{snake}` | HTTP {} | RetryInfo {wait} | details: {details}", http_status_of(error))
 }
 
