@@ -8,6 +8,8 @@
 //! the process aborts. In a library the actor is dropped: callers are answered `Unknown` because their replies are
 //! dropped, the `AgentHost` hears [`AgentStopped`] from the drop, and a fresh `Agent` starts from the oplog: no half state is left.
 
+mod quotas;
+
 use super::agent_core::{AgentCore, Effect, Event, Identity, JobId, Moment, Reply};
 use super::agent_type::{Admission, Durability, Question, Undecided};
 use super::archiver::Archiver;
@@ -15,6 +17,7 @@ use super::ask::Ask;
 use super::message::{AgentFenced, AgentStopped, Pulse};
 use super::metrics::ExecutorMetrics;
 use super::oplog_health::{Line, StoreCall};
+use super::quotas::Reserver;
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture,
 };
@@ -25,6 +28,7 @@ use leasehold_model::{AgentId, CallError, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::layers::Upto;
 use leasehold_persistence::oplog::{Append, EntryIndex, Error};
+use quotas::CallQuotas;
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -64,6 +68,8 @@ pub struct Surroundings {
     pub metrics: ExecutorMetrics,
     /// Where the executor shows how it is doing.
     pub pulse: Arc<Pulse>,
+    /// Reserves quotas for calls.
+    pub quotas: Reserver,
 }
 
 impl Surroundings {
@@ -129,6 +135,7 @@ pub struct Agent {
     replies: HashMap<JobId, ReplyTo>,
     /// What is being asked outside.
     consultation: Option<SpawnHandle>,
+    quotas: CallQuotas,
     obituary: Obituary,
 }
 
@@ -143,9 +150,9 @@ impl Agent {
         obituary: Obituary,
     ) -> Self {
         let admitted = Admitted { shard: identity.shard, epoch: identity.writer.epoch };
-        let (replies, consultation) = (HashMap::new(), None);
+        let (replies, consultation, quotas) = Default::default();
         let durability = Durability::Durable;
-        Self { core, identity, durability, admitted, around, fenced, replies, consultation, obituary }
+        Self { core, identity, durability, admitted, around, fenced, replies, consultation, quotas, obituary }
     }
 
     /// Says into which layer its entries go, if not into the primary one.
@@ -172,6 +179,7 @@ impl Agent {
         for effect in effects {
             self.perform(effect, ctx);
         }
+        self.update_quotas();
     }
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
@@ -226,12 +234,9 @@ impl Agent {
             }
             Effect::Archive(upto) => self.archive(upto, ctx),
             Effect::ArchiveLater(span) => Self::later(span, Event::ArchiveDue, ctx),
+            Effect::Reserve(job, costs) => self.reserve(job, costs, ctx),
             Effect::Consult(question) => self.consult(question, ctx),
-            Effect::DropConsultation => {
-                if let Some(consultation) = self.consultation.take() {
-                    ctx.cancel_future(consultation);
-                }
-            }
+            Effect::DropConsultation => self.drop_consultation(ctx),
             Effect::Wait(span) => Self::later(span, Event::Woke, ctx),
             Effect::Answer(job, answer) => self.answer(job, answer),
             Effect::TellFenced(recorded) => self.tell_fenced(recorded),
@@ -252,6 +257,9 @@ impl Agent {
     }
 
     fn answer(&mut self, job: JobId, answer: Result<Reply, CallError>) {
+        if !matches!(answer, Err(CallError::Refused(_))) {
+            self.quotas.spend(job);
+        }
         if let Some(reply) = self.replies.remove(&job) {
             // A caller that went away is answered in vain.
             let _ = reply.send(answer);
@@ -277,19 +285,34 @@ impl Agent {
     fn consult(&mut self, question: Question, ctx: &mut Context<Self>) {
         let (decider, admitted) = (self.core.decider(), self.admitted);
         let (fence, clock) = (self.around.fence.clone(), self.around.clock.clone());
-        let admission = Admission::new(move || fence.admit(clock.now(), admitted.shard) == Ok(admitted));
+        let attempt = self.begin_attempt();
+        let mut admission = Admission::new(move || fence.admit(clock.now(), admitted.shard) == Ok(admitted));
+        admission.attempt = Some(Arc::clone(&attempt));
         let asked = async move {
             match decider {
                 Some(decider) => decider.decide(question, admission).await,
                 None => Err(Undecided::Unusable("it decides outside and names nobody to ask".to_owned())),
             }
         };
+        let asked = async move { attempt.run(asked).await };
         let handle = ctx.spawn(asked.into_actor(self).map(|answer, agent, ctx| {
             agent.consultation = None;
-            agent.around.metrics.count_consultation(&answer);
-            agent.happen(Event::Decided(answer), ctx);
+            let event = match answer {
+                Ok(answer) => {
+                    agent.around.metrics.count_consultation(&answer);
+                    Event::Decided(answer)
+                }
+                Err(failed) => Event::Reserved(Err(failed.refusal(&agent.identity.executor))),
+            };
+            agent.happen(event, ctx);
         }));
         self.consultation = Some(handle);
+    }
+
+    fn drop_consultation(&mut self, ctx: &mut Context<Self>) {
+        if let Some(consultation) = self.consultation.take() {
+            ctx.cancel_future(consultation);
+        }
     }
 
     /// What takes its entries straight to the archive layer, if they go there.

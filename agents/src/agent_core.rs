@@ -12,7 +12,7 @@
 //! ```
 //!
 //! Two detours: a type that decides outside is in `Consulting` before it appends, and a deletion goes from `Claiming` or `Idle`
-//! through `Deleting` back to `Dormant`.
+//! through `Deleting` back to `Dormant`. A method that uses quotas is in `Reserving` before it runs.
 
 mod archiving;
 mod deletion;
@@ -20,19 +20,22 @@ mod ending;
 mod keys;
 mod outside;
 mod paging;
+mod reserving;
 
 use super::agent_archive::Archiving;
 pub use super::agent_event::{AgentLimits, ArchivePolicy, Effect, Event, Identity, Job, JobId, Moment, Reply, Work};
 pub use super::agent_outcome::{APPEND_ATTEMPTS, OPEN_ATTEMPTS, READ_BACK_ATTEMPTS};
 use super::agent_outcome::{backoff, given_up, parse, retryable, stored};
-use super::agent_phase::{Closing, Consulting, Phase, Running};
+use super::agent_phase::{Closing, Phase, Prepared, Running};
 use super::agent_recent::Recent;
 use super::agent_type::{AgentState, AgentType, Decider, Decision, MAX_EVENTS};
 use super::oplog_entry::{Body, EntryId, Invoked, MAX_BODY};
 use crate::payload::PayloadHash;
+use crate::quotas::MethodCosts;
 use leasehold_model::fence::Closed;
 use leasehold_model::{CallError, Refusal, Tick};
 use leasehold_persistence::oplog::{Append, Claimed, Entry, EntryIndex, Error, NewEntry};
+pub(crate) use outside::TIME_TO_ANSWER;
 use paging::Paging;
 use serde_json::Value;
 use std::collections::VecDeque;
@@ -70,6 +73,10 @@ pub struct AgentCore {
     archiving: Archiving,
     /// What the agent can see of the world at the event in hand.
     moment: Moment,
+    /// What its methods reserve.
+    costs: Option<Arc<MethodCosts>>,
+    /// The job that last waited for a quota, and how often it let others pass.
+    yields: (JobId, u32),
 }
 
 impl AgentCore {
@@ -97,6 +104,8 @@ impl AgentCore {
             gone: false,
             archiving: Archiving::new(limits.archive),
             moment: Moment { now: Tick(0), gate: Err(Closed::NotReady) },
+            costs: None,
+            yields: (0, 0),
         }
     }
 
@@ -132,7 +141,11 @@ impl AgentCore {
             (Phase::Consulting(consulting), Event::Decided(answer)) if consulting.asked => {
                 self.decided(consulting, answer, out);
             }
-            (Phase::Consulting(consulting), Event::Woke) if !consulting.asked => self.consult(consulting, out),
+            (Phase::Consulting(consulting), Event::Woke) if !consulting.asked => self.consult_again(consulting, out),
+            (Phase::Reserving(call), Event::Reserved(answer)) => self.reserved(*call, answer, out),
+            (Phase::Consulting(consulting), Event::Reserved(Err(refusal))) => {
+                self.decider_not_served(&consulting.job, refusal, out);
+            }
             (phase, Event::Woke) => {
                 self.phase = phase;
                 self.issue(out);
@@ -151,6 +164,7 @@ impl AgentCore {
                 | Event::Appended(_)
                 | Event::Suspended(_)
                 | Event::Deleted(_)
+                | Event::Reserved(_)
                 | Event::Decided(_),
             ) => self.phase = phase,
         }
@@ -248,16 +262,8 @@ impl AgentCore {
             Ok(payload) => payload,
             Err(invalid) => return out.push(Effect::Answer(job.id, Err(Refusal::InvalidField(invalid).into()))),
         };
-        match self.state.decide(method, &payload) {
-            Decision::Outside(state) => {
-                let question = self.question(&job, payload, state);
-                self.consult(Box::new(Consulting { job, question, attempts: 0, asked: false, unavailable: None }), out);
-            }
-            decision @ (Decision::Reject(_)
-            | Decision::UnknownMethod
-            | Decision::Answer(_)
-            | Decision::Append { .. }) => self.settle(job, &payload, decision, out),
-        }
+        let decision = self.state.decide(method, &payload);
+        self.reserve_and_run(Prepared { job, payload, decision, attempts: 0 }, out);
     }
 
     /// Does what was decided for `job`, here or outside.

@@ -1,6 +1,7 @@
 //! What an agent hears and what it wants done: the words that [`super::agent_core`] speaks with its shell.
 
 use super::agent_type::{Decision, Question, Undecided};
+use super::quotas::Costs;
 use leasehold_model::fence::Closed;
 use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
 use leasehold_persistence::oplog::layers::{Moved, Upto};
@@ -137,6 +138,8 @@ pub enum Event {
     Suspended(Result<(), Error>),
     /// `Delete` came back.
     Deleted(Result<(), Error>),
+    /// `Reserve` came back. After `Consult`: the decider could not reserve a quota.
+    Reserved(Result<(), Refusal>),
     /// `Consult` came back.
     Decided(Result<Decision, Undecided>),
     /// `Archive` came back. It runs beside all else.
@@ -172,6 +175,8 @@ pub enum Effect {
     Archive(Upto),
     /// Come back with [`Event::ArchiveDue`] after so long.
     ArchiveLater(Duration),
+    /// Reserve quotas for a job.
+    Reserve(JobId, Costs),
     /// Ask outside.
     Consult(Question),
     /// Break off what is being asked outside.

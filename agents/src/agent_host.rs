@@ -273,7 +273,7 @@ impl AgentHost {
         if durability == Durability::Ephemeral {
             limits.archive = None;
         }
-        let core = AgentCore::new(identity.clone(), kind, limits);
+        let core = AgentCore::new(identity.clone(), kind, limits).with_costs(self.parts.types.costs(agent.kind()));
         let stopped = AgentStopped { agent: agent.clone(), instance, panicked: false };
         let obituary = Obituary { host: ctx.address().recipient(), stopped };
         let around = self.parts.around.clone();

@@ -7,8 +7,10 @@ use super::super::front::{Draining, ExecutorFront};
 use super::super::message::Pulse;
 use super::super::metrics::ExecutorMetrics;
 use super::*;
+use crate::quotas::{Reservations, Reserver};
 use leasehold_actors::clock::{Clock, VirtualClock};
 use leasehold_actors::holder::message::{Assign, Cleared, Inspect, RenewNow, Sweep};
+use leasehold_actors::quotas::TestManager;
 use leasehold_model::agents::AgentQuery;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::WorkId;
@@ -29,6 +31,8 @@ mod archive;
 mod front;
 #[path = "agent_host_lifecycle_tests.rs"]
 mod lifecycle;
+#[path = "agent_host_quota_tests.rs"]
+mod quotas;
 #[path = "agent_host_recovery_tests.rs"]
 mod recovery;
 #[path = "agent_host_store_tests.rs"]
@@ -165,6 +169,7 @@ struct Rig {
     metrics: ExecutorMetrics,
     life: CurrentLife,
     epoch: ShardEpoch,
+    manager: TestManager,
 }
 
 impl Rig {
@@ -206,6 +211,7 @@ impl Rig {
         keeper.arm(Tick::NEVER);
         let (clock, pulse, holder) = (VirtualClock::start(), Arc::new(Pulse::default()), Holder::default());
         let (metrics, life) = (ExecutorMetrics::default(), CurrentLife::new(life(u128::from(n))));
+        let manager = TestManager::start();
         let host = AgentHost::new(HostParts {
             name: ExecutorName::new(format!("executor-{n}")).unwrap(),
             life: life.clone(),
@@ -217,13 +223,14 @@ impl Rig {
                 store_timeout: limits.store_timeout,
                 metrics: metrics.clone(),
                 pulse: pulse.clone(),
+                quotas: Reserver::new(manager.quotas(), Arc::new(clock.clone())),
             },
             types,
             fenced: holder.clone().start().recipient(),
             limits,
         })
         .start();
-        Self { host, keeper, clock, store, pulse, holder, metrics, life, epoch: epoch(n) }
+        Self { host, keeper, clock, store, pulse, holder, metrics, life, epoch: epoch(n), manager }
     }
 
     /// What the rpc side sends once the fence has admitted it.
@@ -353,6 +360,7 @@ fn front(rig: &Rig, holder: Holder) -> ExecutorFront {
         inspect: holder.recipient(),
         draining: Draining::default(),
         metrics: rig.metrics.clone(),
+        reservations: Reservations::new(Reserver::new(rig.manager.quotas(), Arc::new(rig.clock.clone()))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Where one agent stands.
 
 use super::agent_event::{Effect, Job, Work};
-use super::agent_type::Question;
+use super::agent_type::{Decision, Question};
 use leasehold_model::ShardEpoch;
 use leasehold_persistence::oplog::{Append, EntryIndex};
 use serde_json::Value;
@@ -34,6 +34,16 @@ pub(super) struct Deletion {
     pub(super) doubt: Option<String>,
 }
 
+/// An invocation that is ready to run, but for its quotas.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Prepared {
+    pub(super) job: Job,
+    pub(super) payload: Value,
+    pub(super) decision: Decision,
+    /// Failed attempts to ask outside.
+    pub(super) attempts: u32,
+}
+
 /// An invocation that is decided outside.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Consulting {
@@ -56,6 +66,7 @@ pub(super) enum Phase {
     Replaying(Option<EntryIndex>),
     Idle,
     Finding(Job),
+    Reserving(Box<Prepared>),
     Appending(Box<Running>),
     ReadingBack(Box<Running>),
     Suspending,
@@ -69,13 +80,22 @@ pub(super) enum Phase {
 impl Phase {
     /// Whether the agent's state is known, also while it is at work.
     pub(super) const fn is_open(&self) -> bool {
-        matches!(self, Self::Idle | Self::Finding(_) | Self::Consulting(_) | Self::Appending(_) | Self::ReadingBack(_))
+        matches!(
+            self,
+            Self::Idle
+                | Self::Finding(_)
+                | Self::Reserving(_)
+                | Self::Consulting(_)
+                | Self::Appending(_)
+                | Self::ReadingBack(_)
+        )
     }
 
     /// The invocation that is under way.
     pub(super) const fn job(&self) -> Option<&Job> {
         match self {
             Self::Finding(job) => Some(job),
+            Self::Reserving(call) => Some(&call.job),
             Self::Consulting(consulting) => Some(&consulting.job),
             Self::Appending(running) | Self::ReadingBack(running) => Some(&running.job),
             Self::Dormant
@@ -100,7 +120,13 @@ impl Phase {
             Self::Suspending => Effect::Suspend,
             Self::Deleting(_) => Effect::Delete(next),
             // A consultation is no call of the store: it begins only where the fence is looked at.
-            Self::Consulting(_) | Self::Finding(_) | Self::Dormant | Self::Idle | Self::Fenced(_) | Self::Stopped => {
+            Self::Consulting(_)
+            | Self::Finding(_)
+            | Self::Reserving(_)
+            | Self::Dormant
+            | Self::Idle
+            | Self::Fenced(_)
+            | Self::Stopped => {
                 return None;
             }
         })

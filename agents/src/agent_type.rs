@@ -5,7 +5,9 @@
 //! then are its events *applied* and the caller answered. Recovery restores the newest snapshot and applies the events
 //! after it. So `decide` must not change anything, and `apply` must give the same state each time it sees the same events.
 
+use crate::quotas::{Attempt, MethodCosts};
 use async_trait::async_trait;
+use leasehold_model::uses::QuotaUse;
 use leasehold_model::{AgentId, ShardEpoch};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,20 +51,24 @@ pub struct Question {
     pub epoch: ShardEpoch,
 }
 
-/// Whether the agent may still begin anything: to be looked at right before a call leaves (F6). Cheap, and takes no lock.
+/// Whether the agent may still begin anything: to be looked at right before a call leaves (F6). Also the call's
+/// access to quotas. Cheap to clone.
 #[derive(Clone)]
-pub struct Admission(Arc<dyn Fn() -> bool + Send + Sync>);
+pub struct Admission {
+    stands: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) attempt: Option<Arc<Attempt>>,
+}
 
 impl Admission {
     /// One that stands for as long as `stands` says so.
     pub fn new(stands: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Arc::new(stands))
+        Self { stands: Arc::new(stands), attempt: None }
     }
 
-    /// Whether it stands now: the lease is live and the shard is held at the same epoch.
+    /// Whether it stands now: the lease is live, the shard is held at the same epoch, and no reserved slot is lost.
     #[must_use]
     pub fn stands(&self) -> bool {
-        (self.0)()
+        (self.stands)() && self.attempt.as_ref().is_none_or(|attempt| attempt.stands())
     }
 }
 
@@ -162,6 +168,10 @@ pub struct AgentTypes {
     types: Arc<BTreeMap<String, Arc<dyn AgentType>>>,
     /// Those that are ephemeral whatever they say.
     ephemeral: Arc<BTreeSet<String>>,
+    /// `agents.uses` as given. It may name bridged types, which are added when the executor starts.
+    uses: Arc<[QuotaUse]>,
+    /// The same by type, once it is checked.
+    costs: Arc<BTreeMap<String, Arc<MethodCosts>>>,
 }
 
 impl AgentTypes {
@@ -169,14 +179,29 @@ impl AgentTypes {
     #[must_use]
     pub fn new(types: impl IntoIterator<Item = Arc<dyn AgentType>>) -> Self {
         let types = types.into_iter().map(|kind| (kind.name().to_owned(), kind)).collect();
-        Self { types: Arc::new(types), ephemeral: Arc::default() }
+        Self { types: Arc::new(types), ..Self::default() }
     }
 
     /// The same and `more`; of two with one name the later wins.
     #[must_use]
     pub fn with(&self, more: impl IntoIterator<Item = Arc<dyn AgentType>>) -> Self {
-        let ephemeral = Arc::clone(&self.ephemeral);
-        Self { ephemeral, ..Self::new(self.types.values().cloned().chain(more)) }
+        Self { types: Self::new(self.types.values().cloned().chain(more)).types, ..self.clone() }
+    }
+
+    /// The same, with methods that reserve quotas. The executor checks the entries when it starts.
+    #[must_use]
+    pub fn with_uses(&self, uses: &[QuotaUse]) -> Self {
+        Self { uses: self.uses.iter().chain(uses).cloned().collect(), ..self.clone() }
+    }
+
+    /// Checks the entries of [`Self::with_uses`] and puts them into effect. The error names the one that is wrong.
+    #[doc(hidden)]
+    pub fn resolve_uses(&self) -> Result<Self, String> {
+        Ok(Self { costs: Arc::new(MethodCosts::by_type(&self.uses, self)?), ..self.clone() })
+    }
+
+    pub(crate) fn costs(&self, name: &str) -> Option<Arc<MethodCosts>> {
+        self.costs.get(name).cloned()
     }
 
     /// The same, with the agents of these types ephemeral.
@@ -188,7 +213,7 @@ impl AgentTypes {
             return Err(unknown.clone());
         }
         let ephemeral = self.ephemeral.iter().chain(names).cloned().collect();
-        Ok(Self { types: Arc::clone(&self.types), ephemeral: Arc::new(ephemeral) })
+        Ok(Self { ephemeral: Arc::new(ephemeral), ..self.clone() })
     }
 
     /// Where the entries of `kind`'s agents are written.

@@ -10,6 +10,7 @@ use crate::front::{Draining, ExecutorFront};
 use crate::link::HostLink;
 use crate::message::Pulse;
 use crate::metrics::ExecutorMetrics;
+use crate::quotas::{Reservations, Reserver};
 use actix::{Addr, AsyncContext, Context};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::host::ShardHost;
@@ -132,6 +133,7 @@ impl ExecutorParts {
             host: wrap_host(Box::new(HostLink::new(&host, Arc::clone(&pulse)))),
             metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
         })?;
+        let reserver = Reserver::new(quotas.clone(), Arc::clone(&clock));
         let front = Arc::new(ExecutorFront {
             name: name.clone(),
             life: life.clone(),
@@ -147,9 +149,10 @@ impl ExecutorParts {
             inspect: holder.clone().recipient(),
             draining: Draining::default(),
             metrics: metrics.clone(),
+            reservations: Reservations::new(reserver.clone()),
         });
-        let around =
-            Surroundings { fence, clock, store, archiver, store_timeout: limits.store_timeout, metrics, pulse };
+        let store_timeout = limits.store_timeout;
+        let around = Surroundings { fence, clock, store, archiver, store_timeout, metrics, pulse, quotas: reserver };
         let fenced = holder.clone().recipient();
         context.run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }));
         Ok(Executor { holder, exit, quotas, front })

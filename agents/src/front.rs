@@ -1,9 +1,12 @@
 //! The executor as its callers see it: [`InvokeApi`] and [`ExecutorApi`] in front of the actors. It admits at the fence and
 //! hands on; it decides nothing else and holds no state of its own.
 
+mod reservations;
+
 use super::agent_host::{Delete, HostQueue, Invoke, ListAgents};
 use super::agent_type::AgentTypes;
 use super::metrics::ExecutorMetrics;
+use super::quotas::Reservations;
 use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
 use leasehold_actors::clock::SharedClock;
@@ -11,6 +14,7 @@ use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
+use leasehold_model::reservation;
 use leasehold_model::routing::shard_of;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, InvalidValue, Refusal, ShardId};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi};
@@ -75,6 +79,8 @@ pub struct ExecutorFront {
     pub draining: Draining,
     /// What is counted.
     pub metrics: ExecutorMetrics,
+    /// Quota reservations made through gateways.
+    pub reservations: Reservations,
 }
 
 impl ExecutorFront {
@@ -83,11 +89,19 @@ impl ExecutorFront {
         self.admitted(agent).inspect_err(|refusal| self.metrics.count_admission_refusal(refusal.reason()))
     }
 
-    fn admitted(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
+    fn shard_of(&self, agent: &AgentId) -> Result<ShardId, Refusal> {
+        Ok(shard_of(agent, self.fence.shard_count().ok_or_else(|| self.not_ready())?))
+    }
+
+    fn owns(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
         if self.draining.begun() {
             return Err(Refusal::Draining { executor: self.name.to_string() });
         }
-        let admitted = self.holds(shard_of(agent, self.fence.shard_count().ok_or_else(|| self.not_ready())?))?;
+        self.holds(self.shard_of(agent)?)
+    }
+
+    fn admitted(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
+        let admitted = self.owns(agent)?;
         // Only the owner can say so for good: while a new type is rolled out, others may not know it yet.
         let kind = agent.kind();
         match self.types.find(kind) {
@@ -149,6 +163,10 @@ impl InvokeApi for ExecutorFront {
         check(&invocation).map_err(Refusal::InvalidField).inspect_err(|refusal| {
             self.metrics.count_admission_refusal(refusal.reason());
         })?;
+        if invocation.agent.kind() == reservation::AGENT_TYPE {
+            // Boxed, so that the futures of ordinary calls stay small.
+            return Ok(Box::pin(self.reservation(&invocation, within)).await?);
+        }
         let admitted = self.admit(&invocation.agent)?;
         if !self.host.connected() {
             return Err(self.not_ready().into());

@@ -21,5 +21,6 @@ pub mod metrics;
 pub mod oplog_entry;
 pub mod oplog_health;
 mod payload;
+pub mod quotas;
 pub mod recovery;
 pub mod types;

@@ -36,6 +36,15 @@ impl Key {
         self.path.split_once('.').map_or("", |(section, _)| section)
     }
 
+    /// What is accepted, in words.
+    pub(crate) fn accepted(&self) -> String {
+        if *self == crate::uses::AGENTS_USES {
+            leasehold_model::uses::ACCEPTED.to_owned()
+        } else {
+            self.kind.accepted()
+        }
+    }
+
     /// Whether it stands in the table `path`.
     #[must_use]
     pub(crate) fn is_in(&self, path: &str) -> bool {

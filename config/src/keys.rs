@@ -519,6 +519,7 @@ pub(crate) static EXECUTOR: &[&Key] = &[
     &AGENTS_IN_MEMORY,
     &AGENTS_QUEUE,
     &AGENTS_IDLE_AFTER,
+    &crate::uses::AGENTS_USES,
     &BRIDGE_APPS,
     &BRIDGE_CA_FILE,
     &BRIDGE_TIMEOUT,

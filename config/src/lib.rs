@@ -43,6 +43,7 @@ mod source;
 pub mod text;
 mod tunnels;
 mod uplink;
+mod uses;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;
@@ -63,6 +64,7 @@ pub use uplink::Uplink;
 
 use layers::Layers;
 use leasehold_model::security::SecuritySettings;
+use leasehold_model::uses::QuotaUse;
 use reader::Reader;
 
 /// A configuration that can be loaded: [`ManagerConfig`], [`ExecutorConfig`], [`GatewayConfig`]. Only this
@@ -94,6 +96,8 @@ pub struct Loaded<T> {
     pub security: SecuritySettings,
     /// A gateway's `[tunnels]`, if `tunnels.address` is set.
     pub tunnels: Option<Tunnels>,
+    /// `agents.uses`, for `AgentTypes::with_uses`. Only [`load_with_security`] returns any.
+    pub uses: Vec<QuotaUse>,
     /// What is allowed and probably not meant; to be logged at start.
     pub warnings: Vec<String>,
     /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
@@ -124,10 +128,13 @@ pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigErro
     if !loaded.quotas.is_empty() {
         return Err(quota::not_applied());
     }
+    if !loaded.uses.is_empty() {
+        return Err(uses::not_applied());
+    }
     if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
 }
 
-/// As [`load`], for a caller that applies [`Loaded::security`].
+/// As [`load`], for a caller that applies [`Loaded::security`] and [`Loaded::uses`].
 ///
 /// # Errors
 /// Everything that is wrong with the sources, the keys, the values and what they come to together.
@@ -143,6 +150,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
     let tunnels = tunnels::read(&mut reader, T::keys());
+    let uses = uses::read(&mut reader, T::keys());
     let Reader { mut problems, warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
@@ -154,7 +162,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         return Err(ConfigError { problems });
     }
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, security, tunnels, warnings, uplink, quotas, shown })
+    Ok(Loaded { config, membership, security, tunnels, uses, warnings, uplink, quotas, shown })
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl Reader {
                 key: key.path,
                 value: text,
                 source_of: source,
-                accepted: key.kind.accepted(),
+                accepted: key.accepted(),
             });
         }
         parsed

@@ -27,7 +27,7 @@ pub fn render_default<T: Configuration>() -> String {
         for line in wrapped(key.meaning, 100) {
             push(&mut out, format_args!("# {line}\n"));
         }
-        push(&mut out, format_args!("# Accepted: {}.\n", key.kind.accepted()));
+        push(&mut out, format_args!("# Accepted: {}.\n", key.accepted()));
         match key.default {
             Default::Text(text) => push(&mut out, format_args!("{} = {}\n", key.name(), key.kind.toml(text))),
             Default::Unset { then, example } => {
@@ -85,7 +85,7 @@ fn row(key: &Key) -> String {
         Default::Text(text) => format!("`{text}`"),
         Default::Unset { then, .. } => then.to_owned(),
     };
-    format!("| `{}` | {default} | {} | {} |", key.path, key.kind.accepted(), key.meaning)
+    format!("| `{}` | {default} | {} | {} |", key.path, key.accepted(), key.meaning)
 }
 
 fn push(out: &mut String, text: std::fmt::Arguments<'_>) {

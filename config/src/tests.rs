@@ -165,7 +165,7 @@ fn a_variable_that_is_nearly_a_key_is_warned_about_and_others_are_left_alone() {
 fn names_field_value_and_range<T: Configuration + std::fmt::Debug>() {
     for key in T::keys() {
         let refused = refusal::<T>(&flags(&[&format!("{}=no\tsense", key.path)]));
-        let expected = format!("{}: \"no\\tsense\" (flag) is not accepted; expected {}", key.path, key.kind.accepted());
+        let expected = format!("{}: \"no\\tsense\" (flag) is not accepted; expected {}", key.path, key.accepted());
         assert_eq!(refused, expected);
     }
 }
@@ -582,7 +582,8 @@ struct Setting {
 
 fn setting(keys: &[&'static Key], g: &mut Gen) -> Setting {
     let key = *g.choose(keys).unwrap();
-    Setting { key, text: accepted_text(key.kind, g), way: u8::arbitrary(g) % 3 }
+    let text = if key.path == "agents.uses" { "t.m=q:1,t.*=none".to_owned() } else { accepted_text(key.kind, g) };
+    Setting { key, text, way: u8::arbitrary(g) % 3 }
 }
 
 /// Set by any way, the same text is shown again; two accepted values may still contradict each other.

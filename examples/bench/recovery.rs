@@ -13,6 +13,7 @@ use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, 
 use leasehold_agents::agent_type::AgentTypes;
 use leasehold_agents::message::Pulse;
 use leasehold_agents::metrics::ExecutorMetrics;
+use leasehold_agents::quotas::Reserver;
 use leasehold_model::fence::{Admitted, FenceKeeper};
 use leasehold_model::message::Invocation;
 use leasehold_model::{AgentId, ExecutorId, ExecutorName, ShardCount, ShardEpoch, ShardId, Tick};
@@ -78,6 +79,7 @@ impl Life {
             store_timeout: limits.store_timeout,
             metrics: metrics.clone(),
             pulse: Arc::new(Pulse::default()),
+            quotas: Reserver::detached(Arc::new(HolderClock)),
         };
         let host = AgentHost::new(HostParts {
             name: ExecutorName::new(format!("executor-{number}"))?,

@@ -365,7 +365,7 @@ macro_rules! text {
 }
 
 /// Letters, digits, `.`, `_`, `-`; 1 to 128 of them.
-fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     (1..=128).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
 }
 

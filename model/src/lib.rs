@@ -32,6 +32,7 @@
 //! | [`oplog_store`] | which oplog store a cluster uses |
 //! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard |
+//! | [`uses`], [`reservation`] | what methods and outside programs reserve of quotas |
 //! | [`planted`] | bugs for the checker to find; none without the feature |
 
 pub mod agents;
@@ -58,6 +59,7 @@ pub mod quota;
 pub mod records;
 pub mod refusal;
 pub mod report;
+pub mod reservation;
 pub mod routing;
 pub mod rows;
 pub mod secret;
@@ -65,6 +67,7 @@ pub mod security;
 pub mod set;
 pub mod state;
 pub mod time;
+pub mod uses;
 
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,

@@ -3,6 +3,7 @@
 use super::config::ConfigOptions;
 use super::dev_tls::Transport;
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, number, say, show};
+use crate::agents::QuotaUse;
 use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
 use leasehold_config::{ManagerConfig, Sources, load_with_security};
 use leasehold_model::quota::QuotaChange;
@@ -35,6 +36,9 @@ pub struct DevOptions {
     /// Use mutual TLS everywhere, with new certificates in the data folder
     #[arg(long, conflicts_with = "bare")]
     tls: bool,
+    /// Make a method reserve a quota, as agents.uses does; define the quota with `quota set` (may be repeated)
+    #[arg(long, value_name = "TYPE.METHOD=QUOTA:AMOUNT", conflicts_with = "bare")]
+    uses: Vec<QuotaUse>,
     #[command(subcommand)]
     ask: Option<Ask>,
 }
@@ -127,7 +131,7 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
     let cluster = tokio::select! {
-        cluster = Cluster::start_secured(&plan, &transport.security) => cluster?,
+        cluster = Cluster::start_with_uses(&plan, &transport.security, &options.uses) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
     for (name, definition) in quotas {

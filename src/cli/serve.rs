@@ -4,7 +4,7 @@ use super::config::{ConfigOptions, load_security};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
 use crate::serve::executor::{ExecutorProcess, configured};
-use leasehold_config::{BlobStorage, ExecutorConfig, StorageUrl};
+use leasehold_config::{BlobStorage, ExecutorConfig, Loaded, StorageUrl};
 use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;
 use std::path::Path;
@@ -21,9 +21,10 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     }
     let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
+    let types = AgentTypes::new(shipped()).with_uses(&loaded.uses);
     // Its stores may not answer for a while.
     let executor = tokio::select! {
-        executor = ExecutorProcess::start_with_uplink(&loaded.config, AgentTypes::new(shipped()), &security, loaded.uplink.as_ref()) => executor?,
+        executor = ExecutorProcess::start_with_uplink(&loaded.config, types, &security, loaded.uplink.as_ref()) => executor?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it registered");
             return Ok(Exit::Fine);
@@ -45,8 +46,8 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
 /// # Errors
 /// 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
-    let config = options.load::<ExecutorConfig>(Vec::new())?.config;
-    configured(AgentTypes::new(shipped()), &config).await?;
+    let Loaded { config, uses, .. } = options.load::<ExecutorConfig>(Vec::new())?;
+    configured(AgentTypes::new(shipped()).with_uses(&uses), &config).await?;
     if let StorageUrl::Sqlite(folder) = &config.oplog.url {
         check_can_be_folder("oplog.url", folder)?;
     }

@@ -1,6 +1,6 @@
 //! One executor on a thread of its own.
 
-use crate::agents::{AgentTypes, shipped};
+use crate::agents::AgentTypes;
 use crate::cli::{Exit, Failure};
 use crate::serve::executor::ExecutorProcess;
 use leasehold_config::ExecutorConfig;
@@ -30,8 +30,8 @@ pub(super) struct ExecutorThread {
 }
 
 impl ExecutorThread {
-    /// Starts an executor with the shipped agent types; returns once it serves.
-    pub(super) fn start(config: &ExecutorConfig, security: &Security) -> Result<Self, Failure> {
+    /// Starts an executor; returns once it serves.
+    pub(super) fn start(config: &ExecutorConfig, types: AgentTypes, security: &Security) -> Result<Self, Failure> {
         let failed = |what: &str, error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed("cannot start a runtime", error))?;
@@ -40,7 +40,7 @@ impl ExecutorThread {
         let (config, security) = (config.clone(), security.clone());
         let body = move || {
             LocalSet::new().block_on(&runtime, async move {
-                match ExecutorProcess::start_secured(&config, AgentTypes::new(shipped()), &security).await {
+                match ExecutorProcess::start_secured(&config, types, &security).await {
                     Ok(executor) => {
                         // The receiver waits, unless it has given up: then the end has been asked for by dropping.
                         drop(started.send(Ok(())));

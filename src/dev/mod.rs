@@ -8,6 +8,7 @@ mod running;
 
 pub use control::{Control, Reply, Request, ask};
 
+use crate::agents::{AgentTypes, QuotaUse, shipped};
 use crate::cli::{Exit, Failure};
 use crate::serve::gateway::GatewayProcess;
 use crate::serve::manager::ManagerProcess;
@@ -43,6 +44,7 @@ pub struct Cluster {
     /// The gateway.
     pub gateway: GatewayProcess,
     executors: BTreeMap<ExecutorName, Slot>,
+    types: AgentTypes,
 }
 
 struct Slot {
@@ -93,6 +95,13 @@ impl Cluster {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
+        Self::start_with_uses(plan, security, &[]).await
+    }
+
+    /// As [`Self::start_secured`], with methods that reserve quotas.
+    pub(crate) async fn start_with_uses(plan: &Plan, security: &Security, uses: &[QuotaUse]) -> Result<Self, Failure> {
+        let types = AgentTypes::new(shipped()).with_uses(uses).resolve_uses();
+        let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         // A port that was free a moment ago may be another dev's by now: then any will do.
         let manager = match Self::manager(plan, security, port(7470), port(7471)).await {
             Err(_) => Self::manager(plan, security, ANY_PORT, ANY_PORT).await?,
@@ -102,7 +111,7 @@ impl Cluster {
             Err(_) => Self::gateway(&manager, security, ANY_PORT, ANY_PORT).await?,
             Ok(gateway) => gateway,
         };
-        let mut cluster = Self { manager, gateway, executors: BTreeMap::new() };
+        let mut cluster = Self { manager, gateway, executors: BTreeMap::new(), types };
         for number in 1..=plan.executors {
             cluster.add(number, plan, security)?;
         }
@@ -153,7 +162,7 @@ impl Cluster {
             "listen.grpc=127.0.0.1:0".to_owned(),
             "listen.http=127.0.0.1:0".to_owned(),
         ])?;
-        let running = Some(ExecutorThread::start(&config, security)?);
+        let running = Some(ExecutorThread::start(&config, self.types.clone(), security)?);
         let name = ExecutorName::new(name).expect("a word and a number");
         self.executors.insert(name, Slot { config, security: security.clone(), running });
         Ok(())
@@ -236,11 +245,12 @@ impl Cluster {
     /// # Errors
     /// An unknown name, one that runs, or what kept it from starting.
     pub fn start_executor(&mut self, name: &ExecutorName) -> Result<(), Failure> {
+        let types = self.types.clone();
         let slot = self.slot(name)?;
         if slot.running.is_some() {
             return Err(Failure::new(Exit::Failed, format!("{name} runs already")));
         }
-        slot.running = Some(ExecutorThread::start(&slot.config, &slot.security)?);
+        slot.running = Some(ExecutorThread::start(&slot.config, types, &slot.security)?);
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use super::archive::{self, Layers};
 use super::servers::Servers;
 use super::uplink::{self, ManagerLink};
 use super::{aside, bind, limits, store_url};
+use crate::agents::Quotas;
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
@@ -115,6 +116,12 @@ impl ExecutorProcess {
         Ok(Self { name, grpc, http, actors, servers })
     }
 
+    /// The cluster's quotas, for work in this process that is no agent's. A decider reserves through its `Admission`.
+    #[must_use]
+    pub fn quotas(&self) -> Quotas {
+        self.actors.quotas.clone()
+    }
+
     /// How the executor ended by itself: it could not register, was superseded, lost an actor, or its gRPC listener died. Then it
     /// gives its shards back first: renewing what nobody can call would keep them from everybody.
     pub async fn ended(&self) -> holder::Exit {
@@ -158,7 +165,8 @@ pub(crate) async fn configured(types: AgentTypes, config: &ExecutorConfig) -> Re
     let checked = config.clone();
     aside(async move { check_folder(&checked) }).await??;
     archive::check_settings(config).await?;
-    with_ephemeral(with_apps(types, config)?, config)
+    let types = with_ephemeral(with_apps(types, config)?, config)?;
+    types.resolve_uses().map_err(|why| Failure::new(Exit::BadConfiguration, format!("agents.uses: {why}")))
 }
 
 /// A folder for oplogs is made, but none above one that somebody has placed: a path that is mistyped, or on a disk that is not mounted, must

@@ -269,7 +269,7 @@ impl World {
             queue: HostQueue::default(),
         };
         let managers = Arc::new(self.network.managers(name, self.terms.seats));
-        let Executor { holder: lease_holder, exit, front } =
+        let Executor { holder: lease_holder, exit, front, .. } =
             parts.start_on_this_thread(&mut Registry::default(), managers);
         let (fence, life, draining) = (front.fence.clone(), front.life.clone(), front.draining.clone());
         self.network.place(&address, name, front);

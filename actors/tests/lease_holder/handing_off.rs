@@ -14,6 +14,7 @@ use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, 
 use leasehold_agents::link::HostLink;
 use leasehold_agents::message::Pulse;
 use leasehold_agents::metrics::ExecutorMetrics;
+use leasehold_agents::quotas::Reserver;
 use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::Life;
 use leasehold_model::message::{Invocation, InvocationAnswer, LeaseKey, Push};
@@ -92,6 +93,7 @@ impl Executor {
         let limits = HostLimits { store_timeout: secs(1000), ..HostLimits::default() };
         let around = Surroundings {
             fence: fence.clone(),
+            quotas: Reserver::detached(Arc::clone(&shared)),
             clock: shared,
             store: store.clone(),
             archiver: None,

@@ -28,6 +28,7 @@ impl AgentCore {
         };
         match phase {
             Phase::Idle | Phase::Dormant => self.latch(recorded, None, out),
+            Phase::Reserving(call) => self.latch(recorded, Some((call.job.id, false)), out),
             Phase::Consulting(consulting) => {
                 out.push(Effect::DropConsultation);
                 self.latch(recorded, Some((consulting.job.id, false)), out);

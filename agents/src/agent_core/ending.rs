@@ -30,6 +30,7 @@ impl AgentCore {
         self.refuse_queue(&self.identity.handoff(), out);
         match phase {
             Phase::Finding(_) | Phase::Appending(_) | Phase::ReadingBack(_) | Phase::Deleting(_) => self.phase = phase,
+            Phase::Reserving(_) => self.stop_now(phase, out),
             Phase::Consulting(consulting) if consulting.asked => self.phase = Phase::Consulting(consulting),
             Phase::Consulting(consulting) => {
                 out.push(Effect::Answer(consulting.job.id, Err(self.identity.handoff().into())));
@@ -49,6 +50,7 @@ impl AgentCore {
     pub(super) fn stop_now(&mut self, phase: Phase, out: &mut Vec<Effect>) {
         self.refuse_queue(&self.identity.handoff(), out);
         match phase {
+            Phase::Reserving(call) => out.push(Effect::Answer(call.job.id, Err(self.identity.handoff().into()))),
             Phase::Finding(job) => out.push(Effect::Answer(job.id, Err(self.identity.handoff().into()))),
             Phase::Consulting(consulting) => {
                 out.push(Effect::DropConsultation);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// The time that a caller must have left after a pause: to ask the application, and for the answer's way back.
-const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
+pub(crate) const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 
 impl AgentCore {
     /// What is to be asked for `job`; `state` is what the type wants said of the agent's state.
@@ -29,13 +29,16 @@ impl AgentCore {
         }
     }
 
+    pub(super) fn may_begin(&self, job: &Job) -> Result<(), Refusal> {
+        match self.closing {
+            Some(Closing::Swept) => Err(self.identity.handoff()),
+            Some(Closing::Leaving) | None => self.gate(self.moment, job),
+        }
+    }
+
     /// Asks, if the agent may begin anything now.
     pub(super) fn consult(&mut self, mut consulting: Box<Consulting>, out: &mut Vec<Effect>) {
-        let admitted = match self.closing {
-            Some(Closing::Swept) => Err(self.identity.handoff()),
-            Some(Closing::Leaving) | None => self.gate(self.moment, &consulting.job),
-        };
-        match admitted {
+        match self.may_begin(&consulting.job) {
             Ok(()) => {
                 consulting.asked = true;
                 out.push(Effect::Consult(consulting.question.clone()));
@@ -126,7 +129,7 @@ impl AgentCore {
         self.conclude(job, Err(refusal.into()), out);
     }
 
-    fn refuse(&mut self, job: &Job, refusal: Refusal, out: &mut Vec<Effect>) {
+    pub(super) fn refuse(&mut self, job: &Job, refusal: Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         out.push(Effect::Answer(job.id, Err(refusal.into())));
     }

@@ -1,19 +1,23 @@
 //! What an application's answer comes to. Total: it is a decision, or what is wrong with it, by the name of the field.
 
 use super::{STATE_MOST, merged, patch, set};
-use crate::agent_type::{Decision, MAX_EVENTS};
+use crate::agent_type::{Admission, Decision, MAX_EVENTS};
+use leasehold_model::quota::MAX_AMOUNT;
 use serde_json::{Map, Value};
 
-/// The decision in `body`, an answer with status 200 to a question about `state`.
-pub(super) fn decision(body: &[u8], state: Value) -> Result<Decision, String> {
+/// The decision in `body`, an answer with status 200 to a question about `state`. What it used is reported to `admission`.
+pub(super) fn decision(body: &[u8], state: Value, admission: &Admission) -> Result<Decision, String> {
     let body: Value = serde_json::from_slice(body).map_err(|error| format!("the body is no JSON: {error}"))?;
     let Value::Object(mut fields) = body else {
         return Err("the body: expected an object such as {\"answer\": …}".to_owned());
     };
+    if let Some(used) = fields.remove("used") {
+        report_use(used, admission)?;
+    }
     let answer = fields.remove("answer").ok_or("field answer: absent; null will do")?;
     let (entries, whole) = (fields.remove("entries"), fields.remove("state"));
     if let Some(unknown) = fields.keys().next() {
-        return Err(format!("field {unknown}: unknown; there are answer, entries and state"));
+        return Err(format!("field {unknown}: unknown; there are answer, entries, state and used"));
     }
     let events = match (entries, whole) {
         (None, None) => return Ok(Decision::Answer(answer)),
@@ -25,6 +29,19 @@ pub(super) fn decision(body: &[u8], state: Value) -> Result<Decision, String> {
         (Some(entries), None) => patches(entries, state)?,
     };
     Ok(Decision::Append { events, answer })
+}
+
+fn report_use(mut used: Value, admission: &Admission) -> Result<(), String> {
+    crate::payload::make_integers(&mut used);
+    let Value::Object(used) = used else {
+        return Err("field used: expected an object such as {\"openai\": 3}".to_owned());
+    };
+    used.iter().try_for_each(|(resource, amount)| {
+        let amount = amount.as_u64().filter(|amount| *amount <= MAX_AMOUNT);
+        let amount =
+            amount.ok_or_else(|| format!("field used.{resource}: expected a whole number, 0 to {MAX_AMOUNT}"))?;
+        admission.used(resource, amount).map_err(|error| format!("field {error}"))
+    })
 }
 
 fn patches(entries: Value, mut state: Value) -> Result<Vec<Value>, String> {
@@ -60,7 +77,7 @@ mod tests {
     use serde_json::json;
 
     fn decided(body: &Value, state: Value) -> Result<Decision, String> {
-        decision(body.to_string().as_bytes(), state)
+        decision(body.to_string().as_bytes(), state, &Admission::new(|| true))
     }
 
     #[test]
@@ -86,6 +103,9 @@ mod tests {
         for (body, named) in [
             (json!([1]), "the body"),
             (json!({}), "field answer"),
+            (json!({"answer": 1, "used": 3}), "field used:"),
+            (json!({"answer": 1, "used": {"api": -1}}), "field used.api"),
+            (json!({"answer": 1, "used": {"api": 1}}), "agents.uses"),
             (json!({"answer": 1, "result": 2}), "field result"),
             (json!({"answer": 1, "entries": [], "state": 1}), "fields entries and state"),
             (json!({"answer": 1, "entries": {}}), "field entries:"),
@@ -97,6 +117,6 @@ mod tests {
             let why = decided(&body, Value::Null).unwrap_err();
             assert!(why.contains(named), "{why}");
         }
-        assert!(decision(b"<html>", Value::Null).unwrap_err().contains("no JSON"));
+        assert!(decision(b"<html>", Value::Null, &Admission::new(|| true)).unwrap_err().contains("no JSON"));
     }
 }

@@ -85,6 +85,8 @@ fn connector(tls: ClientConfig, within: Duration) -> Connector {
 impl Decider for App {
     async fn decide(&self, question: Question, admission: Admission) -> Result<Decision, Undecided> {
         let inner = Arc::clone(&self.0);
+        // Nothing is used until the request leaves.
+        admission.set_spent(false);
         // On the runtime's workers, not on the thread of the actors. Dropping the set breaks the call off.
         let mut asking = JoinSet::new();
         asking.spawn(async move {
@@ -123,19 +125,24 @@ impl Inner {
     }
 
     async fn ask(&self, question: Question, admission: &Admission) -> Result<Decision, Undecided> {
-        let request = self.request(&question)?;
+        let request = self.request(&question, admission)?;
         let _place = self.calls.acquire().await.map_err(|_| Undecided::Away("the executor ends".to_owned()))?;
+        admission.set_spent(true);
         // Waiting for a place may have taken longer than the lease, or the machine has slept.
         if !admission.stands() {
+            admission.set_spent(false);
             return Err(Undecided::Away("its shard is not held any more".to_owned()));
         }
-        let response = self.client.request(request).await.map_err(|error| unreached(&error))?;
+        let response = self.client.request(request).await.map_err(|error| {
+            admission.set_spent(!error.is_connect());
+            unreached(&error)
+        })?;
         let response = response.map(Body::new);
         let status = response.status();
         if status == StatusCode::OK {
             let body = body(response, ANSWER_MOST).await.map_err(Undecided::Away)?;
             let body = body.ok_or_else(|| Undecided::Unusable(format!("the body is over {ANSWER_MOST} bytes")))?;
-            return answer::decision(&body, question.state).map_err(Undecided::Unusable);
+            return answer::decision(&body, question.state, admission).map_err(Undecided::Unusable);
         }
         let later = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
         let said = words(response).await;
@@ -149,12 +156,16 @@ impl Inner {
         }
     }
 
-    fn request(&self, question: &Question) -> Result<Request<Body>, Undecided> {
+    fn request(&self, question: &Question, admission: &Admission) -> Result<Request<Body>, Undecided> {
         let Question { agent, method, payload, state, idempotency_key, epoch } = question;
         let path = [agent.kind(), agent.key(), method].map(segment).join("/");
-        let body = json!({
+        let mut body = json!({
             "state": state, "payload": payload, "idempotency_key": idempotency_key, "epoch": epoch.get(),
         });
+        let reserved = admission.reserved();
+        if !reserved.is_empty() {
+            body["reserved"] = json!(reserved);
+        }
         Request::builder()
             .method(Method::POST)
             .uri(format!("{}/agents/{path}", self.base))

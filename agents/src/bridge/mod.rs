@@ -24,7 +24,7 @@ use std::time::Duration;
 /// What is wrong with it.
 #[cfg(feature = "fuzzing")]
 pub fn decision(body: &[u8]) -> Result<Decision, String> {
-    answer::decision(body, Value::Null)
+    answer::decision(body, Value::Null, &crate::agent_type::Admission::new(|| true))
 }
 
 /// The most bytes of an application's answer: 1 MiB.

@@ -19,6 +19,8 @@ pub use crate::agent_type::{
 };
 pub use counter::Counter;
 pub use kv::Kv;
+pub use leasehold_actors::quotas::{QuotaError, Quotas, Reservation};
+pub use leasehold_model::uses::QuotaUse;
 pub use tally::Tally;
 
 use serde::Deserialize;

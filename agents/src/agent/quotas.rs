@@ -1,0 +1,61 @@
+//! Performs an agent's reservations, and ties them to the call that they are for.
+
+use super::Agent;
+use crate::agent_core::{Event, JobId};
+use crate::quotas::{Attempt, Costs, Held};
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use leasehold_model::Tick;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The quotas of the call under way.
+#[derive(Default)]
+pub(super) struct CallQuotas {
+    /// Until when it may wait. Dropping this ends the wait.
+    deadline: Option<watch::Sender<Tick>>,
+    /// What is reserved and not passed to a decider.
+    held: Option<(JobId, Held)>,
+}
+
+impl CallQuotas {
+    /// `job` has run, or may have.
+    pub(super) fn spend(&mut self, job: JobId) {
+        if let Some((_, mut held)) = self.held.take_if(|(holder, _)| *holder == job) {
+            held.set_spent(true);
+        }
+    }
+}
+
+impl Agent {
+    pub(super) fn reserve(&mut self, job: JobId, costs: Costs, ctx: &mut Context<Self>) {
+        self.quotas.held = None;
+        let (reserver, who, deadline) = (self.around.quotas.clone(), self.identity.agent.to_string(), self.deadline());
+        let reserving = async move { reserver.reserve(who, costs, deadline).await };
+        ctx.spawn(reserving.into_actor(self).map(move |reserved, agent, ctx| {
+            let reserved = reserved.map(|held| agent.quotas.held = Some((job, held)));
+            agent.happen(Event::Reserved(reserved.map_err(|failed| failed.refusal(&agent.identity.executor))), ctx);
+        }));
+    }
+
+    /// Passes what is reserved for the running call on to its decider.
+    pub(super) fn begin_attempt(&mut self) -> Arc<Attempt> {
+        let held = self.quotas.held.take().filter(|(job, _)| Some(*job) == self.core.running_job());
+        let held = held.map(|(_, held)| held).unwrap_or_default();
+        Attempt::new(self.around.quotas.clone(), self.identity.agent.clone(), self.deadline(), held)
+    }
+
+    /// After each step: returns what a refused call had reserved, and tells a waiting one how long it may wait.
+    pub(super) fn update_quotas(&mut self) {
+        self.quotas.held.take_if(|(job, _)| Some(*job) != self.core.running_job());
+        let Some(deadline) = &self.quotas.deadline else { return };
+        match self.core.quota_deadline() {
+            Some(until) => drop(deadline.send_if_modified(|known| std::mem::replace(known, until) != until)),
+            None => self.quotas.deadline = None,
+        }
+    }
+
+    /// [`Self::update_quotas`] sets its value before anybody reads it.
+    fn deadline(&mut self) -> watch::Receiver<Tick> {
+        self.quotas.deadline.insert(watch::Sender::new(Tick::NEVER)).subscribe()
+    }
+}

@@ -1,0 +1,248 @@
+//! Calls that use quotas, and reservations, in virtual time.
+
+use super::*;
+use crate::agent_type::{Admission, Decider, Question, Undecided};
+use crate::bridge::{Bridge, BridgeSettings};
+use leasehold_actors::quotas::Reservation;
+use leasehold_model::quota::{Definition, Limit, WhenExhausted};
+use leasehold_model::reservation::{ReservationRequest, ReservationState};
+use std::rc::Rc;
+use tokio::time::{Instant, sleep};
+
+/// Decides outside, and takes as many seconds as its payload says.
+struct Worker;
+
+impl AgentType for Worker {
+    fn name(&self) -> &str {
+        "worker"
+    }
+    fn start(&self, key: &str) -> Box<dyn AgentState> {
+        lifecycle::Asker.start(key)
+    }
+    fn decider(&self) -> Option<Arc<dyn Decider>> {
+        Some(Arc::new(Self))
+    }
+}
+
+#[async_trait::async_trait]
+impl Decider for Worker {
+    async fn decide(&self, question: Question, admission: Admission) -> Result<Decision, Undecided> {
+        let _slot = match question.method.as_str() {
+            "guarded" => Some(admission.reserve("slot", 1).await?),
+            "failing" => return Err(Undecided::Away("503".to_owned())),
+            _ => None,
+        };
+        sleep(Duration::from_secs(question.payload.as_u64().unwrap())).await;
+        Ok(Decision::Answer(Value::Null))
+    }
+}
+
+/// An executor with `slot` and `other-slot`, for which calls wait, and a `budget` of 10, which rejects.
+struct Limited {
+    rig: Rig,
+    front: Rc<ExecutorFront>,
+}
+
+impl Limited {
+    fn new(uses: &str) -> Self {
+        let uses: Vec<_> = uses.split_whitespace().map(|entry| entry.parse().unwrap()).collect();
+        let nobody = format!("http://127.0.0.1:{}", leasehold_harness::free_port());
+        let down = Bridge::new("down", &nobody, BridgeSettings::default()).unwrap();
+        let types = AgentTypes::new([Arc::new(Sum) as Arc<dyn AgentType>, Arc::new(Worker), Arc::new(down)]);
+        let (types, store) = (types.with_uses(&uses).resolve_uses().unwrap(), Arc::new(MemoryOplogStore::new()));
+        let rig = Rig::hosting(types.clone(), (Arc::clone(&store) as _, None), store, 1, HostLimits::default());
+        let slot = Limit::Concurrency { slots: 1, linger_ms: 0 };
+        for (name, limit, when_exhausted) in [
+            ("slot", slot, WhenExhausted::Wait),
+            ("other-slot", slot, WhenExhausted::Wait),
+            ("budget", Limit::Capacity { amount: 10, renews: None }, WhenExhausted::Reject),
+        ] {
+            rig.manager.define(name, Definition { limit, when_exhausted });
+        }
+        Self { front: Rc::new(ExecutorFront { types, ..front(&rig, Holder::default()) }), rig }
+    }
+
+    /// Starts `AGENT METHOD PAYLOAD [KEY]` with a deadline in seconds, and lets it get as far as it can.
+    async fn start(&self, call: &str, seconds: u32) -> Running {
+        let words: Vec<_> = call.split(' ').collect();
+        let (call, front) =
+            (invocation(words[0], words[1], words[2].as_bytes(), words.get(3).copied()), self.front.clone());
+        let running = tokio::task::spawn_local(async move { front.invoke(call, SECOND * seconds).await });
+        settled().await;
+        running
+    }
+
+    async fn call(&self, call: &str) -> Answer {
+        self.start(call, 2).await.await.unwrap()
+    }
+
+    async fn reservation(&self, quota: &str, request: ReservationRequest, key: &str) -> ReservationState {
+        let call = format!("leasehold.quota/{quota} reservation {} {key}", serde_json::to_string(&request).unwrap());
+        serde_json::from_slice(&self.call(&call).await.unwrap().payload).unwrap()
+    }
+
+    fn take_slot(&self) -> Reservation {
+        self.rig.manager.quotas().try_reserve("slot", 1).unwrap()
+    }
+
+    fn left(&self, quota: &str) -> usize {
+        let quotas = self.rig.manager.quotas();
+        (1..=10).filter(|amount| quotas.try_reserve(quota, *amount).map(Reservation::cancel).is_ok()).count()
+    }
+}
+
+async fn end_of(running: Running) -> &'static str {
+    reason(&running.await.unwrap())
+}
+
+/// Q11
+#[test]
+fn replays_and_repeats_reserve_nothing() {
+    paused(async {
+        let mut it = Limited::new("sum.add=budget:3");
+        assert!(!it.call("sum/a add 5 key").await.unwrap().replayed);
+        it.rig.sweep(Duration::ZERO).await.unwrap();
+        it.rig.regain(2).await;
+        assert!(it.call("sum/a add 5 key").await.unwrap().replayed);
+        assert_eq!((value(it.call("sum/a get 0").await), it.left("budget")), (json!(5), 7));
+    });
+}
+
+/// Q8
+#[test]
+fn a_misspelt_quota_or_outside_method_refuses_the_call_and_names_the_nearest() {
+    paused(async {
+        let it = Limited::new("sum.add=bugdet:1 worker.sned=slot:1 worker.shed=none");
+        for (call, nearest) in [("sum/a add 1", "budget"), ("worker/a send 0", "sned")] {
+            let error = it.call(call).await.unwrap_err();
+            assert!(error.reason() == "INVALID_FIELD" && error.to_string().contains(nearest), "{error}");
+        }
+        it.call("worker/a shed 0").await.unwrap();
+    });
+}
+
+#[test]
+fn quotas_listed_in_opposite_orders_do_not_deadlock() {
+    paused(async {
+        let it = Limited::new("worker.a=slot:1 worker.a=other-slot:1 worker.b=other-slot:1 worker.b=slot:1");
+        let slot = it.take_slot();
+        let (first, second) = (it.start("worker/1 a 1", 9).await, it.start("worker/2 b 1", 9).await);
+        drop(slot);
+        assert_eq!([end_of(first).await, end_of(second).await], ["ok", "ok"]);
+    });
+}
+
+#[test]
+fn waiting_calls_are_refused_before_their_deadlines_and_return_their_other_quotas() {
+    paused(async {
+        let it = Limited::new("sum.add=slot:1 sum.add=budget:4");
+        let _slot = it.take_slot();
+        let (first, behind) = (it.start("sum/a add 1", 9).await, it.start("sum/a add 1", 1).await);
+        assert_eq!((end_of(behind).await, first.is_finished()), ("QUOTA_EXHAUSTED", false));
+        assert_eq!(end_of(first).await, "QUOTA_EXHAUSTED");
+        sleep(SECOND).await;
+        assert_eq!(it.left("budget"), 10);
+    });
+}
+
+/// Q10
+#[test]
+fn a_repeated_attempt_keeps_its_place_in_line() {
+    for method in ["listed", "guarded"] {
+        paused(async {
+            let it = Limited::new("worker.listed=slot:1");
+            let (slot, call) = (it.take_slot(), format!("worker/1 {method} 1 key"));
+            let (first, later) = (it.start(&call, 2).await, it.start("worker/2 listed 1", 9).await);
+            assert_eq!(end_of(first).await, "QUOTA_EXHAUSTED");
+            let again = it.start(&call, 9).await;
+            drop(slot);
+            assert_eq!((end_of(again).await, later.is_finished()), ("ok", false));
+        });
+    }
+}
+
+#[test]
+fn a_free_method_passes_a_call_that_waits() {
+    paused(async {
+        let it = Limited::new("sum.add=slot:1");
+        let (slot, began) = (it.take_slot(), Instant::now());
+        let waiting = it.start("sum/a add 1", 9).await;
+        assert_eq!(value(it.call("sum/a get 0").await), json!(0));
+        assert!(began.elapsed() < SECOND);
+        drop(slot);
+        assert_eq!(end_of(waiting).await, "ok");
+    });
+}
+
+#[test]
+fn a_waiting_call_does_not_hold_up_a_hand_over() {
+    paused(async {
+        let it = Limited::new("sum.add=slot:1");
+        let (_slot, began) = (it.take_slot(), Instant::now());
+        let (listed, guarded) = (it.start("sum/a add 1", 60).await, it.start("worker/a guarded 1", 60).await);
+        it.rig.sweep(30 * SECOND).await.unwrap();
+        assert_eq!([end_of(listed).await, end_of(guarded).await], ["HANDOFF_IN_PROGRESS"; 2]);
+        assert!(began.elapsed() < SECOND);
+    });
+}
+
+/// Q3
+#[test]
+fn work_that_holds_a_slot_stops_at_once_when_the_lease_ends() {
+    for method in ["listed", "guarded"] {
+        paused(async {
+            let (it, began) = (Limited::new("worker.listed=slot:1"), Instant::now());
+            let working = it.start(&format!("worker/a {method} 30"), 60).await;
+            assert_eq!(it.left("slot"), 0);
+            it.rig.keeper.arm(Tick::ZERO);
+            it.rig.manager.end_lease();
+            assert_eq!((end_of(working).await, began.elapsed()), ("SHARDING_NOT_READY", Duration::ZERO));
+        });
+    }
+}
+
+#[test]
+fn each_attempt_at_a_failing_application_is_charged() {
+    paused(async {
+        let it = Limited::new("worker.failing=budget:3");
+        assert_eq!((reason(&it.call("worker/a failing 0").await), it.left("budget")), ("QUOTA_EXHAUSTED", 1));
+    });
+}
+
+/// In real time, because paused time would run out while the socket connects.
+#[tokio::test]
+async fn an_application_that_cannot_be_reached_costs_nothing() {
+    let test = async {
+        let it = Limited::new("down.send=budget:10");
+        let call = it.start("down/a send 0", 60).await;
+        // The second attempt would find the budget empty.
+        assert!(tokio::time::timeout(SECOND / 2, call).await.is_err());
+    };
+    tokio::task::LocalSet::new().run_until(test).await;
+}
+
+#[test]
+fn a_reservation_is_opened_and_closed_once_however_often_it_is_asked() {
+    paused(async {
+        let (it, open) = (Limited::new(""), ReservationRequest::Open { amount: 4, ttl: SECOND });
+        let first @ ReservationState::Open { id, .. } = it.reservation("budget", open, "key").await else { panic!() };
+        assert_eq!((it.reservation("budget", open, "key").await, it.left("budget")), (first, 6));
+        for used in [1, 1, 0] {
+            let state = it.reservation("budget", ReservationRequest::Close { id, used }, "any").await;
+            assert_eq!((state, it.left("budget")), (ReservationState::Closed { used: 1 }, 9));
+        }
+    });
+}
+
+#[test]
+fn an_expired_reservation_frees_its_slot_and_spends_its_budget() {
+    paused(async {
+        let (it, open) = (Limited::new(""), ReservationRequest::Open { amount: 1, ttl: SECOND });
+        for (quota, left) in [("slot", 1), ("budget", 9)] {
+            let ReservationState::Open { id, .. } = it.reservation(quota, open, "key").await else { panic!() };
+            sleep(2 * SECOND).await;
+            let late = it.reservation(quota, ReservationRequest::Close { id, used: 0 }, "any").await;
+            assert_eq!((late, it.left(quota)), (ReservationState::Gone, left));
+        }
+    });
+}

@@ -1,0 +1,173 @@
+//! Reserves several quotas for one call, and keeps a waiting call's place between the router's attempts.
+//!
+//! An attempt lasts about two seconds. A call that still waits is refused just before that, so that its outcome is
+//! known, and the router repeats it at once. Meanwhile its place in the quota's queue is kept here (Q10).
+
+use super::{Costs, Held};
+use crate::agent_core::TIME_TO_ANSWER;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use leasehold_actors::clock::SharedClock;
+use leasehold_actors::quotas::{QuotaError, Quotas};
+use leasehold_model::quota::{Kind, Limit};
+use leasehold_model::refusal::QuotaExhausted;
+use leasehold_model::uses::Cost;
+use leasehold_model::{ExecutorName, InvalidValue, Refusal, Tick};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// How long a place is kept for the next attempt.
+const KEEP_PLACE: Duration = Duration::from_millis(500);
+
+/// Why nothing was reserved.
+#[derive(Debug, Clone)]
+pub(crate) struct NotReserved {
+    pub(super) error: QuotaError,
+    /// The deadline ended the wait.
+    waited: bool,
+}
+
+impl NotReserved {
+    /// What the caller is told.
+    pub(crate) fn refusal(self, executor: &ExecutorName) -> Refusal {
+        if let QuotaError::Exhausted { resource, used, limit, retry_after, .. } = self.error {
+            let retry_after_ms = u64::try_from(retry_after.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+            QuotaExhausted { resource, used, limit, retry_after_ms, waited: self.waited }.into()
+        } else if let QuotaError::NoLease { .. } = self.error {
+            Refusal::ShardingNotReady { executor: executor.to_string() }
+        } else if let QuotaError::QueueFull { resource, waiting, .. } = self.error {
+            let limit = waiting as u64;
+            Refusal::Overloaded { resource: format!("calls waiting for quota {resource}"), used: limit, limit }
+        } else if let QuotaError::TooLarge { resource, amount, limit, .. } = self.error {
+            let accepted = format!("at most {limit}, which is all that quota {resource} allows at once");
+            Refusal::InvalidField(InvalidValue::new("amount", amount, accepted))
+        } else {
+            let accepted = format!("a defined quota ({})", self.error);
+            Refusal::InvalidField(InvalidValue::new("quota", self.error.resource(), accepted))
+        }
+    }
+}
+
+/// One call's reservations while they are being made.
+struct Waiter {
+    reserving: BoxFuture<'static, Result<Held, QuotaError>>,
+    /// The index of the cost that it waits for.
+    waits_for: Arc<AtomicUsize>,
+}
+
+/// Who waits, and for what.
+type PlaceKey = (String, Costs);
+/// Empty once the next attempt has taken it.
+type Place = Arc<Mutex<Option<Waiter>>>;
+
+/// Reserves for the calls of one executor. Clones share everything.
+#[derive(Clone)]
+pub struct Reserver {
+    quotas: Quotas,
+    pub(super) clock: SharedClock,
+    /// Each is a waiter of a quota, whose queue bounds them.
+    places: Arc<Mutex<BTreeMap<PlaceKey, Place>>>,
+}
+
+impl Reserver {
+    /// Reserves from `quotas`. Deadlines are on `clock`.
+    #[must_use]
+    pub fn new(quotas: Quotas, clock: SharedClock) -> Self {
+        Self { quotas, clock, places: Arc::default() }
+    }
+
+    /// One without a lease holder, for hosts whose agents use no quota.
+    #[must_use]
+    pub fn detached(clock: SharedClock) -> Self {
+        Self::new(Quotas::new(Arc::clone(&clock)), clock)
+    }
+
+    /// Reserves all of `costs` or nothing, and returns in time to answer by `deadline`. Dropping the future, or the
+    /// deadline's sender, gives the place up at once.
+    pub(crate) async fn reserve(
+        &self,
+        who: String,
+        costs: Costs,
+        mut deadline: watch::Receiver<Tick>,
+    ) -> Result<Held, NotReserved> {
+        let key = (who, costs);
+        let place = lock(&self.places).remove(&key);
+        let mut waiter = place.and_then(|place| lock(&place).take()).unwrap_or_else(|| self.waiter(&key.1));
+        let may_return = loop {
+            let left = deadline.borrow_and_update().since(self.clock.now());
+            tokio::select! {
+                biased;
+                reserved = &mut waiter.reserving => return reserved.map_err(|error| NotReserved { error, waited: false }),
+                changed = deadline.changed() => if changed.is_err() { break false },
+                () = sleep(left - TIME_TO_ANSWER.min(left / 2)) => break true,
+            }
+        };
+        let Cost { resource, amount } = &key.1[waiter.waits_for.load(Ordering::Relaxed)];
+        let error = self.quotas.exhausted(resource, *amount);
+        if may_return {
+            self.keep_place(key, waiter);
+        }
+        Err(NotReserved { error, waited: true })
+    }
+
+    /// Everybody reserves in one order, so no two calls wait for each other. Capacity comes first, so that no slot
+    /// is held while a budget is empty. Rates come last, so that the work starts when its token is due.
+    fn waiter(&self, costs: &Costs) -> Waiter {
+        let (quotas, costs, waits_for) = (self.quotas.clone(), Arc::clone(costs), Arc::new(AtomicUsize::new(0)));
+        let mut order: Vec<usize> = (0..costs.len()).collect();
+        order.sort_by_cached_key(|at| {
+            let resource = &costs[*at].resource;
+            let rank = match quotas.limit(resource).map(Limit::kind) {
+                None => 0,
+                Some(Kind::Capacity) => 1,
+                Some(Kind::Concurrency) => 2,
+                Some(Kind::Rate) => 3,
+            };
+            (rank, resource)
+        });
+        let progress = Arc::clone(&waits_for);
+        let reserving = async move {
+            loop {
+                let mut held = Held::default();
+                for &at in &order {
+                    progress.store(at, Ordering::Relaxed);
+                    held.push(quotas.reserve(&costs[at].resource, costs[at].amount).await?);
+                }
+                // A budget's period may have ended during the wait for a later quota.
+                if order.len() == 1 || held.is_current() {
+                    return Ok(held);
+                }
+            }
+        };
+        Waiter { reserving: reserving.boxed(), waits_for }
+    }
+
+    /// If its turn comes while the caller is away, everything goes to the next waiter at once.
+    fn keep_place(&self, key: PlaceKey, waiter: Waiter) {
+        let (place, places) = (Arc::new(Mutex::new(Some(waiter))), Arc::clone(&self.places));
+        lock(&places).insert(key.clone(), Arc::clone(&place));
+        tokio::spawn(async move {
+            let taken_or_served = poll_fn(|cx| {
+                let mut place = lock(&place);
+                place.take_if(|waiter| waiter.reserving.poll_unpin(cx).is_ready());
+                if place.is_none() { Poll::Ready(()) } else { Poll::Pending }
+            });
+            // The place is given up either way.
+            let _ = timeout(KEEP_PLACE, taken_or_served).await;
+            let mut places = lock(&places);
+            if places.get(&key).is_some_and(|kept| Arc::ptr_eq(kept, &place)) {
+                places.remove(&key);
+            }
+        });
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,51 @@
+//! `agents.uses`. It travels in [`crate::Loaded`], because [`crate::Agents`] is released and cannot gain a field.
+
+use crate::error::{ConfigError, Problem};
+use crate::key::{Default, Key};
+use crate::keys::key;
+use crate::kind::Kind;
+use crate::reader::Reader;
+use leasehold_model::uses::QuotaUse;
+
+// `Kind` is released too. This one makes the value a list, and `Key::accepted` describes the entries.
+key!(
+    AGENTS_USES,
+    "agents.uses",
+    Kind::AgentTypes,
+    unset "no method reserves a quota" e.g. "counter.increment=api:1",
+    "What each call of a method reserves before it runs. Repeat a method for several quotas (docs/quotas.md)."
+);
+
+/// Reads the key, if it is among `known`.
+pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Vec<QuotaUse> {
+    if !known.contains(&&AGENTS_USES) {
+        return Vec::new();
+    }
+    let uses = reader.optional(&AGENTS_USES, |text| text.split(',').map(|entry| entry.parse().ok()).collect());
+    reader.show_unset(&AGENTS_USES, "", "unset: no method reserves a quota");
+    uses.unwrap_or_default()
+}
+
+/// The error for a program that would run without the limits.
+pub(crate) fn not_applied() -> ConfigError {
+    let arithmetic = "it is set, but this program would not apply it: \
+                      it must call load_with_security and AgentTypes::with_uses";
+    ConfigError { problems: vec![Problem::Contradiction { key: AGENTS_USES.path, arithmetic: arithmetic.to_owned() }] }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::flags;
+    use crate::{ExecutorConfig, load, load_with_security};
+
+    #[test]
+    fn uses_that_are_malformed_or_would_be_ignored_are_refused() {
+        let sources = flags(&["agents.uses=a.b=api:2, a.*=none"]);
+        assert_eq!(load_with_security::<ExecutorConfig>(&sources).unwrap().uses.len(), 2);
+        assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("with_uses"));
+        for entry in ["a=api:1", "a.b=api", "a.b=api:0", "a.b=:1", "a.=api:1", "a.b=api:1,jobs:1"] {
+            let error = load_with_security::<ExecutorConfig>(&flags(&[&format!("agents.uses={entry}")])).unwrap_err();
+            assert!(error.to_string().contains("TYPE.METHOD=QUOTA:AMOUNT"), "{entry}: {error}");
+        }
+    }
+}
