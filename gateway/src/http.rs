@@ -28,9 +28,9 @@ use uuid::Uuid;
 pub(super) const BODY_MOST: usize = 1024 * 1024;
 
 #[derive(Clone)]
-struct Gateway {
-    router: Router,
-    call_deadline: Duration,
+pub(crate) struct Gateway {
+    pub(crate) router: Router,
+    pub(crate) call_deadline: Duration,
 }
 
 /// All routes of the gateway, with the health and metrics routes in `operations`. A call whose caller gives no time gets `call_deadline`.
@@ -38,6 +38,7 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
     axum::Router::new()
         .route("/v1/agents/{type}/{id}/{method}", post(invoke))
         .route("/v1/agents/{type}/{id}", delete(remove))
+.merge(crate::reservations::routes())
         .layer(DefaultBodyLimit::max(BODY_MOST))
         .with_state(Gateway { router: router.clone(), call_deadline })
         .merge(crate::presence::at_gateway(router.clone()))
@@ -53,7 +54,7 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
         })
         .method_not_allowed_fallback(|uri: Uri| async move {
             let detail = format!(
-                "{} does not take this HTTP method; invocations are POST, deletions DELETE, the rest GET",
+                "{} does not take this HTTP method; invocations and reservations are POST, deletions DELETE, the rest GET",
                 uri.path()
             );
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", detail)
@@ -99,7 +100,7 @@ async fn remove(
     Ok((StatusCode::NO_CONTENT, headers).into_response())
 }
 
-fn failed(gateway: &Gateway, agent: &AgentId, error: &RouterError) -> Problem {
+pub(crate) fn failed(gateway: &Gateway, agent: &AgentId, error: &RouterError) -> Problem {
     tracing::debug!(%agent, %error, "a call failed");
     let located = gateway.router.route(agent);
     Problem::routed(error, located.map(|located| Whereabouts { shard: located.shard, owner: located.owner }))
@@ -137,11 +138,22 @@ fn invocation(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Invocation, Problem> {
     let agent = agent(kind, &id)?;
+    let body = read_body(headers, body)?;
+    if !body.is_empty() {
+        serde_json::from_slice::<IgnoredAny>(&body).map_err(|error| {
+            let given = String::from_utf8_lossy(&body);
+            Problem::invalid(InvalidValue::new("payload", given, format!("one JSON value, or nothing ({error})")))
+        })?;
+    }
+    Ok(Invocation { agent, method, payload: body.to_vec(), idempotency_key: idempotency_key(headers)? })
+}
+
+pub(crate) fn read_body(headers: &HeaderMap, body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {
     let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
     if encodings.any(|encoding| !encoding.is_empty() && !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::compressed());
     }
-    let body = body.map_err(|rejection| match rejection.status() {
+    body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", format!("the body is over {BODY_MOST} bytes"))
         }
@@ -149,20 +161,16 @@ fn invocation(
             let accepted = format!("a whole body ({})", rejection.body_text());
             Problem::invalid(InvalidValue::new("body", "incomplete", accepted))
         }
-    })?;
-    if !body.is_empty() {
-        serde_json::from_slice::<IgnoredAny>(&body).map_err(|error| {
-            let given = String::from_utf8_lossy(&body);
-            Problem::invalid(InvalidValue::new("payload", given, format!("one JSON value, or nothing ({error})")))
-        })?;
-    }
-    let idempotency_key = text(headers, "idempotency-key", "1 to 128 visible ASCII characters", |key| {
-        (1..=128).contains(&key.len()).then(|| key.to_owned())
-    })?;
-    Ok(Invocation { agent, method, payload: body.to_vec(), idempotency_key })
+    })
 }
 
-fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    text(headers, "idempotency-key", "1 to 128 visible ASCII characters", |key| {
+        (1..=128).contains(&key.len()).then(|| key.to_owned())
+    })
+}
+
+pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let range = Duration::from_millis(1)..=WITHIN_MOST;
     text(headers, "leasehold-timeout", "a duration such as 5s or 250ms, 1ms to 1h", |text| {
         humantime::parse_duration(text).ok().filter(|within| range.contains(within))

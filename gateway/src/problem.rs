@@ -77,6 +77,10 @@ impl Problem {
         let status = StatusCode::from_u16(http_status(refusal)).expect("the contract names HTTP statuses");
         let mut problem = Self::new(status, refusal.reason(), refusal.to_string());
         problem.details = details(refusal).into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+        // A problem has a `type` of its own.
+        if let Some(kind) = problem.details.remove("type") {
+            problem.details.insert("agent_type".into(), kind);
+        }
         problem.retry_after = refusal.retry_after();
         if let Refusal::WrongOwner { shard, owner, .. } = refusal {
             problem.locate(*shard, owner.as_ref(), None);
@@ -142,7 +146,7 @@ impl Problem {
         if let Some(refusal) = cause {
             problem = Self::refused(refusal);
         }
-        problem.retry_after = Some(Duration::from_secs(1));
+        problem.retry_after = problem.retry_after.max(Some(Duration::from_secs(1)));
         let last = attempts.last_refusal.as_ref().map(Refusal::reason);
         problem.details.insert("last_refusal".into(), last.into());
         problem

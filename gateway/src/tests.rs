@@ -1,5 +1,7 @@
 //! The HTTP side, request by request, in front of one scripted executor.
 
+mod quotas;
+
 use super::http::{BODY_MOST, routes};
 use crate::router::{Router, RouterSettings};
 use async_trait::async_trait;
@@ -12,6 +14,7 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Invocation, InvocationAnswer, Owner, Registration, Renewal, Route, RoutingTable,
     ShardExplanation,
 };
+use leasehold_model::reservation::ReservationState;
 use leasehold_model::{
     Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, Grant, ManagerId, Refusal, Revision,
     ShardEpoch, ShardId,
@@ -78,10 +81,11 @@ impl ManagerApi for Manager {
     }
 }
 
-/// Echoes the payload, or fails as scripted; remembers the last call.
+/// Echoes the payload, or answers or fails as scripted; remembers the last call.
 #[derive(Default)]
 struct Executor {
     fails: Mutex<Option<CallError>>,
+    answers: Mutex<Option<Vec<u8>>>,
     takes: Mutex<Duration>,
     last: Mutex<Option<Invocation>>,
     deleted: Mutex<Vec<String>>,
@@ -99,6 +103,7 @@ impl InvokeApi for Executor {
             return Err(error);
         }
         let payload = if invocation.payload.is_empty() { b"null".to_vec() } else { invocation.payload };
+        let payload = self.answers.lock().unwrap().clone().unwrap_or(payload);
         let (shard, epoch, executor) = (ShardId(0), ShardEpoch::new(4).unwrap(), owner().name);
         Ok(InvocationAnswer { payload, shard, epoch, executor, replayed: true })
     }
@@ -428,6 +433,8 @@ async fn every_reason_that_only_http_knows_has_a_section_in_docs_errors() {
         scene.post(ADD, &[("Leasehold-Timeout", "1s")], "1").await,
         scene.post(ADD, &[], vec![b'1'; BODY_MOST + 1]).await,
         scene.post(ADD, &[("Content-Encoding", "gzip")], "").await,
+        quotas::cancel_in_state(ReservationState::Gone).await,
+        quotas::cancel_in_state(ReservationState::Closed { used: 1 }).await,
         scene.post("/v1/agents/counter", &[], "").await,
         scene.send(Request::get(ADD).body(Body::empty()).unwrap()).await,
     ];
@@ -455,4 +462,13 @@ async fn a_gateway_is_ready_once_it_has_a_table_and_metrics_count_calls() {
     assert!(alone.router.not_ready().unwrap().contains("routing table"));
     let answer = alone.post(ADD, &[("Leasehold-Timeout", "1s")], "1").await;
     assert_eq!(answer.problem()["tried"][0]["answers"], json!({ "NO_TABLE": answer.problem()["tried"][0]["times"] }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_of_an_application_names_the_agent_type_beside_the_problem_type() {
+    let scene = Scene::new().await;
+    scene.fail(Refusal::AppFault { kind: "cart".into(), why: "no JSON".into() });
+    let problem = scene.post(ADD, &[], "1").await.problem();
+    assert_eq!(problem["agent_type"], "cart");
+    assert!(problem["type"].as_str().unwrap().ends_with("#app_fault"));
 }

@@ -50,6 +50,8 @@ pub(super) struct Call<'r> {
     waits: Option<OwnedSemaphorePermit>,
     /// Whether the last attempt went through a tunnel.
     tunnelled: bool,
+    /// The last attempt waited for a quota, and its place there is kept for a moment.
+    waits_for_quota: bool,
 }
 
 /// Whom one attempt asks, and what the table said when it was chosen.
@@ -77,6 +79,7 @@ impl<'r> Call<'r> {
             slow,
             waits,
             tunnelled: false,
+            waits_for_quota: false,
         }
     }
 
@@ -103,6 +106,7 @@ impl<'r> Call<'r> {
             };
             self.attempts.note(asked.as_ref(), &outcome);
             self.doubt.set(self.attempts.may_have_run);
+            self.waits_for_quota = outcome.waits_for_quota();
             let executor = asked.as_ref().map(|owner| owner.executor);
             if self.tunnelled && matches!(outcome, Outcome::Unknown(_) | Outcome::TimedOut) {
                 return Err(self.unanswered_in_tunnel(&outcome));
@@ -114,8 +118,12 @@ impl<'r> Call<'r> {
             match step.next {
                 Next::GiveUp => return Err(self.given_up(outcome)),
                 Next::FollowHint => self.follow(&outcome),
+                Next::Wait(_) if self.waits_for_quota && self.remaining() <= policy::QUOTA_WAIT_LEAST => {
+                    return Err(self.given_up(outcome));
+                }
                 Next::Wait(_) if policy::is_too_late(&outcome, self.remaining()) => return Err(self.out_of_time()),
                 Next::Wait(_) if self.is_crowded_out(asked.as_ref()) => return Err(self.crowded_out()),
+                Next::Wait(_) if self.waits_for_quota => {}
                 Next::Wait(least) => self.pause(least, by_table).await?,
             }
             self.router.metrics.retried(&outcome);
@@ -131,12 +139,13 @@ impl<'r> Call<'r> {
     }
 
     fn target(&mut self, located: Option<Located>, by_table: Option<Hold>) -> Result<Target, Outcome> {
-        if let Some(owner) = self.hint.take() {
+        let named = self.named_executor();
+        if let Some(owner) = self.hint.take().filter(|_| named.is_none()) {
             return Ok(Target { owner, by_table });
         }
         let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
         let owner = located.ok_or_else(no_table)?.owner;
-        let (mut owner, _) = owner.ok_or(Outcome::NoOwner)?;
+        let mut owner = named.or(owner.map(|(owner, _)| owner)).ok_or(Outcome::NoOwner)?;
         // Every other try follows the table: the gateway that it names may be no member any more.
         if self.tries % 2 == 1
             && self.router.tables.is_tunnelled(owner.executor)
@@ -147,12 +156,21 @@ impl<'r> Call<'r> {
         Ok(Target { owner, by_table })
     }
 
+    /// The executor that the request names, while it is in the table.
+    fn named_executor(&self) -> Option<Owner> {
+        let Request::InvokeAt(executor, _) = &self.request else { return None };
+        let table = self.router.tables.subscribe().borrow().clone()?;
+        table.owners.iter().find(|owner| owner.executor == *executor).cloned()
+    }
+
     async fn attempt(&mut self, target: &Target, remaining: Duration) -> Result<InvocationAnswer, Outcome> {
         let asked = target.owner.executor;
         let timeouts = self.slow.filter(|(executor, _)| *executor == asked).map_or(0, |(_, times)| times);
         self.tunnelled = self.router.tables.is_tunnelled(asked);
         let bound = if self.tunnelled {
             remaining
+        } else if self.waits_for_quota {
+            remaining.min(self.settings().attempt_timeout)
         } else {
             policy::attempt_bound(remaining, self.settings().attempt_timeout, timeouts)
         };

@@ -11,6 +11,9 @@ pub const MAX_HINTS: u32 = 3;
 /// The least remaining time in which an unavailable application is asked again. The attempt gets a sixth of it or more.
 const APP_RETRY_LEAST: Duration = Duration::from_millis(600);
 
+/// The least remaining time in which a call goes on waiting for a quota. An executor answers 100 ms before the deadline.
+pub(super) const QUOTA_WAIT_LEAST: Duration = Duration::from_millis(100);
+
 /// How an attempt ended without an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -62,6 +65,11 @@ impl Outcome {
             Self::Unknown(_) | Self::TimedOut | Self::Moved => true,
             Self::Refused(_) | Self::Unreachable(_) | Self::NoOwner | Self::NoTable => false,
         }
+    }
+
+    /// Whether the attempt ended while the call waited for a quota.
+    pub(super) fn waits_for_quota(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.quota_exhausted().is_some_and(|exhausted| exhausted.waited))
     }
 
     /// Whether this outcome says that no earlier attempt under the same idempotency key has run, or ever will: an agent looks its keys up
@@ -116,6 +124,9 @@ pub fn decide(outcome: &Outcome, facts: Facts) -> Step {
 }
 
 fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
+    if let Some(exhausted) = refusal.quota_exhausted() {
+        return Step { refresh: false, next: if exhausted.waited { Next::Wait(Duration::ZERO) } else { Next::GiveUp } };
+    }
     let wait = Next::Wait(refusal.retry_after().unwrap_or(Duration::ZERO));
     match (refusal, refusal.class()) {
         (_, Class::Rejected | Class::Fatal) => Step { refresh: false, next: Next::GiveUp },

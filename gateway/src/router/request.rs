@@ -1,8 +1,8 @@
-//! What is routed: both kinds go the same way and are repeated alike.
+//! What is routed: all kinds go the same way and are repeated alike.
 
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, CallError};
+use leasehold_model::{AgentId, CallError, ExecutorId};
 use leasehold_rpc::api::InvokeApi;
 use std::time::Duration;
 use uuid::Uuid;
@@ -12,6 +12,8 @@ use uuid::Uuid;
 pub enum Request {
     /// To run a method. Carries an idempotency key.
     Invoke(Invocation),
+    /// The same at this executor, whichever shards it holds. Once it has left the cluster, at the agent's owner.
+    InvokeAt(ExecutorId, Invocation),
     /// To be deleted: what is not there is as good as deleted.
     Delete(AgentId),
 }
@@ -26,7 +28,7 @@ impl Request {
     /// Whom it is for.
     pub const fn agent(&self) -> &AgentId {
         match self {
-            Self::Invoke(invocation) => &invocation.agent,
+            Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => &invocation.agent,
             Self::Delete(agent) => agent,
         }
     }
@@ -34,7 +36,7 @@ impl Request {
     /// Asks `api`. A deletion's answer has no payload.
     pub async fn send(self, api: &dyn InvokeApi, within: Duration) -> Result<InvocationAnswer, CallError> {
         match self {
-            Self::Invoke(invocation) => api.invoke(invocation, within).await,
+            Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => api.invoke(invocation, within).await,
             Self::Delete(agent) => api.delete(agent, within).await.map(|DeletionAnswer { shard, epoch, executor }| {
                 InvocationAnswer { payload: Vec::new(), shard, epoch, executor, replayed: false }
             }),

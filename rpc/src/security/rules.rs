@@ -50,6 +50,7 @@ impl Rule {
                 Role::Manager | Role::Executor => Self::Reader,
             },
             "/v1/agents/{type}/{id}/{method}" | "/v1/agents/{type}/{id}" => Self::Caller,
+            "/v1/quotas/{name}/reservations" | "/v1/quotas/{name}/reservations/{id}" => Self::Caller,
             "/leasehold.v1.ManagerService/Register"
             | "/leasehold.v1.ManagerService/GetRoutingTable"
             | "/leasehold.v1.ManagerService/WatchRoutingTable"
