@@ -28,6 +28,10 @@ demo-ha: tools ## three managers on three etcd members, killed and restarted und
 demo-edge: tools ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
 	scripts/demo.sh demo_edge $(if $(SHORT),--short)
 
+.PHONY: demo-quota
+demo-quota: protoc ## four executors share a web server's limits through kills and a freeze; SHORT=1 takes 25 s
+	scripts/demo.sh demo_quota $(if $(SHORT),--short)
+
 .PHONY: demo-secure
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
 	scripts/demo.sh demo_secure

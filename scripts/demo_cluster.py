@@ -110,11 +110,12 @@ class Cluster:
             "store.url=sqlite:manager.db", f"cluster.shard_count={self.shards}", "rebalance.settle=1s",
         )  # fmt: skip
 
-    def executor(self, name):
+    def executor(self, name, *settings):
         """Starts a life of the executor `name`."""
         self.executors[name] = self.serve(
             name, "shard-executor", "serve", "listen.grpc=127.0.0.1:0", f"executor.name={name}", self.profile,
             f"executor.managers={self.manager_grpc}", f"executor.handoff_grace={GRACE:.0f}s", "oplog.url=sqlite:oplogs",
+            *settings,
         )  # fmt: skip
 
     def gateway(self, name, port=0):

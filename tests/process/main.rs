@@ -21,6 +21,8 @@ mod oplogs;
 mod page;
 mod postgres;
 mod processes;
+mod quota_kit;
+mod quotas;
 mod registration;
 mod replicas;
 mod security;

@@ -1,0 +1,157 @@
+//! A cluster with one quota, `api`, and a bridged application whose requests the test answers by hand.
+
+use crate::processes::{PATIENCE, Place, Process, free_address, wait_for};
+use serde_json::Value;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread::{JoinHandle, spawn};
+
+pub const RESERVATIONS: &str = "/v1/quotas/api/reservations";
+
+/// The first line and the JSON body of an HTTP request or response. `None` if the peer has left.
+fn read_message(stream: &TcpStream) -> Option<(String, Value)> {
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut reader = BufReader::new(stream);
+    let head: Vec<_> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    reader.read_exact(&mut body).ok()?;
+    let body = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body).unwrap() };
+    Some((head.into_iter().next()?, body))
+}
+
+fn message(first_line: &str, body: &str) -> String {
+    format!("{first_line}\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+}
+
+/// A request that has reached the application.
+pub struct AppRequest {
+    pub line: String,
+    pub question: Value,
+    stream: TcpStream,
+}
+
+impl AppRequest {
+    pub fn answer(mut self, body: &str) {
+        // The executor may have cancelled it.
+        drop(self.stream.write_all(message("HTTP/1.1 200 OK", body).as_bytes()));
+    }
+}
+
+pub struct QuotaCluster {
+    pub address: String,
+    pub manager: Process,
+    /// `e0` and `e1`.
+    pub executors: [Process; 2],
+    _gateway: Process,
+    gateway_http: String,
+    app: TcpListener,
+    pub place: Place,
+}
+
+impl QuotaCluster {
+    /// `quota` is the body of `[quota.api]`. Each call of `job.run` reserves `amount`.
+    pub fn start(lease: &str, quota: &str, amount: u64) -> Self {
+        let (place, address, app) = (Place::new(), free_address(), TcpListener::bind("127.0.0.1:0").unwrap());
+        app.set_nonblocking(true).unwrap();
+        let url = format!("http://{}", app.local_addr().unwrap());
+        let executor =
+            format!("[bridge]\napps = ['job={url}']\ntimeout = '60s'\n[agents]\nuses = ['job.run=api:{amount}']");
+        std::fs::write(place.path().join("executor.toml"), executor).unwrap();
+        let manager = format!("[lease]\nduration = '{lease}'\n[quota.api]\n{quota}");
+        std::fs::write(place.path().join("manager.toml"), manager).unwrap();
+        let manager = start_manager(&place, &address);
+        let executors = [0, 1].map(|number| start_executor(&place, &address, number));
+        let mut gateway = place.gateway(&address);
+        place.served(&address, 2);
+        Self {
+            address,
+            manager,
+            executors,
+            gateway_http: gateway.logged("routing", "http"),
+            _gateway: gateway,
+            app,
+            place,
+        }
+    }
+
+    /// Ends each process with `end` and starts it again, one by one.
+    pub fn restart_all(&mut self, end: fn(&mut Process)) {
+        for (number, executor) in self.executors.iter_mut().enumerate() {
+            end(executor);
+            *executor = start_executor(&self.place, &self.address, number);
+            executor.wait_for_log("lease live");
+        }
+        end(&mut self.manager);
+        self.manager = start_manager(&self.place, &self.address);
+        self.place.served(&self.address, 2);
+    }
+
+    /// Sends a request to the gateway. The thread ends with the answer's status and body.
+    pub fn begin(&self, method: &str, path: &str, body: &str) -> JoinHandle<(u16, Value)> {
+        let mut stream = TcpStream::connect(&self.gateway_http).unwrap();
+        stream.write_all(message(&format!("{method} {path} HTTP/1.1"), body).as_bytes()).unwrap();
+        spawn(move || {
+            let answer = read_message(&stream).map(|(line, body)| (line[9..12].parse().unwrap(), body));
+            answer.unwrap_or_default()
+        })
+    }
+
+    pub fn send(&self, method: &str, path: &str, body: &str) -> (u16, Value) {
+        self.begin(method, path, body).join().unwrap()
+    }
+
+    pub fn run(&self, agent: &str) -> JoinHandle<(u16, Value)> {
+        self.begin("POST", &format!("/v1/agents/{agent}/run"), "")
+    }
+
+    pub fn owner_of(&self, key: &str) -> String {
+        wait_for("an owner", || {
+            let found = self.send("GET", &format!("/v1/where/{key}"), "").1;
+            found["owner"]["name"].as_str().filter(|_| found["state"] == "owned").map(str::to_owned)
+        })
+    }
+
+    pub fn agent_on(&self, executor: &str) -> String {
+        let mut agents = (0..).map(|number| format!("job/{number}"));
+        wait_for("an agent there", || agents.next().filter(|agent| self.owner_of(agent) == executor))
+    }
+
+    /// The application's next request, if one has come.
+    pub fn try_request(&self) -> Option<AppRequest> {
+        let stream = self.app.accept().ok()?.0;
+        read_message(&stream).map(|(line, question)| AppRequest { line, question, stream })
+    }
+
+    pub fn request(&self) -> AppRequest {
+        wait_for("a request at the application", || self.try_request())
+    }
+
+    /// Answers every request until `calls` have ended. Returns the number of requests, and the calls' answers.
+    pub fn serve(&self, calls: Vec<JoinHandle<(u16, Value)>>) -> (usize, Vec<(u16, Value)>) {
+        let mut requests = 0;
+        wait_for("the calls to end", || {
+            while let Some(request) = self.try_request() {
+                request.answer(r#"{"answer": 1, "entries": []}"#);
+                requests += 1;
+            }
+            calls.iter().all(JoinHandle::is_finished).then_some(())
+        });
+        (requests, calls.into_iter().map(|call| call.join().unwrap()).collect())
+    }
+
+    pub fn explain(&self) -> Value {
+        let output = self.place.manager(&["quota", "explain", "api", "--json", "--manager", &self.address]);
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+}
+
+fn start_manager(place: &Place, address: &str) -> Process {
+    let mut manager = place.manager_at(address, &["--config", "manager.toml"]);
+    manager.address();
+    manager
+}
+
+fn start_executor(place: &Place, manager: &str, number: usize) -> Process {
+    place.executor(manager, &format!("e{number}"), &["--config", "executor.toml"])
+}
