@@ -5,10 +5,10 @@ mod render;
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, show};
-use leasehold_model::InvalidValue;
 use leasehold_model::quota::{
     CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, WhenExhausted,
 };
+use leasehold_model::{CallError, InvalidValue, Refusal};
 use leasehold_rpc::api::ManagerApi;
 use serde_json::json;
 use std::time::Duration;
@@ -113,12 +113,12 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
     match command {
         QuotaCommand::List(ask) => {
             let ask = ask.find(options)?;
-            let all = ask.answer(ask.manager().quotas(None)).await?;
+            let all = answer(&ask, ask.manager().quotas(None)).await?;
             show(&all, ask.json, || render::list(&all))?;
         }
         QuotaCommand::Explain { name, ask } => {
             let ask = ask.find(options)?;
-            let found = ask.answer(ask.manager().quotas(Some(name.clone()))).await?.pop();
+            let found = answer(&ask, ask.manager().quotas(Some(name.clone()))).await?.pop();
             let status =
                 found.ok_or_else(|| Failure::new(Exit::Failed, format!("the manager's answer lacks {name}")))?;
             show(&status, ask.json, || render::explain(&status))?;
@@ -129,7 +129,7 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
         }
         QuotaCommand::Remove { name, ask } => {
             let ask = ask.find(options)?;
-            ask.answer(ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
+            answer(&ask, ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
             show(&json!({ "name": name, "removed": true }), ask.json, || {
                 format!("{name} is removed: its reservations are refused")
             })?;
@@ -140,16 +140,16 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
 
 async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Failure> {
     let manager = ask.manager();
-    let stored = ask.answer(manager.quotas(None)).await?.into_iter().find(|it| it.name == name);
+    let stored = answer(ask, manager.quotas(None)).await?.into_iter().find(|it| it.name == name);
     let definition = fields.over(stored.map(|it| it.definition))?;
     let change = QuotaChange::Set(name.clone(), definition);
-    ask.answer(manager.change_quota(change.clone())).await?;
+    answer(ask, manager.change_quota(change.clone())).await?;
     show(&json!({ "name": name, "definition": definition }), ask.json, || change.to_string())
 }
 
 async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> Result<(), Failure> {
     let change = QuotaChange::Credit(name.clone(), amount, id);
-    ask.answer(ask.manager().change_quota(change)).await.map_err(|mut failure| {
+    answer(ask, ask.manager().change_quota(change)).await.map_err(|mut failure| {
         // Of several managers the error is the last one's. An earlier one may have applied the credit.
         if matches!(failure.exit, Exit::TryAgain | Exit::NobodyAnswers) {
             failure.message += &format!("\nrepeat the command with --id {id}, so that the credit counts only once");
@@ -157,4 +157,16 @@ async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> R
         failure
     })?;
     show(&json!({ "name": name, "credited": amount, "id": id }), ask.json, || format!("{name}: {amount} credited"))
+}
+
+/// As [`Asked::answer`], with advice if the manager is too old.
+async fn answer<T>(ask: &Asked, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
+    let supported = async {
+        match call.await {
+            Err(CallError::Refused(Refusal::UnknownMethod { .. })) => Ok(None),
+            outcome => outcome.map(Some),
+        }
+    };
+    let too_old = || Failure::new(Exit::Failed, "this manager's version has no quotas; upgrade all managers first");
+    ask.answer(supported).await?.ok_or_else(too_old)
 }
