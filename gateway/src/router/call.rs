@@ -121,7 +121,9 @@ impl<'r> Call<'r> {
                 Next::Wait(_) if self.waits_for_quota && self.remaining() <= policy::QUOTA_WAIT_LEAST => {
                     return Err(self.given_up(outcome));
                 }
-                Next::Wait(_) if policy::is_too_late(&outcome, self.remaining()) => return Err(self.out_of_time()),
+                Next::Wait(_) if policy::is_too_late(&outcome, self.remaining(), self.tunnelled) => {
+                    return Err(self.out_of_time());
+                }
                 Next::Wait(_) if self.is_crowded_out(asked.as_ref()) => return Err(self.crowded_out()),
                 Next::Wait(_) if self.waits_for_quota => {}
                 Next::Wait(least) => self.pause(least, by_table).await?,
@@ -146,10 +148,9 @@ impl<'r> Call<'r> {
         let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
         let owner = located.ok_or_else(no_table)?.owner;
         let mut owner = named.or(owner.map(|(owner, _)| owner)).ok_or(Outcome::NoOwner)?;
-        // Every other try follows the table: the gateway that it names may be no member any more.
-        if self.tries % 2 == 1
+        if self.tries > 0
             && self.router.tables.is_tunnelled(owner.executor)
-            && let Some(gateway) = self.router.tables.gateway_to_search(self.tries / 2)
+            && let Some(gateway) = self.router.tables.gateway_to_try(&owner.address, self.tries)
         {
             owner.address = gateway;
         }

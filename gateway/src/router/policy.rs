@@ -145,9 +145,10 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
 }
 
 /// Whether `outcome` is the last word although `remaining` is left. An attempt too short to ask an application would time out,
-/// and turn a sure refusal into an unknown outcome.
-pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration) -> bool {
-    matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. })) && remaining < APP_RETRY_LEAST
+/// and turn a sure refusal into an unknown outcome. So would a late place in a full tunnel.
+pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: bool) -> bool {
+    let full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
+    (full || matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }))) && remaining < APP_RETRY_LEAST
 }
 
 /// The back-off before try number `tries` (from 0): doubles from `first` up to `most`, and of that a share between a half and

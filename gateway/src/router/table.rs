@@ -73,6 +73,8 @@ pub(super) struct Tables {
     doubted: Mutex<Option<Instant>>,
     /// Whether no manager answered lately.
     away: AtomicBool,
+    /// Whether a watch is open.
+    watched: AtomicBool,
     /// When another cluster's table was last warned of.
     warned: Mutex<Option<Instant>>,
 }
@@ -92,11 +94,12 @@ impl Tables {
             && self.routing().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
     }
 
-    /// While no manager answers, the table cannot show that a tunnel moved. This then names each gateway in turn.
-    pub(super) fn gateway_to_search(&self, turn: u32) -> Option<Address> {
-        let (routing, _) = self.routing().filter(|_| self.away.load(Ordering::Relaxed))?;
-        let gateways = &routing.members.gateways;
-        gateways.iter().nth((turn as usize).checked_rem(gateways.len())?).map(|(_, gateway)| gateway.address.clone())
+    /// Without a manager the table cannot show that a tunnel moved. This then gives `named` and each other gateway in turn.
+    pub(super) fn gateway_to_try(&self, named: &Address, turn: u32) -> Option<Address> {
+        let stale = self.away.load(Ordering::Relaxed) || !self.watched.load(Ordering::Relaxed);
+        let (routing, _) = self.routing().filter(|_| stale)?;
+        let others = routing.members.gateways.iter().map(|(_, it)| &it.address).filter(|other| *other != named);
+        std::iter::once(named).chain(others).cycle().nth(turn as usize).cloned()
     }
 
     /// The cluster that was configured, or else that of the table in use.
@@ -220,6 +223,7 @@ pub(super) fn start(
         doubt: settings.doubt,
         doubted: Mutex::default(),
         away: AtomicBool::new(false),
+        watched: AtomicBool::new(false),
         warned: Mutex::default(),
     });
     let each = u32::try_from(managers.count()).unwrap_or(u32::MAX);
@@ -293,10 +297,12 @@ impl Follower {
                     refused = None;
                     self.tables.rejected.send_replace(None);
                     self.tables.metrics.watch("begun");
+                    self.tables.watched.store(true, Ordering::Relaxed);
                     if self.follow(stream).await {
                         failures = 0;
                     }
                     self.tables.metrics.watch("ended");
+                    self.tables.watched.store(false, Ordering::Relaxed);
                 }
                 Err(error) => {
                     self.tables.metrics.watch("failed");

@@ -101,7 +101,9 @@ async fn calls_that_are_never_answered_are_bounded_and_leave_nothing_behind() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let before = tasks();
     for router in [g1.router(), g2.router(), g1.router()] {
-        let calls = join_all((0..300).map(|_| router.call(invocation(router, 0, 1000), SECOND)));
+        // The last ones would still have a moment left when places come free.
+        let deadlines = (0..300).map(|count| if count < 256 { SECOND } else { SECOND * 5 / 4 });
+        let calls = join_all(deadlines.map(|within| router.call(invocation(router, 0, 1000), within)));
         let open = async {
             sleep(SECOND / 2).await;
             g1.metric("open_calls")
