@@ -59,6 +59,7 @@ executor:
 gateway:
   replicas: 2
   serviceType: ClusterIP
+  tunnels: {enabled: false, serviceType: LoadBalancer}  # opens port 7492 to executors anywhere; see docs/tunnels.md
   config: {}
   resources: {requests: {cpu: 250m, memory: 128Mi}}
   env: []

@@ -10,6 +10,7 @@ CHART = ROOT / "deploy/helm"
 # Turns on what the shipped values leave off.
 OPTIONS = {
     "ipv6": True,
+    "gateway": {"tunnels": {"enabled": True}},
     "image": {"pullSecrets": [{"name": "registry"}]},
     "secrets": {"store": "store"},
     "storage": {"className": "local"},

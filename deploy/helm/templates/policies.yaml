@@ -27,6 +27,9 @@ spec:
     - ports: [{port: grpc}, {port: http}]
       from: {{ toJson . }}
     {{- end }}
+    {{- if and (eq $role "gateway") $.Values.gateway.tunnels.enabled }}
+    - ports: [{port: 7492}]
+    {{- end }}
     {{- with and (eq $role "manager") $.Values.networkPolicy.members }}
     - ports: [{port: grpc}, {port: http}]
       from: {{ toJson . }}
