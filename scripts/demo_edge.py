@@ -21,7 +21,7 @@ import time
 from demo_cluster import Cluster, Failed, Probes, say, wait_for
 from demo_secure import connect
 from demo_story import arguments, perform
-from faults_world import CONTROL, Network, enter
+from faults_world import CONTROL, Network, enter, run
 
 GATEWAYS = ("gateway-1", "gateway-2", "gateway-3")
 EDGES = tuple(f"edge-{number}" for number in range(1, 7))
@@ -246,8 +246,7 @@ class EdgeDemo:
             network.drop(gateway, "INPUT", "-s", host("manager"))
             self.wait_until_held(staying, [None])
         with self.step(f"{mover} lost its connection to {gateway} and moved", errors_allowed=True):
-            reset = "-p", "tcp", "!", "--tcp-flags", "RST", "RST", "-j", "REJECT", "--reject-with", "tcp-reset"
-            network.rules(gateway, "-A", "INPUT", "-s", host(mover), *reset)
+            run(*cluster.command(mover, "ss"), "--kill", "--tcp", "dst", host(gateway))
             self.wait_until_held([mover], others)
         with self.step(f"{gateway} came back and claimed {', '.join(staying)}, not {mover}"):
             time.sleep(max(0, until - time.monotonic()))
