@@ -147,7 +147,8 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
 /// Whether `outcome` is the last word although `remaining` is left. An attempt too short to ask an application would time out,
 /// and turn a sure refusal into an unknown outcome. So would a late place in a full tunnel.
 pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: bool) -> bool {
-    let full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
+    let full =
+        tunnelled && !outcome.waits_for_quota() && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
     (full || matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }))) && remaining < APP_RETRY_LEAST
 }
 
