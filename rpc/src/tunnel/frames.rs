@@ -54,20 +54,26 @@ async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), towe
             reset = poll_fn(|cx| stream.poll_reset(cx)) => return Err(h2::Error::from(reset?).into()),
         };
         match frame.map(Frame::into_data) {
-            Some(Ok(data)) if body.is_end_stream() => return Ok(stream.send_data(data, true)?),
-            Some(Ok(data)) if data.is_empty() => {}
-            Some(Ok(data)) => {
-                // There is capacity only once all earlier data fits the window, so one chunk is buffered at most.
-                stream.reserve_capacity(1);
-                while stream.capacity() == 0 {
-                    poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or("the stream was reset")??;
-                }
-                stream.send_data(data, false)?;
-            }
+            Some(Ok(data)) if body.is_end_stream() && !data.is_empty() => return send_data(stream, data, true).await,
+            Some(Ok(data)) => send_data(stream, data, false).await?,
             Some(Err(frame)) => return Ok(stream.send_trailers(frame.into_trailers().unwrap_or_default())?),
             None => return Ok(stream.send_data(Bytes::new(), true)?),
         }
     }
+}
+
+/// Gives `h2` only what fits the window. If a dropped stream still waits for its window when the peer resets it, `h2`
+/// counts it as open for ever, and the tunnel loses one of its places.
+async fn send_data(stream: &mut SendStream<Bytes>, mut data: Bytes, is_last: bool) -> Result<(), tower::BoxError> {
+    while !data.is_empty() {
+        stream.reserve_capacity(data.len());
+        while stream.capacity() == 0 {
+            poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or("the stream was reset")??;
+        }
+        let part = data.split_to(stream.capacity().min(data.len()));
+        stream.send_data(part, is_last && data.is_empty())?;
+    }
+    Ok(())
 }
 
 /// The body that arrives on `stream`. It keeps `guard` until it is dropped.

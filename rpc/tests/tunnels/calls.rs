@@ -70,3 +70,12 @@ async fn g14_call_257_is_overloaded_and_cancelled_calls_free_their_places() {
         });
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_early_answer_that_is_dropped_unread_frees_its_place_at_the_executor() {
+    let (_network, _executor, Opened { tunnel, .. }) = Network::connected(&["g:1"]).await;
+    for _ in 0..300 {
+        let _answer = within(1, tunnel.send(post("/large", MIB))).await.unwrap();
+        sleep(SECOND / 100).await;
+    }
+}
