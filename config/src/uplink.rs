@@ -49,8 +49,8 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
         reader.show_unset(key, "", "unset");
         addresses
     });
-    if via.is_some() && gateways.is_some() {
-        reader.contradiction(&GATEWAYS, "executor.via names the gateways already; set only one of the two".to_owned());
+    if via.is_some() && gateways.is_some() && via != gateways {
+        reader.contradiction(&GATEWAYS, "executor.via names other gateways; set only one of the two".to_owned());
     }
     let managers_named = reader.is_set(&EXECUTOR_MANAGERS);
     let uplink = Uplink { via: via.is_some(), gateways: via.or(gateways)?, managers_named };
