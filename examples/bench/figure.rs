@@ -103,6 +103,9 @@ pub const FIGURES: &[Figure] = &[
     figure!("failover_kill_s", "s", Bound::AtMost(failover::TTL_S + 0.5), failover::killed),
     figure!("failover_graceful_ms", "ms", Bound::AtMost(100.0), failover::stopped),
     figure!("push_p99_ms", "ms", Bound::AtMost(20.0), pushes::p99_beyond_bare),
+    figure!("tunnel_vs_direct", "calls/s", Bound::RatioAtLeast(0.8), crate::tunnels::against_direct),
+    figure!("tunnel_p99_beside_bulk_ms", "ms", Bound::AtMost(10.0), crate::tunnels::p99_beside_bulk),
+    figure!("tunnel_idle_kib", "KiB", Bound::AtMost(64.0), crate::tunnels::idle_memory),
     figure!("dev_rss_mib", "MiB", Bound::AtMost(150.0), processes::dev_resident),
 ];
 

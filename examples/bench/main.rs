@@ -24,6 +24,7 @@ mod requests;
 mod rounds;
 mod state_cas;
 mod tls;
+mod tunnels;
 mod viewers;
 
 use figure::{FIGURES, Figure, Measured, Outcome};
@@ -37,6 +38,9 @@ fn main() -> ExitCode {
     if let [memory::CHILD, arguments @ ..] = names.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         let child = memory::child(arguments);
         return runtime::run(async { child.await.map_err(failure).map(|()| Exit::Fine) });
+    }
+    if names.first().is_some_and(|first| first == tunnels::CHILD) {
+        return runtime::run(leasehold::cli::executor::run(clap::Parser::parse_from(names)));
     }
     match select(&names) {
         Ok(figures) => runtime::run(run(figures)),

@@ -48,7 +48,7 @@ impl Process {
         Err("a process does not end".into())
     }
 
-    fn resident_mib(&self) -> Result<f64> {
+    pub fn resident_mib(&self) -> Result<f64> {
         Ok(resident_kib(&self.0.id().to_string())? / 1024.0)
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const EXECUTORS: usize = 1000;
-const CONNECTIONS: usize = 64;
+pub const CONNECTIONS: usize = 64;
 const ROUNDS: usize = 11;
 
 fn security(folder: &Path) -> Result<Security> {
@@ -87,7 +87,8 @@ async fn cluster(folder: &Path, security: &Security) -> Result<(Cluster, Arc<[Ag
     Ok((cluster, (0..CONNECTIONS).map(|_| AgentClient::new(dialer.dial(&gateway))).collect()))
 }
 
-async fn invoke(clients: &Arc<[AgentClient]>) -> Result<f64> {
+/// Calls a second, with one caller on each of [`CONNECTIONS`] clients.
+pub async fn invoke(clients: &Arc<[AgentClient]>) -> Result<f64> {
     let clients = Arc::clone(clients);
     let call = move |caller: usize| {
         let clients = Arc::clone(&clients);
