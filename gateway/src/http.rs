@@ -178,7 +178,7 @@ pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
 }
 
 /// The header `name`, if it is there, as `parse` reads it. Two of them are refused.
-fn text<T>(
+pub(crate) fn text<T>(
     headers: &HeaderMap,
     name: &str,
     accepted: &str,

@@ -8,25 +8,25 @@ use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::http::{Uri, header};
 use axum::routing::get;
-use leasehold_model::message::{Route, RoutingTable};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::Route;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{CallError, InvalidValue, ShardCount};
 use leasehold_rpc::api::ManagerApi;
 use serde_json::{Value, json};
-use std::sync::Arc;
 
 /// The route of a manager, together with that for presence. One that does not lead answers `NOT_LEADER`.
 pub fn at_manager(manager: impl ManagerApi + Clone) -> axum::Router {
     crate::presence::at_manager(manager.clone()).merge(routes(move || {
         let manager = manager.clone();
-        async move { manager.routing_table().await }
+        async move { manager.routing().await }
     }))
 }
 
 /// The route of a gateway. It answers from the router's table, so also while no manager runs.
 pub(crate) fn at_gateway(router: crate::router::Router) -> axum::Router {
     routes(move || {
-        let table = router.subscribe().borrow().clone();
+        let table = router.routing().map(|(routing, _)| routing);
         let missing = || CallError::Unreachable(router.not_ready().unwrap_or("no routing table yet").to_owned());
         std::future::ready(table.ok_or_else(missing))
     })
@@ -34,7 +34,7 @@ pub(crate) fn at_gateway(router: crate::router::Router) -> axum::Router {
 
 fn routes<F>(table: impl Fn() -> F + Clone + Send + Sync + 'static) -> axum::Router
 where
-    F: Future<Output = Result<Arc<RoutingTable>, CallError>> + Send + 'static,
+    F: Future<Output = Result<Routing, CallError>> + Send + 'static,
 {
     let answer = move |key: Result<Path<String>, PathRejection>, uri: Uri| async move {
         let Path(key) = key.map_err(|rejection| unreadable(&uri, &rejection))?;
@@ -46,7 +46,7 @@ where
     axum::Router::new().route("/v1/where/{*key}", get(answer)).route("/v1/where/", get(no_key))
 }
 
-fn locate(table: &RoutingTable, key: &str) -> Result<Value, CallError> {
+fn locate(Routing { table, members, .. }: &Routing, key: &str) -> Result<Value, CallError> {
     let count = u32::try_from(table.routes.len()).ok().and_then(|count| ShardCount::new(count).ok());
     let count = count.ok_or_else(|| CallError::Unreachable("the routing table has no shards".to_owned()))?;
     let shard = shard_of_key(key, count);
@@ -56,7 +56,7 @@ fn locate(table: &RoutingTable, key: &str) -> Result<Value, CallError> {
         Route::Unassigned => "unassigned",
     };
     let (owner, epoch) = table.owner(shard).unzip();
-    Ok(json!({
+    let mut found = json!({
         "key": key,
         "shard": shard,
         "shard_count": count,
@@ -64,7 +64,11 @@ fn locate(table: &RoutingTable, key: &str) -> Result<Value, CallError> {
         "owner": owner,
         "epoch": epoch,
         "revision": table.revision,
-    }))
+    });
+    if owner.is_some_and(|owner| members.tunnels.get(&owner.executor).is_some()) {
+        found["owner"]["tunnelled"] = true.into();
+    }
+    Ok(found)
 }
 
 #[cfg(test)]
@@ -72,8 +76,9 @@ mod tests {
     use super::*;
     use axum::body::{Body, to_bytes};
     use axum::http::Request;
-    use leasehold_model::message::Owner;
+    use leasehold_model::message::{Owner, RoutingTable};
     use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch};
+    use std::sync::Arc;
     use tower::ServiceExt;
 
     /// Asks a table of 16 shards, of which 3 is owned and 4 is being released.
@@ -92,7 +97,7 @@ mod tests {
         };
         table.routes[3] = Route::Owned(0, ShardEpoch::new(7).unwrap());
         table.routes[4] = Route::Releasing(0);
-        let routes = routes(move || std::future::ready(Ok(Arc::new(table.clone()))));
+        let routes = routes(move || std::future::ready(Ok(Arc::new(table.clone()).into())));
         let request = Request::get(format!("/v1/where/{key}")).body(Body::empty()).unwrap();
         let (head, body) = routes.oneshot(request).await.unwrap().into_parts();
         (head.status.as_u16(), serde_json::from_slice(&to_bytes(body, 4096).await.unwrap()).unwrap())

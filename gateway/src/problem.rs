@@ -101,6 +101,16 @@ impl Problem {
         problem
     }
 
+    pub(super) const fn reason(&self) -> &'static str {
+        self.reason
+    }
+
+    /// Says whether any attempt may have been carried out.
+    pub(super) fn may_have_run(mut self, may_have_run: bool) -> Self {
+        self.details.insert("may_have_run".into(), may_have_run.into());
+        self
+    }
+
     /// A routed call that failed; `whereabouts` is what the table says meanwhile.
     pub(super) fn routed(error: &RouterError, whereabouts: Option<Whereabouts>) -> Self {
         let mut problem = match error {

@@ -6,9 +6,14 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
+use futures::FutureExt;
+use leasehold_gateway::forward::Forwarder;
 use leasehold_rpc::security::Denied;
 use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Access, Peer};
+use leasehold_rpc::tunnel::Body;
+use std::sync::Arc;
+use tower::ServiceExt;
 
 /// Routes behind access control. A listener serves nothing else.
 #[derive(Clone)]
@@ -23,6 +28,20 @@ impl Guarded {
         tracing::debug!(?routes, "HTTP routes");
         // `with_state` builds the handlers once, instead of for each request.
         Self { routes: routes.layer(from_fn_with_state(access.clone(), check)).with_state(()), access: access.clone() }
+    }
+
+    /// Gives each request with `Leasehold-Key` to `forwarder`, which checks the caller itself.
+    pub(crate) fn forwarding(self, forwarder: Arc<Forwarder>) -> Self {
+        let Self { routes, access } = self;
+        let choose = tower::service_fn(move |request: Request| {
+            if !Forwarder::wants(request.headers()) {
+                return routes.clone().oneshot(request).left_future();
+            }
+            let (forwarder, peer) = (Arc::clone(&forwarder), Peer::of(request.extensions()));
+            let forwarded = async move { Ok(forwarder.answer(&peer, request.map(Body::new)).await.into_response()) };
+            forwarded.boxed().right_future()
+        });
+        Self { routes: Router::new().fallback_service(choose), access }
     }
 }
 

@@ -39,6 +39,9 @@ pub(super) async fn answer(routes: Router, mut request: Request, stop: Stop) -> 
 
 /// The same body. It fails when its sender is silent for too long, and clears `unread` at its end.
 fn watched(body: Body, stop: Stop, unread: Arc<AtomicBool>) -> Body {
+    if body.is_end_stream() {
+        return body;
+    }
     let parts = stream::unfold((body.into_data_stream(), stop, unread), |(mut parts, mut stop, unread)| async {
         let part = tokio::select! {
             biased;

@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -179,6 +180,8 @@ where
     let mut server = auto::Builder::new(TokioExecutor::new());
     server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
+    // A forwarded body that its service does not read must not stop the connection's other requests.
+    server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     let (had_request, close_at_once) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
     let Guarded { routes, access } = routes;
     let stream = access.accept(stream, from);

@@ -8,6 +8,7 @@ use crate::serve::servers::Servers;
 use crate::serve::{bind, limits};
 use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
+use leasehold_gateway::forward::Forwarder;
 use leasehold_gateway::http;
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_rpc::channel::Dialer;
@@ -76,13 +77,18 @@ impl GatewayProcess {
             }
             None => None,
         };
-        let routes = http::routes(router.clone(), config.route.call_deadline, operations(&router, tunnels.as_ref()));
+        let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
+        let forwarder = Forwarder::new(router.clone(), dialer, access.clone(), deadline, config.limits.calls);
+        if let Some(tunnels) = &tunnels {
+            tunnels.forward_with(Arc::clone(&forwarder));
+        }
+        let routes = http::routes(router.clone(), deadline, operations(&router, &forwarder, tunnels.as_ref()));
         let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
-        let routes = Guarded::new(routes, &access);
+        let routes = Guarded::new(routes, &access).forwarding(forwarder);
         servers.serve("HTTP", crate::http::serve_with(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, router, servers, tunnels })
     }
@@ -150,10 +156,11 @@ async fn start_tunnels(
 }
 
 /// Health and metrics. A gateway is ready once it has a routing table and, with tunnels, has joined.
-fn operations(router: &Router, tunnels: Option<&Tunnels>) -> axum::Router {
+fn operations(router: &Router, forwarder: &Forwarder, tunnels: Option<&Tunnels>) -> axum::Router {
     let mut registry = Registry::default();
     let own = registry.sub_registry_with_prefix("leasehold");
     router.metrics().register(own);
+    forwarder.register_metrics(own);
     if let Some(tunnels) = tunnels {
         tunnels.register_metrics(own);
     }

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 /// A service whose state is its own name.
-struct Named {
-    name: &'static str,
-    refuses: Option<u32>,
+pub struct Named {
+    pub name: &'static str,
+    pub refuses: Option<u32>,
 }
 
 impl Handler for Named {
@@ -25,7 +25,7 @@ impl Handler for Named {
     async fn on_lost(&self, _: &Lease, _: Lost) {}
 }
 
-async fn answer(State(shards): State<Shards<Named>>, Path(key): Path<String>) -> Result<&'static str, NotMine> {
+pub async fn answer(State(shards): State<Shards<Named>>, Path(key): Path<String>) -> Result<&'static str, NotMine> {
     Ok(*shards.enter(&key)?)
 }
 

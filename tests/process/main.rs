@@ -29,6 +29,7 @@ mod security;
 mod status;
 mod stopping;
 mod tunnels;
+mod uplink;
 mod wire;
 mod wrong_use;
 mod zombie;

@@ -7,6 +7,7 @@ use leasehold_model::message::LeaseKey;
 use leasehold_rpc::tunnel::{TunnelLife, TunnelStatus};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType::{Counter, Gauge};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
@@ -50,14 +51,32 @@ struct Metrics(watch::Receiver<TunnelStatus>);
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let TunnelStatus { gateway, opened, failed, lost, .. } = self.0.borrow().clone();
-        let metrics: [(_, _, &dyn EncodeMetric); 4] = [
-            ("tunnel_connected", "1 while the newest tunnel is open", &ConstGauge::new(i64::from(gateway.is_some()))),
-            ("tunnels_opened", "Tunnels that a gateway accepted", &ConstCounter::new(opened)),
-            ("tunnels_lost", "Tunnels that ended before another one was open", &ConstCounter::new(lost)),
-            ("tunnel_dial_failures", "Failed attempts to open a tunnel", &ConstCounter::new(failed)),
-        ];
-        metrics.into_iter().try_for_each(|(name, help, metric)| {
-            metric.encode(encoder.encode_descriptor(name, help, None, metric.metric_type())?)
-        })
+        let help = "1 while the newest tunnel is open";
+        ConstGauge::new(i64::from(gateway.is_some())).encode(encoder.encode_descriptor(
+            "tunnel_connected",
+            help,
+            None,
+            Gauge,
+        )?)?;
+        let help = "Tunnels that a gateway accepted";
+        ConstCounter::new(opened).encode(encoder.encode_descriptor("tunnels_opened", help, None, Counter)?)?;
+        let help = "Tunnels that ended before another one was open";
+        ConstCounter::new(lost).encode(encoder.encode_descriptor("tunnels_lost", help, None, Counter)?)?;
+        let help = "Failed attempts to open a tunnel";
+        ConstCounter::new(failed).encode(encoder.encode_descriptor("tunnel_dial_failures", help, None, Counter)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease_key::fresh_follower;
+
+    #[test]
+    fn g13_each_life_has_its_own_tunnel_secret_which_proves_no_lease_and_no_set() {
+        let (life, other) = (fresh_follower(), fresh_follower());
+        for known in [secret(&other).0, life.lease_key.0, key_hash(&life.lease_key).0] {
+            assert_ne!(secret(&life).0, known);
+        }
     }
 }

@@ -189,6 +189,15 @@ impl Router {
         assert!(self.0.connections.tunnels.set(tunnels).is_ok(), "a router belongs to one gateway");
     }
 
+    pub(crate) fn tunnels(&self) -> Option<&Arc<Registry>> {
+        self.0.connections.tunnels.get()
+    }
+
+    /// Asks a manager for the table, and does not wait for it.
+    pub(crate) fn refresh(&self) {
+        self.0.tables.refresh();
+    }
+
     /// Why no call can be routed yet; `None` once one can.
     #[must_use]
     pub fn not_ready(&self) -> Option<&'static str> {

@@ -1,6 +1,7 @@
 //! The port behind `tunnels.address`. Executors upgrade HTTP/1.1 connections there, and routers send gRPC calls.
 
 use super::{Shared, Stage, session};
+use crate::forward::Forwarder;
 use crate::problem::Problem;
 use axum::http::{HeaderMap, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;
@@ -54,6 +55,8 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
         .keep_alive_interval(SILENCE)
         .keep_alive_timeout(SILENCE)
         .max_concurrent_streams(STREAMS)
+        // Many calls can reach their deadline at once, which must not end the connection.
+        .max_pending_accept_reset_streams(STREAMS as usize)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .auto_date_header(false);
@@ -78,6 +81,9 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
 }
 
 async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    if let Some(forwarder) = shared.forwarder.get().filter(|_| Forwarder::wants(request.headers())) {
+        return Ok(Box::pin(forwarder.answer_at_tunnel_port(&peer, request)).await);
+    }
     let check = |route, headers: &HeaderMap| {
         shared.access.check(route, Rule::Member, &peer, headers).map_err(Rejection::Denied)
     };
@@ -98,7 +104,7 @@ async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Resu
         },
         _ if is_grpc => Ok(relay(&shared, &peer, request).await),
         _ => {
-            let detail = "this port is for tunnels; callers use the gateway's listen.http";
+            let detail = "add the header Leasehold-Key to reach a service behind a tunnel; call agents at listen.http";
             Ok(Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail).into_response().map(Body::new))
         }
     };

@@ -16,6 +16,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+use crate::forward::Forwarder;
 use crate::router::Router;
 use driver::Driver;
 use futures::Stream;
@@ -30,7 +31,7 @@ use member::Status;
 use metrics::Metrics;
 use registry::Registry;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -133,6 +134,7 @@ struct Shared {
     status: watch::Sender<Status>,
     stage: watch::Sender<Stage>,
     metrics: Metrics,
+    forwarder: OnceLock<Arc<Forwarder>>,
 }
 
 impl Shared {
@@ -205,10 +207,16 @@ impl Tunnels {
             status: watch::Sender::new(Status::Joining(None)),
             stage: watch::Sender::new(Stage::Serving),
             metrics: Metrics::default(),
+            forwarder: OnceLock::new(),
         });
         let driver = shared.spawn(Driver { shared: Arc::clone(&shared), managers, join }.run(noticed));
         shared.spawn(listener::accept(Arc::clone(&shared), incoming));
         Self { shared, started: Instant::now(), driver: Some(driver) }
+    }
+
+    /// Lets the tunnel port take requests with `Leasehold-Key`, from callers and other gateways. The first call counts.
+    pub fn forward_with(&self, forwarder: Arc<Forwarder>) {
+        self.shared.forwarder.get_or_init(|| forwarder);
     }
 
     /// G1: waits for the first join. Also succeeds under a manager that knows no tunnels; the gateway then only routes.

@@ -22,7 +22,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tls::Tls;
 use tokens::Tokens;
-use tonic::codegen::http::HeaderValue;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 /// How often the files are read again.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
@@ -124,6 +124,20 @@ impl Security {
     #[must_use]
     pub fn accepts(&self, kind: TokenKind, token: &[u8]) -> bool {
         self.tokens(kind).is_some_and(|tokens| tokens.current().contains(token))
+    }
+
+    /// Adds the join token to a request for another member, if there is one.
+    pub fn present_join_token(&self, headers: &mut HeaderMap) {
+        headers.extend(self.presented(TokenKind::Join).map(|token| (Some(TokenKind::Join.header()), token)));
+    }
+
+    /// Removes the cluster's credentials from a request that is passed on. `Authorization` stays unless callers need a token.
+    pub fn remove_credentials(&self, headers: &mut HeaderMap) {
+        headers.remove(peer::HEADER);
+        headers.remove(TokenKind::Join.header());
+        if self.has(TokenKind::Caller) {
+            headers.remove(TokenKind::Caller.header());
+        }
     }
 
     /// The header value that presents the first token of this kind.

@@ -6,7 +6,7 @@ use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-const HEADER: &str = "leasehold-peer";
+pub(super) const HEADER: &str = "leasehold-peer";
 
 /// The peer credential of one gateway process. `Debug` does not show it.
 #[derive(Debug, Clone)]

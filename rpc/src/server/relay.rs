@@ -3,7 +3,6 @@
 use super::agent::{caller_waits, meant};
 use super::{Access, Peer};
 use crate::bounds::{MAX_MESSAGE, MEANT};
-use crate::security::rules::Rule;
 use crate::status;
 use crate::tunnel::Tunnel;
 use http_body::Body as _;
@@ -48,8 +47,7 @@ impl RelayedCall {
         let Some(rule) = access.rule(path).filter(|_| METHODS.contains(&path)) else {
             return Err(status::refused(&Refusal::UnknownMethod { what: format!("{path} through a tunnel") }));
         };
-        // This port faces other networks. Without caller tokens it demands what the executor's own port would.
-        let rule = if from_gateway || !access.demands_token(rule) { Rule::Member } else { rule };
+        let rule = access.at_tunnel_port(rule, from_gateway);
         access.check(path, rule, peer, request.headers()).map_err(status::denied)?;
 
         let mut headers = std::mem::take(request.headers_mut());

@@ -71,9 +71,11 @@ impl Access {
         Rule::of(self.0.role, route).or_else(|| (!self.0.security.settings().is_set()).then_some(Rule::Client))
     }
 
-    /// Whether the token that `rule` names is configured.
-    pub(super) fn demands_token(&self, rule: Rule) -> bool {
-        demanded_token(&self.0.security, rule).is_some()
+    /// What `rule` becomes at a gateway's tunnel port. That port faces other networks, so without caller tokens it demands
+    /// the join token. Another gateway needs no caller token.
+    #[must_use]
+    pub fn at_tunnel_port(&self, rule: Rule, from_gateway: bool) -> Rule {
+        if from_gateway || demanded_token(&self.0.security, rule).is_none() { Rule::Member } else { rule }
     }
 
     /// Decides on one call, and logs a refusal.

@@ -1,0 +1,109 @@
+//! One attempt to reach an owner: down a local tunnel, or to the gateway that holds the tunnel.
+
+use crate::problem::{EXECUTOR, Problem};
+use crate::router::Router;
+use crate::tunnels::registry::Link;
+use axum::http::{HeaderMap, HeaderValue, Request, Response, Version};
+use axum::response::IntoResponse;
+use leasehold_model::message::Owner;
+use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
+use leasehold_model::{Address, CallError, ExecutorId, Refusal};
+use leasehold_rpc::channel::{Channel, Dialer};
+use leasehold_rpc::tunnel::{Body, Serves};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Marks an answer as a gateway's own, and gives its reason. A service cannot set it.
+const FAILURE: &str = "leasehold-gateway-error";
+/// Headers that the channel between gateways would change or act on, and the names under which they cross it.
+const RENAMED: [(&str, &str); 3] = [
+    ("host", "leasehold-relayed-host"),
+    ("user-agent", "leasehold-relayed-user-agent"),
+    ("grpc-timeout", "leasehold-relayed-grpc-timeout"),
+];
+/// Channels to other gateways that are kept.
+const MAX_PEERS: usize = 256;
+
+pub(super) struct Hops {
+    router: Router,
+    dialer: Dialer,
+    peers: Mutex<BTreeMap<Address, Channel>>,
+}
+
+impl Hops {
+    pub(super) fn new(router: Router, dialer: Dialer) -> Self {
+        Self { router, dialer: dialer.bulk(), peers: Mutex::default() }
+    }
+
+    /// Sends a caller's request. A local tunnel comes first, whatever the table says.
+    pub(super) async fn send(&self, owner: &Owner, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
+        if let Some(tunnels) = self.router.tunnels() {
+            if let Some(link) = tunnels.get(owner.executor) {
+                return self.send_down(link, request).await;
+            }
+            if tunnels.address == owner.address {
+                return Err(tunnels.not_here());
+            }
+            tunnels.credential.present(request.headers_mut());
+        }
+        *request.version_mut() = Version::HTTP_2;
+        let headers = request.headers_mut();
+        self.dialer.security().present_join_token(headers);
+        headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
+        RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
+        let response = self.peer(&owner.address).send(request).await?;
+        let Owner { name, address, .. } = owner;
+        match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
+            Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),
+            Some(OUTCOME_UNKNOWN) => Err(CallError::Unknown(format!("gateway {address} got no answer from {name}"))),
+            Some(_) | None => Ok(response),
+        }
+    }
+
+    /// Sends a request that another gateway has forwarded.
+    pub(super) async fn pass_on(
+        &self,
+        executor: ExecutorId,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, CallError> {
+        let link = self.router.tunnels().and_then(|tunnels| tunnels.get(executor));
+        let link =
+            link.ok_or_else(|| CallError::Unreachable("the executor has no tunnel at this gateway".to_owned()))?;
+        request.headers_mut().remove(EXECUTOR);
+        RENAMED.into_iter().for_each(|(name, relayed)| rename(request.headers_mut(), relayed, name));
+        self.send_down(link, request).await
+    }
+
+    async fn send_down(&self, link: Arc<Link>, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
+        // An executor checks no token on its tunnel, so a caller must not choose the path there.
+        if link.tunnel.serves() != Serves::Http {
+            let what = "the owner runs agents and has no HTTP routes; leave out Leasehold-Key".to_owned();
+            return Err(Refusal::UnknownMethod { what }.into());
+        }
+        self.dialer.security().remove_credentials(request.headers_mut());
+        let mut response = link.tunnel.send(request).await?;
+        response.headers_mut().remove(FAILURE);
+        Ok(response)
+    }
+
+    fn peer(&self, address: &Address) -> Channel {
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        if peers.len() >= MAX_PEERS && !peers.contains_key(address) {
+            // Most of them lead to gateways that are gone. Running requests keep their connections.
+            peers.clear();
+        }
+        peers.entry(address.clone()).or_insert_with(|| self.dialer.dial(address)).clone()
+    }
+}
+
+fn rename(headers: &mut HeaderMap, from: &'static str, to: &'static str) {
+    match headers.remove(from) {
+        Some(value) => headers.insert(to, value),
+        None => headers.remove(to),
+    };
+}
+
+/// The gateway's own answer to a request that no owner has answered.
+pub(super) fn failure(problem: Problem) -> Response<Body> {
+    ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
+}

@@ -1,0 +1,182 @@
+//! Requests with `Leasehold-Key`. The service has its tunnel at `g1`, so `g2` relays.
+
+use super::manager::address;
+use super::world::{Fault, SECOND, World, life, settle};
+use crate::forward::Forwarder;
+use crate::tunnels::Tunnels;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, Request, Response, StatusCode, Uri, request};
+use axum::response::IntoResponse;
+use axum::routing::any;
+use futures::SinkExt;
+use futures::channel::mpsc;
+use futures::future::join_all;
+use http_body_util::BodyExt;
+use leasehold_rpc::server::{Access, Peer};
+use leasehold_rpc::tunnel::{Body, TunnelClient, TunnelService};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+const KIB: usize = 1024;
+
+struct Gateway {
+    tunnels: Tunnels,
+    forwarder: Arc<Forwarder>,
+}
+
+impl Gateway {
+    async fn start(world: &World, host: &'static str) -> Self {
+        let tunnels = world.gateway(host).await;
+        let forwarder =
+            Forwarder::new(tunnels.router().clone(), world.dialer(host), Access::default(), 30 * SECOND, 64);
+        tunnels.forward_with(Arc::clone(&forwarder));
+        Self { tunnels, forwarder }
+    }
+
+    async fn send(&self, request: request::Builder, body: impl Into<axum::body::Body>) -> Response<Body> {
+        let mut request = request.body(Body::new(body.into())).unwrap();
+        request.headers_mut().entry("leasehold-key").or_insert("caf%C3%A9".parse().unwrap());
+        self.forwarder.answer(&Peer::default(), request).await
+    }
+
+    /// The status and the body.
+    async fn ask(&self, request: request::Builder, body: &str) -> String {
+        let (head, body) = self.send(request, body.to_owned()).await.into_parts();
+        format!("{} {}", head.status.as_u16(), String::from_utf8_lossy(&body.collect().await.unwrap().to_bytes()))
+    }
+}
+
+/// Returns the count of the requests that reach the service.
+async fn start(world: &World) -> ([Gateway; 2], Arc<AtomicUsize>) {
+    let gateways = [Gateway::start(world, "g1").await, Gateway::start(world, "g2").await];
+    let arrived = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&arrived);
+    let counted = move |uri: Uri, body: Bytes| async move {
+        match (uri.path(), counter.fetch_add(1, Ordering::SeqCst)) {
+            ("/moving", 0) => (StatusCode::MISDIRECTED_REQUEST, [("leasehold-shard", "0")]).into_response(),
+            ("/moving", 1) => (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-shard", "0")]).into_response(),
+            ("/broken", _) => {
+                (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-gateway-error", "UNREACHABLE")]).into_response()
+            }
+            ("/hangs-once", 0) | ("/hangs", _) => std::future::pending().await,
+            _ => body.into_response(),
+        }
+    };
+    let echo = async |uri: Uri, headers: HeaderMap, body: axum::body::Body| (headers, [("uri", uri.to_string())], body);
+    let large = any(Bytes::from(vec![0; KIB * KIB]));
+    let routes = axum::Router::new().route("/echo", any(echo)).route("/large", large).fallback(counted);
+    world.register(0);
+    let client = TunnelClient::new(world.dialer("e0"), [address("g1")], 1);
+    tokio::spawn(async move {
+        let (_alive, lives) = watch::channel(Some(life(0)));
+        client.run(lives, TunnelService::http(routes)).await;
+    });
+    sleep(SECOND).await;
+    (gateways, arrived)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_arrives_as_it_was_sent_and_both_bodies_are_streamed() {
+    for gateway in &start(&World::default()).await.0 {
+        let (mut upload, body) = mpsc::channel::<std::io::Result<&str>>(1);
+        let request = Request::put("http://shop.test/echo?a=%20").header("user-agent", "curl");
+        let (head, mut body) = gateway.send(request, axum::body::Body::from_stream(body)).await.into_parts();
+        let mut headers: Vec<_> =
+            head.headers.iter().map(|(name, it)| format!("{name} {}", it.to_str().unwrap())).collect();
+        headers.sort();
+        assert_eq!(headers, ["host shop.test", "leasehold-key caf%C3%A9", "uri /echo?a=%20", "user-agent curl"]);
+        for part in ["one", "two"] {
+            upload.send(Ok(part)).await.unwrap();
+            assert_eq!(timeout(SECOND, body.frame()).await.unwrap().unwrap().unwrap().into_data().unwrap(), part);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_is_waited_out_with_up_to_64_kib_of_body_and_a_services_own_503_is_not() {
+    let (gateways, arrived) = start(&World::default()).await;
+    let (kept, too_long) = ("x".repeat(64 * KIB), "x".repeat(64 * KIB + 1));
+    for gateway in &gateways {
+        for (path, body, answer, attempts) in [
+            ("/moving", &*kept, &*format!("200 {kept}"), 3),
+            ("/moving", &too_long, "503", 1),
+            ("/broken", "", "503", 1),
+        ] {
+            assert!(gateway.ask(Request::post(path), body).await.starts_with(answer), "{path} {}", body.len());
+            assert_eq!(arrived.swap(0, Ordering::SeqCst), attempts);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_broken_tunnel_only_idempotent_and_unsent_requests_are_repeated() {
+    let world = World::default();
+    let (gateways, arrived) = start(&world).await;
+    for gateway in &gateways {
+        for (request, answer, attempts) in [
+            (Request::post("/hangs-once"), "\"may_have_run\":true", 1),
+            (Request::post("/hangs-once").header("idempotency-key", "k"), "200 body", 2),
+            (Request::get("/hangs-once"), "200 body", 2),
+        ] {
+            let (sent, unsent) = tokio::join!(gateway.ask(request, "body"), async {
+                settle().await;
+                world.fault("e0", "g1", Fault::Reset);
+                settle().await;
+                world.heal();
+                gateway.ask(Request::post("/echo"), "later").await
+            });
+            assert!(sent.contains(answer), "{sent}");
+            assert_eq!((&*unsent, arrived.swap(0, Ordering::SeqCst)), ("200 later", attempts));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn g10_a_forwarded_request_is_not_forwarded_again() {
+    let ([_g1, g2], arrived) = start(&World::default()).await;
+    let answer = g2.ask(Request::get("/").header("leasehold-executor", life(0).executor.to_string()), "").await;
+    assert!(answer.contains("UNREACHABLE") && arrived.load(Ordering::SeqCst) == 0, "{answer}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn case_57_unread_answers_end_at_their_deadline_and_block_no_relay() {
+    let ([g1, g2], _) = start(&World::default()).await;
+    let unread = join_all((0..64).map(|_| g2.send(Request::get("/large"), ()))).await;
+    sleep(29 * SECOND).await;
+    assert_eq!(timeout(SECOND / 20, g2.ask(Request::post("/"), "small")).await.unwrap(), "200 small");
+    settle().await;
+    assert_eq!(g1.tunnels.metric("open_calls"), 64);
+    sleep(2 * SECOND).await;
+    assert_eq!(g1.tunnels.metric("open_calls"), 0);
+    for answer in unread {
+        assert!(answer.into_body().collect().await.is_err(), "a cut answer must not look complete");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_are_bounded_in_number_and_time() {
+    let ([g1, _g2], _) = start(&World::default()).await;
+    let requests = (0..65).map(|_| g1.ask(Request::post("/hangs").header("leasehold-timeout", "1s"), ""));
+    let answers = timeout(2 * SECOND, join_all(requests)).await.unwrap();
+    let count = |reason| answers.iter().filter(|answer| answer.contains(reason)).count();
+    assert_eq!((count("OUTCOME_UNKNOWN"), count("OVERLOADED")), (64, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_requests_are_named_and_none_reaches_an_executor_of_agents() {
+    let world = World::default();
+    let gateway = Gateway::start(&world, "g1").await;
+    world.executor(0, &["g1"]).await;
+    for (request, named) in [
+        (Request::get("/").header("leasehold-key", "%FF"), "leasehold-key"),
+        (Request::get("/").header("leasehold-key", ""), "leasehold-key"),
+        (Request::get("/").header("upgrade", "websocket"), "upgrades are not forwarded"),
+        (Request::connect("shop.test:80"), "CONNECT"),
+        (Request::post("/leasehold.v1.ExecutorService/Inspect"), "the owner runs agents"),
+    ] {
+        let answer = gateway.ask(request, "").await;
+        assert!(answer.starts_with('4') && answer.contains(named), "{answer}");
+    }
+}
