@@ -97,10 +97,27 @@ bugs! {
     OverrunUnreported, "overrun", E8 => "a host ends a sweep while its work goes on, and does not say so (E8)",
     KeepaliveAnchoredAtReceipt, "late leader", OneLeader => "the leader's own lease is counted from when its keepalive was answered",
     GateStaysOpen, "late leader", OneLeader => "a leader's gate stays open until somebody notices that its lease is over",
+    QuotaShareFreedEarly, "rate", Q1 => "a lowered share is given away before it is confirmed (Q1)",
+    QuotaToldBeforeStored, "slots", Q1 => "an increase of an allotment is told before it is stored (Q1)",
+    QuotaReturnsInUse, "slot orders", Q1 => "an executor returns slots that are in use (Q1)",
+    QuotaStoresLowerShare, "rate orders", Q1 => "the store keeps a lowered share before it is confirmed (Q2)",
+    QuotaForeignHeardCounts, "rate", Q1 => "a grant of another manager confirms this one's shares (Q2)",
+    QuotaReturnsAreAmounts, "slots", Q1 => "returns are added up, so a repeated report counts twice (Q2)",
+    QuotaTotalsOfAnyNumber, "daily capacity", Q1 => "the leader takes totals that belong to another allotment (Q2)",
+    QuotaTotalsKept, "slots", Q1 => "an executor keeps its totals under a new registration (Q2)",
+    QuotaAnyManager, "rate", Q1 => "a late grant of a manager that is not followed counts (Q2)",
+    QuotaAnyOrder, "rate orders", Q1 => "the grant that arrives last counts, not the newest (Q2)",
+    QuotaGreaterShare, "rate orders", Q1 => "an executor keeps the greater share, not the newer one (Q2)",
+    QuotaSlotsOutliveLease, "slot orders", Q3 => "work keeps its slots after the lease has ended (Q3)",
+    QuotaLapseReturnsCapacity, "capacity orders", Q4 => "capacity that a lapsed executor may have spent is handed out again (Q4)",
+    QuotaStopReturnsNothing, "capacity orders", Q4 => "a clean stop does not give back what was not spent (Q4)",
+    QuotaFreshBurst, "rate", Q1 => "a new leader begins with a full bucket (Q6)",
+    QuotaRedefinitionRefills, "capacity orders", Q7 => "a redefinition forgets what former executors spent (Q7)",
+    QuotaGrantsInDeficit, "capacity orders", Q7 => "a limit below what is out does not stop grants (Q7)",
 }
 
 /// The bugs that sit in the shipped functions.
-const IN_THE_MODEL: [(Bug, planted::Bug); 7] = [
+const IN_THE_MODEL: &[(Bug, planted::Bug)] = &[
     (Bug::BalanceIgnoresRefusals, planted::Bug::BalanceIgnoresRefusals),
     (Bug::GivesToUnfit, planted::Bug::GivesToUnfit),
     (Bug::NoMaxOnRenewal, planted::Bug::NoMaxOnRenewal),
@@ -108,6 +125,23 @@ const IN_THE_MODEL: [(Bug, planted::Bug); 7] = [
     (Bug::ReapsWhoAsks, planted::Bug::ReapsWhoAsks),
     (Bug::BelievesWhoRegisters, planted::Bug::BelievesWhoRegisters),
     (Bug::EpochKept, planted::Bug::EpochKept),
+    (Bug::QuotaShareFreedEarly, planted::Bug::QuotaShareFreedEarly),
+    (Bug::QuotaToldBeforeStored, planted::Bug::QuotaToldBeforeStored),
+    (Bug::QuotaReturnsInUse, planted::Bug::QuotaReturnsInUse),
+    (Bug::QuotaStoresLowerShare, planted::Bug::QuotaStoresLowerShare),
+    (Bug::QuotaForeignHeardCounts, planted::Bug::QuotaForeignHeardCounts),
+    (Bug::QuotaReturnsAreAmounts, planted::Bug::QuotaReturnsAreAmounts),
+    (Bug::QuotaTotalsOfAnyNumber, planted::Bug::QuotaTotalsOfAnyNumber),
+    (Bug::QuotaTotalsKept, planted::Bug::QuotaTotalsKept),
+    (Bug::QuotaAnyManager, planted::Bug::QuotaAnyManager),
+    (Bug::QuotaAnyOrder, planted::Bug::QuotaAnyOrder),
+    (Bug::QuotaGreaterShare, planted::Bug::QuotaGreaterShare),
+    (Bug::QuotaSlotsOutliveLease, planted::Bug::QuotaSlotsOutliveLease),
+    (Bug::QuotaLapseReturnsCapacity, planted::Bug::QuotaLapseReturnsCapacity),
+    (Bug::QuotaStopReturnsNothing, planted::Bug::QuotaStopReturnsNothing),
+    (Bug::QuotaFreshBurst, planted::Bug::QuotaFreshBurst),
+    (Bug::QuotaRedefinitionRefills, planted::Bug::QuotaRedefinitionRefills),
+    (Bug::QuotaGrantsInDeficit, planted::Bug::QuotaGrantsInDeficit),
 ];
 
 impl Bug {

@@ -17,8 +17,29 @@ use leasehold_model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-fn life(executor: ExecutorId) -> Life {
+pub(crate) fn life(executor: ExecutorId) -> Life {
     Life { executor, lease_key: LeaseKey(key_of(executor)) }
+}
+
+/// The holder of a new process at the address numbered `at`.
+pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId) -> Holder {
+    let identity = Identity {
+        cluster: ClusterName::new("model").expect("a valid name"),
+        name: ExecutorName::new(name).expect("a valid name"),
+        address: Address::new(format!("executor-{at}:1")).expect("a valid address"),
+        zone: None,
+        weight: Weight::default(),
+        shard_count: None,
+        oplog_store: None,
+    };
+    let settings = Settings {
+        handoff_grace: UNIT,
+        call_deadline_floor: UNIT,
+        registration_patience: UNIT * 1000,
+        allowance: Allowance::default(),
+        managers: "managers".to_owned(),
+    };
+    Holder::new(settings, identity, life(id))
 }
 
 /// What a holder is told, and what its shell needs to know to do what it answers.
@@ -32,25 +53,9 @@ struct Around {
 impl State {
     pub(crate) fn start_executor(&mut self, protocol: &Protocol, at: usize) {
         let name = if protocol.scenario.same_name { "executor".to_owned() } else { format!("executor-{at}") };
-        let identity = Identity {
-            cluster: ClusterName::new("model").expect("a valid name"),
-            name: ExecutorName::new(name).expect("a valid name"),
-            address: Address::new(format!("executor-{at}:1")).expect("a valid address"),
-            zone: None,
-            weight: Weight::default(),
-            shard_count: None,
-            oplog_store: None,
-        };
-        let settings = Settings {
-            handoff_grace: UNIT,
-            call_deadline_floor: UNIT,
-            registration_patience: UNIT * 1000,
-            allowance: Allowance::default(),
-            managers: "managers".to_owned(),
-        };
         let id = self.next_life(protocol, at);
         self.executors[at] = Some(Part::new(Process {
-            holder: Holder::new(settings, identity, life(id)),
+            holder: new_holder(name, at, id),
             host: Default::default(),
             fence: FenceImage::default(),
             timers: BTreeMap::new(),

@@ -11,6 +11,7 @@ mod manager;
 pub mod mark;
 mod opening;
 pub mod protocol;
+pub mod quota;
 pub mod run;
 pub mod scenario;
 pub mod state;

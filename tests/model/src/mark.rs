@@ -64,6 +64,12 @@ marks! {
     RefusedByAll => "the leader heard that every host refuses a shard",
     Unfit => "the leader heard that a host is unfit",
     Overrun => "a host left work running past the grace",
+    QuotaShared => "both executors held some of a resource",
+    QuotaUsedUp => "all of a resource was held or spent",
+    Deficit => "a limit was lowered below what was out",
+    WrittenOff => "capacity was written off",
+    Lingered => "slots stayed taken after their executor was removed",
+    NextPeriod => "capacity of the next day was granted",
     Healed => "faults stopped and every shard was served again",
 }
 

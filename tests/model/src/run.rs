@@ -19,7 +19,7 @@ pub trait World: Model + Clone + Send + Sync + 'static {
     fn reached(&self) -> Marks;
     /// The broken invariant.
     fn breach(state: &Self::State) -> Option<&Breach>;
-    /// `action` in words.
+    /// `action` in words; empty to leave it out of a trace.
     fn describe(state: &Self::State, action: &Self::Action) -> String;
 }
 
@@ -99,7 +99,7 @@ where
         let mut trace = Vec::new();
         let steps = path.into_vec();
         for (state, action) in &steps {
-            trace.extend(action.as_ref().map(|action| W::describe(state, action)));
+            trace.extend(action.as_ref().map(|action| W::describe(state, action)).filter(|words| !words.is_empty()));
         }
         let breach = steps.last().and_then(|(state, _)| W::breach(state));
         breach.cloned().map(|Breach { rule, evidence }| Violation { rule, evidence, trace })

@@ -34,6 +34,14 @@ pub enum Rule {
     HandOff,
     /// A shard is admitted again at an epoch under which earlier work still runs.
     E8,
+    /// More of a resource can be used than its limit, or than the store counts.
+    Q1,
+    /// Some of a resource is spent or held after the lease's end.
+    Q3,
+    /// A removed executor gave back too much or too little.
+    Q4,
+    /// A redefinition refilled a resource, or a deficit grew.
+    Q7,
     /// The shipped code found an invariant of its own broken and stopped.
     Panic,
     /// Faults stopped, and a shard was not served again in time.
@@ -67,6 +75,10 @@ impl Rule {
             Self::OneLeader => "R7: one process at most leads, by the clocks of all",
             Self::HandOff => "R20, R26: the last owner's agents have stopped before the next one admits",
             Self::E8 => "E8: work that outlasts the grace never shares an epoch with the next assignment",
+            Self::Q1 => "Q1: what can be used is counted in the store, and never above the limit",
+            Self::Q3 => "Q3: nothing is spent or held after the lease's end",
+            Self::Q4 => "Q4: only what a removed executor did not spend comes back",
+            Self::Q7 => "Q7: a redefinition never refills",
             Self::Panic => "the shipped code finds its own invariants whole",
             Self::L1 => "L1: once faults stop, every shard is served",
             Self::Ends => "R35: who was always alone with its name does not end by itself",
@@ -76,7 +88,7 @@ impl Rule {
 }
 
 /// A broken invariant, with the evidence.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Breach {
     /// Which.
     pub rule: Rule,

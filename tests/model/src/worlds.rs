@@ -3,12 +3,16 @@
 use crate::bug::Bug;
 use crate::election::{self, Elections};
 use crate::protocol::Protocol;
+use crate::quota::{self, Quotas};
 use crate::run::{self, Bound, Report};
 use crate::scenario;
 
 /// The names of all.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    scenario::every().map(|scenario| scenario.name).chain(election::ALL.iter().map(|scenario| scenario.name))
+    scenario::every()
+        .map(|scenario| scenario.name)
+        .chain(election::ALL.iter().map(|scenario| scenario.name))
+        .chain(quota::ALL.iter().map(|scenario| scenario.name))
 }
 
 /// Explores the world called `name`, if there is one.
@@ -16,6 +20,9 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn explore(name: &str, bug: Option<Bug>, bound: Bound) -> Option<Report> {
     if let Some(scenario) = election::ALL.iter().find(|scenario| scenario.name == name) {
         return Some(run::explore(&Elections::new(*scenario, bug), bound));
+    }
+    if let Some(scenario) = quota::ALL.iter().find(|scenario| scenario.name == name) {
+        return Some(run::explore(&Quotas::new(scenario), bound));
     }
     let scenario = scenario::named(name)?;
     Some(run::explore(&Protocol::new(*scenario, bug), bound))
