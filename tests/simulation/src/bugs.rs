@@ -39,7 +39,7 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
-const IN_THE_MODEL: [(&str, planted::Bug); 10] = [
+const IN_THE_MODEL: &[(&str, planted::Bug)] = &[
     ("a second tunnel claim is unconditional", planted::Bug::AnyClaimWins),
     ("tunnels are cleaned up by name", planted::Bug::CleansUpByName),
     ("a tunnel's departure is dated twice", planted::Bug::DatesDepartureTwice),
@@ -50,6 +50,11 @@ const IN_THE_MODEL: [(&str, planted::Bug); 10] = [
     ("anybody is rounded up", planted::Bug::RoundsUpAnybody),
     ("epoch kept for the next owner", planted::Bug::EpochKept),
     ("torn writes begin with their removals", planted::Bug::RemovesFirst),
+    ("quota slots in use are returned", planted::Bug::QuotaReturnsInUse),
+    ("quota returns are added up", planted::Bug::QuotaReturnsAreAmounts),
+    ("quota slots outlive the lease", planted::Bug::QuotaSlotsOutliveLease),
+    ("quota capacity comes back after a lapse", planted::Bug::QuotaLapseReturnsCapacity),
+    ("quota redefinition refills", planted::Bug::QuotaRedefinitionRefills),
 ];
 
 /// Bugs that change nothing here, because something else guards against what they do; the model checker finds them (`make model-bugs`).

@@ -4,6 +4,7 @@ use crate::clock;
 use crate::invariants::{Invariants, Violation};
 use crate::process::callers::{self, Drain, Inbox, Load};
 use crate::process::{Machine, Orders, Site, executor, gateway, manager};
+use crate::quotas;
 use crate::storage::{STORE, Storage};
 use crate::trace::Trace;
 use crate::world::{TICK, World, lock};
@@ -87,6 +88,7 @@ impl Cluster<'_> {
             managers,
             tunnels,
             followers: seed % FOLLOWS == FOLLOWS - 1,
+            quotas: quotas::in_seed(seed),
         };
         let ((drains, drained), (late, arriving)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let invariants = Invariants::new(Arc::clone(&world), &storage);
@@ -122,6 +124,10 @@ impl Cluster<'_> {
                 Ok(())
             }
         });
+        if self.site.quotas {
+            let site = self.site.clone();
+            self.sim.host("operator", move || quotas::operate(site.clone()));
+        }
         let (site, load, inbox) = (self.site.clone(), self.load.clone(), std::cell::Cell::new(Some(inbox)));
         self.sim.host(CALLERS, move || {
             let inbox = inbox.take().expect("callers begin once");

@@ -160,6 +160,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
             "log: the store did not take a write",
         ],
     ),
+    ("Quotas", crate::quotas::REQUIRED),
     (
         "The oplogs",
         &[

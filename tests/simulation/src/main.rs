@@ -14,6 +14,7 @@ mod invariants;
 mod many;
 mod net;
 mod process;
+mod quotas;
 mod run;
 mod storage;
 mod trace;

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::invariants::Violation;
 use crate::trace::Trace;
 use crate::world::{World, lock};
-use crate::{entropy, healing};
+use crate::{entropy, healing, quotas};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,6 +34,7 @@ fn live(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     cluster.pass(Duration::from_secs(3))?;
     let mut chaos = Chaos::new(seed);
     chaos.rage(cluster)?;
+    cluster.world.quota_phase.send_replace(quotas::Phase::Resting);
     chaos.heal(cluster);
     healing::after_faults(cluster)?;
     if !cluster.gateways().is_empty() {
@@ -46,6 +47,9 @@ fn live(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
         1 => healing::join(cluster)?,
         2 => healing::crash(cluster)?,
         _ => healing::failover(cluster)?,
+    }
+    if quotas::in_seed(seed) {
+        quotas::nothing_is_stuck(cluster)?;
     }
     healing::callers(cluster)
 }

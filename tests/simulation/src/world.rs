@@ -75,6 +75,8 @@ pub enum Event {
     Trying { host: String, key: String },
     /// It ended, and nothing was done.
     Refused { host: String, key: String, why: String },
+    /// Work used some of a quota.
+    Quota(crate::quotas::Use),
     /// A caller's operation begins.
     Began { agent: String, key: String },
     /// It is answered: the counter's value.
@@ -162,6 +164,8 @@ pub struct World {
     managers: Mutex<BTreeMap<ManagerId, String>>,
     leader: Mutex<Option<String>>,
     registrations: Mutex<BTreeMap<ExecutorId, Registration>>,
+    /// What the work that spends quotas does.
+    pub quota_phase: tokio::sync::watch::Sender<crate::quotas::Phase>,
 }
 
 impl World {

@@ -9,6 +9,7 @@ mod exactly_once;
 mod let_go;
 mod one_leader;
 mod outcomes;
+mod quotas;
 mod refusals;
 mod registrations;
 mod stale_writers;
@@ -95,6 +96,8 @@ impl Invariants {
             Box::new(one_leader::OneLeader::new(Arc::clone(&world))),
             Box::new(tunnel_records::TunnelRecords::new(Arc::clone(&world))),
             Box::new(outcomes::Outcomes::default()),
+            Box::new(quotas::WithinLimits::new(Arc::clone(&world))),
+            Box::new(quotas::StopsWithTheLease),
             Box::new(let_go::LetGo::default()),
             Box::new(successors::Successors),
             Box::new(refusals::Refusals::default()),

@@ -6,6 +6,7 @@ use super::watched::Watched;
 use super::{Machine, Orders, Site, cluster, told};
 use crate::bugs::{self, Around};
 use crate::net::{self, address, dialer};
+use crate::quotas::Spender;
 use crate::storage::{Connection, SimOplogs};
 use crate::world::{ALLOWANCE_PPM, Process, SHARDS};
 use leasehold::agents::{AgentType, AgentTypes};
@@ -111,7 +112,7 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
         life,
         clock: Arc::new(clock),
         types: types(site, Arc::clone(&process)),
-        store: Arc::new(SimOplogs::new(Connection::new(&site.storage, &machine.host), process)),
+        store: Arc::new(SimOplogs::new(Connection::new(&site.storage, &machine.host), Arc::clone(&process))),
         archiver: None,
         pulse: Arc::default(),
         limits: host_limits(),
@@ -120,6 +121,9 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
     let executor = parts.start_on_this_thread(&mut Registry::default(), managers(site, machine));
     if site.followers {
         tokio::task::spawn_local(reporter.report_to(executor.holder.clone().recipient()));
+    }
+    if site.quotas {
+        Spender { world: Arc::clone(&site.world), process, quotas: executor.quotas.clone() }.start();
     }
     executor
 }

@@ -67,7 +67,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             max_moves: 1024,
         },
         membership: super::gateway::MEMBERSHIP,
-        quotas: Default::default(),
+        quotas: crate::quotas::configured(site),
         push_deadline: Duration::from_millis(500),
         store_patience: ELECTION_TTL,
     };

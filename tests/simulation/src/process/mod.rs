@@ -75,6 +75,8 @@ pub struct Site {
     pub tunnels: bool,
     /// Whether the executors are followers.
     pub followers: bool,
+    /// Whether quotas are defined and spent.
+    pub quotas: bool,
 }
 
 fn cluster() -> ClusterName {
