@@ -20,6 +20,7 @@ fn excluding(mut extras: WriteExtras, excludes_older_managers: bool) -> WriteExt
 }
 
 /// `look` says whether the store has a place for records, and the schema version that an older manager checks.
+/// Leaves a damaged record behind.
 async fn only_a_quota_raises_the_version(store: &dyn ClusterStore, look: impl AsyncFn() -> (bool, i64)) {
     let record = || numbered_records(0..1, 1, 0..0);
     let steps = [
@@ -33,6 +34,10 @@ async fn only_a_quota_raises_the_version(store: &dyn ClusterStore, look: impl As
         store.commit_with(&write, &extras).await.unwrap();
         assert_eq!(look().await, expected, "after write {tag}");
     }
+    let mut damaged = WriteExtras::default();
+    damaged.records.put.push(("quota/api".into(), "{}".into()));
+    store.commit_with(&draft(&load(store).await, 9, &[register(9)]).0, &damaged).await.unwrap();
+    is_corrupt_at(store, "quota/api").await;
 }
 
 async fn is_corrupt_at(store: &dyn ClusterStore, expected: &str) {

@@ -11,6 +11,7 @@ mod managers;
 mod membership;
 mod own_thread;
 mod quotas;
+mod records;
 mod spending;
 mod standing_still;
 mod store;

@@ -39,8 +39,9 @@ async fn a_session_that_died_is_begun_anew_with_the_newest_set() {
     .await;
 }
 
-/// A store whose driver panics.
-struct Panicking {
+/// A store whose driver panics when told to. It has only the methods that a custom store must have.
+#[derive(Default)]
+pub struct Panicking {
     inner: MemoryClusterStore,
     panics: Arc<AtomicBool>,
 }
