@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most resources of a cluster. Removing an executor may change each of them, and must fit one etcd transaction.
+/// The most resources of a cluster. Removing an executor may change each of them.
 pub const MAX_RESOURCES: usize = 100;
 /// The greatest capacity or credit. JSON readers keep numbers of this size exact.
 pub const MAX_AMOUNT: u64 = 1_000_000_000_000_000;

@@ -1,4 +1,4 @@
-//! `model bound | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make help` and docs/testing.md.
+//! `model bound [NAME] | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make help` and docs/testing.md.
 
 mod bugs;
 mod share;
@@ -6,7 +6,7 @@ mod share;
 use comfy_table::Table;
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
-use leasehold_model_check::{scenario, worlds};
+use leasehold_model_check::{quota, scenario, worlds};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const BOUND_STEPS: usize = 300_000;
 const DEEP_STEPS: usize = 2_200_000;
 /// Worlds of followers get one step in so many: many of their steps run a whole healing, which is slow.
 const FOLLOWER_SHARE: usize = 6;
+/// So do the worlds of quotas, where a step is a whole call with its writes.
+const QUOTA_SHARE: usize = 3;
 /// Scenarios explored at a time. More would need more memory: each of `deep` takes up to 2 GB.
 const AT_A_TIME: usize = 2;
 
@@ -32,15 +34,16 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let well = match words.as_slice() {
-        ["bound"] => every(BOUND_STEPS, BOUND_STATES),
-        ["deep"] => every(DEEP_STEPS, DEEP_STATES),
+        ["bound"] => every("", BOUND_STEPS, BOUND_STATES),
+        ["bound", name] => every(name, BOUND_STEPS, 1),
+        ["deep"] => every("", DEEP_STEPS, DEEP_STATES),
         ["bugs"] => bugs::hunt(""),
         ["bugs", name] => bugs::hunt(name),
         ["bug", name] => bugs::one(name),
         ["trace", name] => trace(name, None),
         ["trace", name, bug] => trace(name, Some(bug)),
         _ => {
-            eprintln!("model bound | deep | bugs [NAME] | trace SCENARIO [BUG]");
+            eprintln!("model bound [NAME] | deep | bugs [NAME] | trace SCENARIO [BUG]");
             false
         }
     };
@@ -62,12 +65,13 @@ fn complaint(name: &str, report: &Report) -> String {
     text
 }
 
-/// Explores every world and prints a table. What is wrong comes last, where it is looked for.
-fn every(steps: usize, least: usize) -> bool {
-    let names: Vec<&str> = worlds::names().collect();
+/// Explores every world whose name has `only` in it, and prints a table. What is wrong comes last, where it is looked for.
+fn every(only: &str, steps: usize, least: usize) -> bool {
+    let names: Vec<&str> = worlds::names().filter(|name| name.contains(only)).collect();
     let reports = share::out(&names, AT_A_TIME, |name| {
         let followers = scenario::named(name).is_some_and(|scenario| scenario.followers);
         let steps = if followers { steps / FOLLOWER_SHARE } else { steps };
+        let steps = if quota::ALL.iter().any(|scenario| scenario.name == *name) { steps / QUOTA_SHARE } else { steps };
         let report = worlds::explore(name, None, bound(steps)).expect("it is one of the worlds");
         println!("{name}: done, {} states, depth {}, {} s", report.states, report.depth, report.took.as_secs());
         report

@@ -4,7 +4,7 @@
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
 use leasehold_model_check::truth::Rule;
-use leasehold_model_check::worlds;
+use leasehold_model_check::{quota, worlds};
 
 fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
     let bound = Bound { steps: Some(steps), progress: None };
@@ -12,7 +12,7 @@ fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
 }
 
 fn hold_at_first<'a>(worlds: impl Iterator<Item = &'a str>) {
-    for world in worlds {
+    for world in worlds.filter(|world| quota::ALL.iter().all(|scenario| scenario.name != *world)) {
         let report = explore(world, None, 1_000);
         assert!(report.violation.is_none(), "{world}: {:#?}", report.violation);
         assert!(report.complete || report.steps >= 1_000, "{world}: {} steps", report.steps);
@@ -29,6 +29,15 @@ fn no_invariant_breaks_within_the_first_steps_of_any_world() {
 #[test]
 fn no_invariant_breaks_within_the_first_steps_of_any_other_world() {
     hold_at_first(worlds::names().skip(1).step_by(2));
+}
+
+/// Q1, Q3, Q4 and Q7, in the first walks with each kind of resource.
+#[test]
+fn quotas_stay_within_their_limits_in_walks_that_use_them_up() {
+    for scenario in quota::ALL.iter().filter(|scenario| scenario.walks()) {
+        let Report { violation, unreached, .. } = explore(scenario.name, None, 2_500);
+        assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
+    }
 }
 
 /// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make model-bugs` plants the rest.

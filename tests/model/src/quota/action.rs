@@ -50,6 +50,8 @@ pub enum Action {
     ResumeStore { stored: bool },
     /// The leader dies, and another loads the store.
     Failover(LastWrite),
+    /// The leader stops cleanly. Another takes over, unless the store is stalled.
+    StopLeader,
     /// Sets the limit to this many halves of the scenario's. 0 removes the resource.
     Redefine(u64),
 }
@@ -71,7 +73,7 @@ impl Action {
         (0..2)
             .flat_map(of_process)
             .chain((0..DELAYED).map(Self::Deliver))
-            .chain([Self::Supersede, Self::Tick, Self::StallStore])
+            .chain([Self::Supersede, Self::Tick, Self::StallStore, Self::StopLeader])
             .chain([true, false].map(|stored| Self::ResumeStore { stored }))
             .chain([LastWrite::Lost, LastWrite::Torn, LastWrite::Stored].map(Self::Failover))
             .chain((0..=2).map(Self::Redefine))
@@ -84,6 +86,7 @@ impl Action {
             Self::Finish(_) | Self::Tick | Self::ResumeStore { .. } => 20,
             Self::Renew(..) | Self::Cancel(_) | Self::Deliver(_) | Self::Redefine(2) => 12,
             Self::Reserve(..) | Self::StallStore | Self::Failover(_) | Self::Redefine(1) => 8,
+            Self::StopLeader => 4,
             Self::Restart(..) | Self::CutOff(_) => 2,
             Self::Stop(..) | Self::Supersede | Self::Redefine(_) => 1,
         }

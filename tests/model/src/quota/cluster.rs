@@ -11,7 +11,7 @@ use crate::truth::Breach;
 use leasehold_model::holder::{self, Attempt, Request};
 use leasehold_model::quota::{Definition, Granted, Limit, QuotaChange, QuotaReport, Rate, Resource, ResourceName};
 use leasehold_model::state::ClusterState;
-use leasehold_model::{CallError, ClusterName, ShardCount, Tick};
+use leasehold_model::{CallError, ClusterName, ShardCount, Tick, leader};
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
@@ -92,7 +92,7 @@ impl Cluster {
             Action::ResumeStore { .. } => self.manager.stalled,
             Action::Failover(last) => last == LastWrite::Lost || self.manager.writing.is_some(),
             Action::Redefine(halves) => self.resource().limit() != self.full.limit.most_at_once() * halves / 2,
-            Action::Restart(..) | Action::Supersede | Action::Tick => true,
+            Action::Restart(..) | Action::Supersede | Action::Tick | Action::StopLeader => true,
         };
         possible && self.breach.is_none()
     }
@@ -117,11 +117,17 @@ impl Cluster {
                 self.ticks += 1;
                 self.observer.tick(self.full.limit);
                 self.advance_processes();
-                self.tell_leader(leasehold_model::leader::Event::Timer);
+                self.tell_leader(leader::Event::Timer);
             }
             Action::StallStore => self.manager.stalled = true,
             Action::ResumeStore { stored } => self.resume_store(stored),
             Action::Failover(last) => self.fail_over(last),
+            Action::StopLeader => {
+                self.tell_leader(leader::Event::Stopping);
+                if !self.manager.stalled {
+                    self.fail_over(LastWrite::Lost);
+                }
+            }
             Action::Redefine(0) => self.change_quota(QuotaChange::Remove(NAME.clone())),
             Action::Redefine(halves) => {
                 let limit = scaled(self.full.limit, |amount| amount * halves / 2);

@@ -59,10 +59,7 @@ impl Model for Quotas {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State {
-            cluster: Part::new(Cluster::new(self.scenario)),
-            walk: self.scenario.orders.is_empty().then_some((0, 0)),
-        }]
+        vec![State { cluster: Part::new(Cluster::new(self.scenario)), walk: self.scenario.walks().then_some((0, 0)) }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {

@@ -21,6 +21,14 @@ pub struct Scenario {
     pub(super) reach: &'static [Mark],
 }
 
+impl Scenario {
+    /// Whether it takes random walks instead of trying every order.
+    #[must_use]
+    pub const fn walks(&self) -> bool {
+        self.orders.is_empty()
+    }
+}
+
 const SLOTS: Scenario = Scenario {
     name: "slots",
     text: "walks with two slots",
