@@ -11,6 +11,15 @@ pub(super) fn window(whole: Share) -> Duration {
     Duration::from_millis(scale(whole.burst.max(10), 1000 * NANO, whole.rate).clamp(1000, 60_000))
 }
 
+/// What is added to recent use.
+#[derive(Clone, Copy)]
+pub(super) enum Margin {
+    /// 30 %, more for small counts.
+    Wide,
+    /// 15 %. For a rate that is too small for all: there a margin goes unused while others wait.
+    Narrow,
+}
+
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Meter {
     /// When it last reported.
@@ -57,12 +66,16 @@ impl Meter {
         self.span_ms < millis(window) / 2
     }
 
-    /// Recent use times 1.3 plus what waits, with the size of a reservation as the burst. `None` if it is idle.
-    pub fn want(&self, window: Duration) -> Option<Share> {
+    /// Recent use with a margin, plus what waits, with the size of a reservation as the burst. `None` if it is idle.
+    pub fn want(&self, window: Duration, margin: Margin) -> Option<Share> {
         self.active_at.filter(|at| self.at.since(*at) < window)?;
         // Small counts vary by more than 30 %. Three standard deviations keep their shares steady.
         let noise = if self.is_guessing(window) { 0 } else { 3 * self.asked.saturating_mul(1000).isqrt() };
-        let asked = sum([self.asked, scale(self.asked, 3, 10).max(noise), self.waiting.saturating_mul(1000)]);
+        let margin = match margin {
+            Margin::Wide => scale(self.asked, 3, 10).max(noise),
+            Margin::Narrow => scale(self.asked, 3, 20),
+        };
+        let asked = sum([self.asked, margin, self.waiting.saturating_mul(1000)]);
         Some(Share { rate: scale(asked, NANO, self.span_ms.max(millis(window) / 10)), burst: self.size.0 })
     }
 }

@@ -3,7 +3,7 @@
 mod tokens;
 
 use super::bucket::Bucket;
-use super::meter::{Meter, window};
+use super::meter::{Margin, Meter, window};
 use super::sharing::{scale, share_out};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
@@ -179,9 +179,23 @@ impl RatePool {
 
     /// The shares that fit what each wants now, in the order of `users`.
     fn fair_shares(&self, context: &Context<'_>) -> Vec<Share> {
+        let shares = self.shares_with(context, Margin::Wide);
+        let stays_short = |(user, share): (&User, &Share)| {
+            user.short
+                && !user.meter.is_guessing(window(self.whole))
+                && share.rate <= user.target.rate + user.target.rate / 5
+        };
+        if !self.guessed && self.users.values().zip(&shares).any(stays_short) {
+            self.shares_with(context, Margin::Narrow)
+        } else {
+            shares
+        }
+    }
+
+    fn shares_with(&self, context: &Context<'_>, margin: Margin) -> Vec<Share> {
         let executors = context.state.executors().len().max(1) as u64;
         let want = |(executor, user): (&ExecutorId, &User)| {
-            let want = user.meter.want(window(self.whole)).filter(|_| context.can_hear(*executor))?;
+            let want = user.meter.want(window(self.whole), margin).filter(|_| context.can_hear(*executor))?;
             // Callers that wait ask no faster than they are served, so their use understates what they want.
             let probe = if user.short { (user.told().rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
             Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })

@@ -164,3 +164,18 @@ fn a_redefined_rate_holds_at_once_and_its_burst_is_cut_but_never_filled() {
         assert!(expected.contains(&served), "{served} of {definition:?}");
     }
 }
+
+#[test]
+fn an_executor_that_keeps_waiting_gets_the_margin_of_one_with_little_use() {
+    let mut fleet = Fleet::new(rate("600/min", 100), 2, MILLI * 20);
+    let mut calls = 0;
+    let mut load = |fleet: &mut Fleet, _| {
+        while fleet.members.iter().map(|it| it.waiting.len()).sum::<usize>() < 4 {
+            calls += 1;
+            fleet.reserve(usize::from(calls % 4 == 0), 1, INSTANT);
+        }
+    };
+    fleet.run(SECOND * 40, &mut load);
+    let served = fleet.run(SECOND * 120, &mut load);
+    assert!(total(&served) >= 1140, "{served:?}");
+}
