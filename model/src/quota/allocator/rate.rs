@@ -28,6 +28,8 @@ pub(super) struct User {
     meter: Meter,
     /// It last reported that it waited or was refused, and has not been served since.
     short: bool,
+    /// The first and the last report of its latest run of shortages.
+    shortage: Option<(Tick, Tick)>,
     /// The share that it is to have.
     target: Share,
     /// The last share that it confirmed, or the stored one that this leader found.
@@ -171,6 +173,10 @@ impl RatePool {
         let was_guessing = user.meter.is_guessing(window);
         user.meter.record(now, window, sum([spent, refused]), demand);
         (user.report, user.demand, user.short) = (heard.number, demand, demand.first > 0 || refused > 0 || saturated);
+        if user.short {
+            let run = user.shortage.filter(|(_, last)| now.since(*last) < window / 2);
+            user.shortage = Some((run.map_or(now, |(first, _)| first), now));
+        }
         let (after, short) = (user.may_use(), user.short);
         self.account(now, before, after);
         self.bucket.add(now, returned);
@@ -182,10 +188,10 @@ impl RatePool {
         let shares = self.shares_with(context, Margin::Wide);
         let stays_short = |(user, share): (&User, &Share)| {
             user.short
-                && !user.meter.is_guessing(window(self.whole))
+                && user.shortage.is_some_and(|(first, last)| last.since(first) >= window(self.whole))
                 && share.rate <= user.target.rate + user.target.rate / 5
         };
-        if !self.guessed && self.users.values().zip(&shares).any(stays_short) {
+        if self.users.values().zip(&shares).any(stays_short) {
             self.shares_with(context, Margin::Narrow)
         } else {
             shares
