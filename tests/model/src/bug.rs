@@ -103,7 +103,7 @@ bugs! {
     QuotaStoresLowerShare, "rate orders", Q1 => "the store keeps a lowered share before it is confirmed (Q2)",
     QuotaForeignHeardCounts, "rate", Q1 => "a grant of another manager confirms this one's shares (Q2)",
     QuotaReturnsAreAmounts, "slots", Q1 => "returns are added up, so a repeated report counts twice (Q2)",
-    QuotaTotalsOfAnyNumber, "daily capacity", Q1 => "the leader takes totals that belong to another allotment (Q2)",
+    QuotaTotalsOfAnyNumber, "midnight orders", Q1 => "the leader takes totals that belong to another allotment (Q2)",
     QuotaTotalsKept, "slots", Q1 => "an executor keeps its totals under a new registration (Q2)",
     QuotaAnyManager, "rate", Q1 => "a late grant of a manager that is not followed counts (Q2)",
     QuotaAnyOrder, "rate orders", Q1 => "the grant that arrives last counts, not the newest (Q2)",

@@ -1,6 +1,6 @@
 //! The scenarios of quotas.
 
-use super::action::Action::{self, CutOff, Deliver, Failover, Finish, Redefine, Renew, Reserve, Stop};
+use super::action::Action::{self, CutOff, Deliver, Failover, Finish, Redefine, Renew, Reserve, Stop, Tick};
 use super::action::Delivery::{AnswerDelayed, Doubled, Prompt};
 use super::action::LastWrite;
 use crate::mark::Mark::{self, Deficit, Lingered, NextPeriod, QuotaShared, QuotaUsedUp, TookOver, WrittenOff};
@@ -93,6 +93,25 @@ pub const ALL: &[Scenario] = &[
         orders: &[Reserve(1, 2), Renew(1, Prompt), Stop(0, Prompt), CutOff(0), Redefine(1), Redefine(2)],
         reach: &[QuotaShared, QuotaUsedUp, Deficit, WrittenOff],
         ..CAPACITY
+    },
+    Scenario {
+        name: "midnight orders",
+        text: "the next day begins while an executor still reports what it returned the day before",
+        limit: Limit::Capacity { amount: 8, renews: Some(Renews::Daily) },
+        opening: &[
+            Reserve(0, 2),
+            Renew(0, Prompt),
+            Redefine(0),
+            Tick,
+            Renew(0, Prompt),
+            Redefine(2),
+            Tick,
+            Tick,
+            Renew(0, Prompt),
+        ],
+        orders: &[Tick, Reserve(0, 1), Renew(0, Prompt), Renew(0, Doubled), Deliver(0), Failover(LastWrite::Lost)],
+        reach: &[NextPeriod, TookOver],
+        ..SLOTS
     },
     Scenario {
         name: "rate orders",
