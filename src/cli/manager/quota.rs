@@ -141,10 +141,17 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
 async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Failure> {
     let manager = ask.manager();
     let stored = answer(ask, manager.quotas(None)).await?.into_iter().find(|it| it.name == name);
+    let created = stored.is_none();
+    if created && fields.rate.is_none() && fields.concurrency.or(fields.capacity).is_none() {
+        let advice = "check `quota list`, or create it with --rate, --concurrency or --capacity";
+        return Err(Failure::new(Exit::Usage, format!("there is no quota {name}; {advice}")));
+    }
     let definition = fields.over(stored.map(|it| it.definition))?;
     let change = QuotaChange::Set(name.clone(), definition);
     answer(ask, manager.change_quota(change.clone())).await?;
-    show(&json!({ "name": name, "definition": definition }), ask.json, || change.to_string())
+    show(&json!({ "name": name, "definition": definition, "created": created }), ask.json, || {
+        format!("{} {change}", if created { "created" } else { "changed" })
+    })
 }
 
 async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> Result<(), Failure> {

@@ -14,8 +14,9 @@ fn an_operator_changes_quotas_with_the_admin_token_and_a_restart_keeps_that() {
     let shown = |line: &str| serde_json::from_str::<Value>(&succeeded(&quota(&format!("{line} --json")))).unwrap();
 
     refused(&manager_command(&place, "quota remove budget", &["--manager", &address]), 77, &["admin token"]);
-    succeeded(&quota("set api --rate 10/h --burst 7"));
-    succeeded(&quota("set budget --capacity 120 --reason growth"));
+    refused(&quota("set api --burst 7"), 64, &["there is no quota api"]);
+    assert!(succeeded(&quota("set api --rate 10/h --burst 7")).starts_with("created api"));
+    assert!(succeeded(&quota("set budget --capacity 120 --reason growth")).starts_with("changed budget"));
     assert_eq!(log_lines(&manager, "subject", "budget: 120 monthly")[0]["reason"], "growth");
     refused(&quota("set budget --concurrency 1"), 64, &["another kind needs another name"]);
     refused(&quota("explain bugdet"), 64, &["api, budget"]);
