@@ -13,8 +13,7 @@ use leasehold_gateway::http;
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::security::rules::Role;
-use leasehold_rpc::security::{Security, TokenKind};
+use leasehold_rpc::security::Security;
 use leasehold_rpc::server::{Access, AgentServer, Limits};
 use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
@@ -64,7 +63,7 @@ impl GatewayProcess {
     ) -> Result<Self, Failure> {
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let access = Access::for_listeners(Role::Gateway, security, grpc, http);
+        let access = Access::for_gateway(security, grpc, http, tunnels.map(|tunnels| tunnels.listen));
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
@@ -127,14 +126,8 @@ async fn start_tunnels(
     access: &Access,
     router: &Router,
 ) -> Result<Tunnels, Failure> {
-    let (listener, bound) = bind("tunnels.listen", tunnels.listen).await?;
+    let (listener, _) = bind("tunnels.listen", tunnels.listen).await?;
     crate::open_files::warn_if_too_few_for_tunnels(tunnels.limit);
-    if !(bound.ip().is_loopback() || security.has(TokenKind::Join) || security.settings().require_client_cert) {
-        tracing::warn!(
-            "tunnels.listen = {bound} is open: anybody who reaches it can reach the managers and join as an executor. \
-             Set up TLS and tokens: see docs/security.md"
-        );
-    }
     let incoming = futures::stream::unfold(listener, |mut listener| async {
         // It pauses and tries again when accepting fails.
         let (stream, from) = Listener::accept(&mut listener).await;

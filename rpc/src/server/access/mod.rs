@@ -48,7 +48,16 @@ impl Access {
     /// The same for a process with these listeners. Logs one warning if other machines can use them without credentials.
     #[must_use]
     pub fn for_listeners(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Self {
-        let open = open::describe(role, security, grpc, http);
+        Self::with_warning(role, security, open::describe(role, security, grpc, http, None))
+    }
+
+    /// The same for a gateway, which may also listen for tunnels.
+    #[must_use]
+    pub fn for_gateway(security: &Security, grpc: SocketAddr, http: SocketAddr, tunnels: Option<SocketAddr>) -> Self {
+        Self::with_warning(Role::Gateway, security, open::describe(Role::Gateway, security, grpc, http, tunnels))
+    }
+
+    fn with_warning(role: Role, security: &Security, open: Vec<String>) -> Self {
         if security.settings().transition {
             tracing::warn!(
                 "security.transition is on: callers without TLS or tokens are accepted. \

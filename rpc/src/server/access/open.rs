@@ -8,9 +8,16 @@ use std::net::SocketAddr;
 type Actions = &'static [(Rule, &'static str)];
 
 /// One sentence for each open listener.
-pub(super) fn describe(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Vec<String> {
+pub(super) fn describe(
+    role: Role,
+    security: &Security,
+    grpc: SocketAddr,
+    http: SocketAddr,
+    tunnels: Option<SocketAddr>,
+) -> Vec<String> {
     const METRICS: (Rule, &str) = (Rule::Client, "read metrics");
     const CALLS: (Rule, &str) = (Rule::Caller, "call and delete agents");
+    const OVER_TUNNELS: Actions = &[(Rule::Member, "reach the managers and join as an executor")];
     let (over_grpc, over_http): (Actions, Actions) = match role {
         Role::Manager => (
             &[(Rule::Member, "register as an executor, read the routing table"), (Rule::Admin, "drain executors")],
@@ -30,5 +37,19 @@ pub(super) fn describe(role: Role, security: &Security, grpc: SocketAddr, http: 
         (!open.is_empty() && !address.ip().to_canonical().is_loopback())
             .then(|| format!("{key} = {address} is open: anybody who reaches it can {}", open.join(", ")))
     };
-    [("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)].into_iter().filter_map(sentence).collect()
+    let listeners = [("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)].into_iter();
+    listeners.chain(tunnels.map(|address| ("tunnels.listen", address, OVER_TUNNELS))).filter_map(sentence).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_tunnel_port_is_reported_like_any_listener() {
+        let (local, any) = (SocketAddr::from(([127, 0, 0, 1], 7490)), SocketAddr::from(([0, 0, 0, 0], 7492)));
+        let open = |tunnels| describe(Role::Gateway, &Security::default(), local, local, Some(tunnels)).concat();
+        assert!(open(any).starts_with("tunnels.listen = 0.0.0.0:7492 is open"));
+        assert_eq!(open(local), "");
+    }
 }
