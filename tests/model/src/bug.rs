@@ -68,7 +68,7 @@ bugs! {
     MovesInOneCommit, "move", S5 => "a shard is granted elsewhere as soon as its release was pushed (R25)",
     AcknowledgesDrainEarly, "move", HandOff => "a claim leaves out shards whose agents are still being stopped (R20)",
     ClearsTheWholeSweep, "one by one", HandOff => "the first shard without agents takes the others that were lost with it out of the claim (R20)",
-    AppliesOlderSets, "move", S5 => "a set older than the one applied is applied (R19)",
+    AppliesOlderSets, "stale push", S5 => "a set older than the one applied is applied (R19)",
     LeavesWithOpenFence, "lone leaving", S5 => "an executor gives its shards back and keeps its fence open (R37)",
     TellsBeforeStored, "store", S4 => "what a write makes is told before it is known to be stored: an epoch is minted early (R24)",
     DoubtIsFailure, "store", Outcome => "a write whose outcome is unknown is taken as failed",
