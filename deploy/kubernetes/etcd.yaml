@@ -220,7 +220,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -307,7 +307,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -400,7 +400,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

@@ -246,7 +246,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -333,7 +333,7 @@ spec:
       terminationGracePeriodSeconds: 95
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -428,7 +428,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.0
+          image: localhost/leasehold:0.1.1
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:
