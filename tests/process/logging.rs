@@ -48,6 +48,19 @@ fn a_change_is_one_line_however_many_shards_it_moves() {
     }
 }
 
+#[test]
+fn at_debug_level_each_shard_has_its_own_line_ownership_changed() {
+    let (place, address) = (Place::new(), free_address());
+    let log = place.path().join("manager.log");
+    let mut command = Command::new(manager_binary());
+    command.args(["serve", "--log=leasehold=debug", "--set=listen.http=127.0.0.1:0", "--set=store.url=memory:"]);
+    command.args([&format!("--set=listen.grpc={address}"), "--set=cluster.shard_count=4", "--set=rebalance.settle=0s"]);
+    let _manager = Process::start("manager", command.stderr(std::fs::File::create(&log).unwrap()));
+    let _executor = place.executor(&address, "a", &[]);
+    let log = wait_for("the summary", || std::fs::read_to_string(&log).ok().filter(|log| log.contains("shard_ids")));
+    assert_eq!(log.matches("ownership changed shard=").count(), 4, "{log}");
+}
+
 /// Collectors refuse a line whose field has another type than before. `%name` and `?name` log text. This reads the source,
 /// because most lines are logged only when something fails.
 #[test]

@@ -28,7 +28,7 @@ pub(super) fn log_moves(state: &ClusterState, moves: &[Move]) {
             to = to.map(name),
             cause,
             revision,
-            "shard changed owner"
+            "ownership changed"
         );
         let change = changes.entry(cause).or_default();
         change.shards.add(*shard, epoch);
