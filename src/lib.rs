@@ -35,3 +35,6 @@ pub mod testkit;
 pub use leasehold_agents::{bridge, types as agents};
 #[doc(inline)]
 pub use leasehold_gateway::router;
+
+/// The release, and the hash of the sources from `build.rs`.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("LEASEHOLD_BUILD"));

@@ -460,6 +460,7 @@ key!(
 pub(crate) static MANAGER: &[&Key] = &[
     &CLUSTER_NAME,
     &SHARD_COUNT,
+    &crate::service::SERVICE,
     &security::JOIN_TOKEN_FILE,
     &PROFILE,
     &LEASE_DURATION,

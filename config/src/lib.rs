@@ -38,6 +38,7 @@ mod reader;
 mod render;
 mod sections;
 mod security;
+mod service;
 mod show;
 mod source;
 pub mod text;
@@ -92,6 +93,8 @@ pub struct Loaded<T> {
     pub config: T,
     /// `[membership]` of a manager.
     pub membership: leasehold_model::membership::Settings,
+    /// `cluster.service` of a manager.
+    pub service: Option<leasehold_model::ServiceName>,
     /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
     pub security: SecuritySettings,
     /// A gateway's `[tunnels]`, if `tunnels.address` is set.
@@ -147,6 +150,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
     let membership = membership::read(&mut reader, T::keys());
+    let service = service::read(&mut reader, T::keys());
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
     let tunnels = tunnels::read(&mut reader, T::keys());
@@ -162,7 +166,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         return Err(ConfigError { problems });
     }
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, security, tunnels, uses, warnings, uplink, quotas, shown })
+    Ok(Loaded { config, membership, service, security, tunnels, uses, warnings, uplink, quotas, shown })
 }
 
 #[cfg(test)]

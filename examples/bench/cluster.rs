@@ -111,7 +111,7 @@ pub async fn manage(
     let settings = Settings {
         cluster: cluster_name()?,
         shard_count: ShardCount::new(shards)?,
-        leader: leader::Settings { lease, settle, max_moves: 1024 },
+        leader: leader::Settings { lease, settle, max_moves: 1024, program: Default::default() },
         membership: Default::default(),
         quotas: Default::default(),
         push_deadline: Duration::from_secs(5),

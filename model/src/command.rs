@@ -1,5 +1,6 @@
 //! The only ways to change a [`ClusterState`]. A command yields its outcome, or a refusal that leaves no trace.
 
+use crate::departures::LifeDrain;
 use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreMark};
 use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
@@ -53,6 +54,10 @@ pub enum Command {
     SetLeaseLength(ExecutorId, Ttl),
     /// Starts or ends a drain of whoever has this name.
     SetDraining(ExecutorName, bool),
+    /// Starts a drain that ends with this life. A drain of its name stays as it is.
+    DrainLife(ExecutorId),
+    /// Records that this name left on purpose. Refused while it is registered.
+    Forget(ExecutorName),
     /// Storage has recorded `above` for a shard: its next epoch must exceed that (R40).
     RaiseEpoch {
         /// Which shard.
@@ -243,8 +248,17 @@ impl Draft {
             Command::SetLeaseLength(id, length) => self.amend(*id, |row| row.lease_length = *length),
             Command::SetDraining(name, draining) => {
                 let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
-                self.amend(id, |row| row.draining = *draining)
+                let outcome = self.amend(id, |row| row.draining = *draining)?;
+                Ok(self.state.records.life_drains.remove(&id).map_or(outcome, |_| Outcome::Changed))
             }
+            Command::DrainLife(id) => {
+                let outcome = self.amend(*id, |row| row.draining = true)?;
+                if outcome == Outcome::Changed {
+                    self.state.records.life_drains.insert(*id, LifeDrain {});
+                }
+                Ok(outcome)
+            }
+            Command::Forget(name) => self.state.forget(name, self.next),
             Command::RaiseEpoch { shard, above } => self.raise_epoch(*shard, *above),
         }
     }
@@ -257,7 +271,7 @@ impl Draft {
             return if known.superseded { Err(Refusal::Superseded) } else { Ok(Outcome::Unchanged) };
         }
         // What an operator asked of the name holds for whoever takes it.
-        let draining = row.draining || self.state.named(&row.name).is_some_and(|(_, earlier)| earlier.draining);
+        let draining = row.draining || self.state.inherits_drain(&row.name);
         let is_gone = |earlier: &Arc<Executor>| earlier.name == row.name && earlier.address == row.address;
         // A follower need not have bound its address, so another process there does not prove that it is gone.
         let replaces = replaces.filter(|earlier| !earlier.is_follower());
@@ -318,6 +332,7 @@ impl Draft {
             self.changes.touched.remove(id);
         }
         self.changes.removed.extend(&gone);
+        self.state.prune_life_drains();
         let held = |row: &Shard| row.state.executor().is_some_and(|id| gone.contains(&id));
         let freed: Vec<ShardId> = self.state.shards().filter(|(_, row)| held(row)).map(|(shard, _)| shard).collect();
         for shard in freed {

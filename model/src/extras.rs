@@ -4,6 +4,7 @@ use crate::host_report::HostReport;
 use crate::ids::ExecutorId;
 use crate::membership::SecretHash;
 use crate::oplog_store::OplogStoreRef;
+use crate::program::Program;
 
 /// What an executor may add to its registration. The default adds nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -15,6 +16,8 @@ pub struct RegistrationExtras {
     pub previous_life: Option<ExecutorId>,
     /// What its host cannot serve.
     pub report: HostReport,
+    /// Its service and version.
+    pub program: Program,
     /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     pub tunnel_hash: Option<SecretHash>,
 }

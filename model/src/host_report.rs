@@ -3,6 +3,7 @@
 //! Reports steer placement only. A shard is still freed by a claim or by the end of a lease, never by a report.
 
 use crate::ids::{ShardEpoch, ShardId};
+use crate::program::Program;
 use crate::quota::QuotaReport;
 use std::collections::BTreeMap;
 
@@ -55,6 +56,8 @@ impl HostReport {
 pub struct RenewalExtras {
     /// What the host cannot serve.
     pub report: HostReport,
+    /// Its service and version.
+    pub program: Program,
     /// What it uses and wants of quotas. `None` from an executor without quota support.
     pub quotas: Option<QuotaReport>,
 }

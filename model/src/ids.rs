@@ -369,6 +369,10 @@ pub(crate) fn is_name(text: &str) -> bool {
     (1..=128).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
 }
 
+fn is_version(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic())
+}
+
 /// `host:port` with a port above 0; a bracketed IPv6 host is accepted.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
@@ -394,6 +398,14 @@ text! {
 text! {
     /// A cluster's name. Both sides state it, so that two clusters can never mix.
     ClusterName, "cluster", "1 to 128 of letters, digits, '.', '_', '-'", is_name
+}
+text! {
+    /// What a host does with its shards. All hosts of a cluster are copies of one service.
+    ServiceName, "service", "1 to 128 of letters, digits, '.', '_', '-'", is_name
+}
+text! {
+    /// A version of Leasehold, with the build if that is known: `0.1.1+3fa9c1d2e4b5`.
+    Version, "version", "1 to 64 visible ASCII characters", is_version
 }
 text! {
     /// Where a process can be dialled: `host:port`.

@@ -17,6 +17,7 @@
 //! | [`commits`] | which commands a write carries, and what its outcome means |
 //! | [`plan`] | who should own what (least movement) |
 //! | [`host_report`] | what a host cannot serve |
+//! | [`program`] | which service and version a process runs |
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`lease`] | lease arithmetic of both sides |
@@ -39,6 +40,7 @@ pub mod agents;
 pub mod archive;
 pub mod command;
 pub mod commits;
+mod departures;
 pub mod election;
 pub mod extras;
 pub mod fence;
@@ -55,6 +57,7 @@ pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
 pub mod planted;
+pub mod program;
 pub mod quota;
 pub mod records;
 pub mod refusal;
@@ -71,7 +74,7 @@ pub mod uses;
 
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
-    ShardCount, ShardEpoch, ShardId, StoreMark,
+    ServiceName, ShardCount, ShardEpoch, ShardId, StoreMark, Version,
 };
 pub use refusal::{CallError, Refusal};
 pub use set::{Claim, Grant, ShardSet};

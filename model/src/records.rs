@@ -11,6 +11,7 @@ mod table;
 
 pub use table::Table;
 
+use crate::departures::{Forgotten, LifeDrain};
 use crate::ids::ExecutorId;
 use crate::quota::Ledger;
 use crate::state::ClusterState;
@@ -154,6 +155,8 @@ impl<R: Record> Table<R> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Records {
     pub(crate) quotas: Ledger,
+    pub(crate) life_drains: Table<LifeDrain>,
+    pub(crate) forgotten: Table<Forgotten>,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     // Membership.
@@ -168,6 +171,8 @@ impl ClusterState {
     pub fn with_records(mut self, stored: impl IntoIterator<Item = (String, String)>) -> Result<Self, DamagedRecord> {
         let stored: &mut BTreeMap<String, String> = &mut stored.into_iter().collect();
         self.records.quotas = Ledger::load(stored, &self)?;
+        self.records.life_drains = Table::load(stored)?;
+        self.records.forgotten = Table::load(stored)?;
 
         // Membership.
         self.records.members = crate::membership::Members::load(stored)?;
@@ -195,6 +200,8 @@ impl Records {
     fn changes_since(&self, before: &Self) -> RecordChanges {
         let mut changes = RecordChanges::default();
         self.quotas.add_changes(&before.quotas, &mut changes);
+        changes.add(&before.life_drains, &self.life_drains);
+        changes.add(&before.forgotten, &self.forgotten);
 
         // Membership.
         changes.add(&before.members.gateways, &self.members.gateways);

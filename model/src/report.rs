@@ -1,9 +1,10 @@
 //! What `shard-manager status` shows: the leader's status, the managers, the members of their store, and who is missing.
 
-use crate::ids::{Address, ExecutorName};
+use crate::ids::{Address, ExecutorName, Version};
 use crate::membership::{GatewayStatus, PresenceReport};
 use crate::message::ClusterStatus;
 use crate::oplog_store::OplogStoreRef;
+use crate::program::Program;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -31,6 +32,15 @@ pub struct ClusterReport {
     pub managers: Vec<ManagerStatus>,
     /// The members of etcd. Empty in local mode.
     pub store_members: Vec<StoreMember>,
+    /// The leader's version. An older manager sends none.
+    pub version: Option<Version>,
+    /// The executors, grouped by service and version.
+    pub programs: Vec<ProgramStatus>,
+    /// What may be a mistake, one sentence each. A note is no trouble and blocks no restart.
+    pub notes: Vec<String>,
+    /// The only executor that takes shards, while nothing else blocks restarts. Known in the leader's process only.
+    #[serde(skip)]
+    pub(crate) only_taker: Option<ExecutorName>,
 }
 
 impl From<ClusterStatus> for ClusterReport {
@@ -44,15 +54,35 @@ impl From<ClusterStatus> for ClusterReport {
             presence: Vec::new(),
             managers: Vec::new(),
             store_members: Vec::new(),
+            version: None,
+            programs: Vec::new(),
+            notes: Vec::new(),
+            only_taker: None,
         }
     }
 }
 
 impl ClusterReport {
-    /// Says no to restarts, unless there is a reason already.
+    /// Says no to all restarts, unless there is a reason for that already.
     pub fn block_restarts(&mut self, why: &str) {
         if let Some(summary) = &mut self.summary {
+            if self.only_taker.take().is_some() {
+                summary.restart_blocker = None;
+            }
             summary.restart_blocker.get_or_insert_with(|| why.to_owned());
+        }
+    }
+
+    /// Why `executor` should not be restarted now. Without a name, the answer holds for every process.
+    #[must_use]
+    pub fn restart_blocker(&self, executor: Option<&ExecutorName>) -> Option<String> {
+        let Some(summary) = &self.summary else { return Some("the leader gave no summary".to_owned()) };
+        match executor {
+            Some(name) if self.status.executors.iter().all(|it| it.name != *name) => {
+                Some(format!("no executor {name} is registered"))
+            }
+            Some(name) if self.only_taker.as_ref().is_some_and(|taker| taker != name) => None,
+            Some(_) | None => summary.restart_blocker.clone(),
         }
     }
 
@@ -119,6 +149,25 @@ pub fn span(ms: u64) -> String {
         0..1000 => format!("{ms} ms"),
         1000..120_000 => format!("{}.{} s", ms / 1000, ms % 1000 / 100),
         _ => format!("{} min", ms / 60_000),
+    }
+}
+
+/// The executors that run one service at one version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ProgramStatus {
+    /// What they run.
+    #[serde(flatten)]
+    pub program: Program,
+    /// Their names, in order.
+    pub executors: Vec<ExecutorName>,
+}
+
+impl ProgramStatus {
+    /// These `executors` run `program`.
+    #[must_use]
+    pub const fn new(program: Program, executors: Vec<ExecutorName>) -> Self {
+        Self { program, executors }
     }
 }
 

@@ -164,6 +164,23 @@ pub trait ManagerApi: Send + Sync + 'static {
         self.status().await.map(ClusterReport::from)
     }
 
+    /// `DrainLife`: a drain that the next process under the same name does not inherit. A server passes on who asked, for
+    /// the history; a client sends the user of its dialer instead.
+    ///
+    /// # Errors
+    /// `UNKNOWN_EXECUTOR`, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn drain_life(&self, _: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
+        Err(Refusal::UnknownMethod { what: "draining one process".to_owned() }.into())
+    }
+
+    /// `ForgetExecutor`: this name left on purpose, so it is no trouble and blocks no restart.
+    ///
+    /// # Errors
+    /// `INVALID_FIELD` for a name that is registered or unknown, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
+    async fn forget_executor(&self, _: ExecutorName) -> Result<(), CallError> {
+        Err(Refusal::UnknownMethod { what: "forgetting an executor".to_owned() }.into())
+    }
+
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark.
     ///
     /// # Errors

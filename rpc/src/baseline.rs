@@ -148,6 +148,20 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn drain_life(
+        &self,
+        _: Request<wire::DrainLifeRequest>,
+    ) -> Result<Response<wire::DrainLifeResponse>, Status> {
+        absent()
+    }
+
+    async fn forget_executor(
+        &self,
+        _: Request<wire::ForgetExecutorRequest>,
+    ) -> Result<Response<wire::ForgetExecutorResponse>, Status> {
+        absent()
+    }
+
     async fn set_oplog_store(
         &self,
         _: Request<wire::SetOplogStoreRequest>,

@@ -146,6 +146,7 @@ impl ManagerApi for ManagerClient {
         let mut client = self.client.clone();
         let message = wire::RenewShardLeaseRequest {
             report: encode::host_report(extras.report),
+            program: encode::program(extras.program),
             quotas: extras.quotas.as_ref().map(encode::quota::report),
             ..encode::renewal(&renewal)
         };
@@ -238,6 +239,20 @@ impl ManagerApi for ManagerClient {
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
                 .await?;
         decode::report(answer).map_err(unusable)
+    }
+
+    async fn drain_life(&self, id: ExecutorId, _: Option<String>) -> Result<(), CallError> {
+        let mut client = self.client.clone();
+        let message = wire::DrainLifeRequest { executor_id: id.as_bytes().to_vec() };
+        send(message, self.deadline, move |request| async move { client.drain_life(request).await }).await.map(drop)
+    }
+
+    async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
+        let mut client = self.client.clone();
+        let message = wire::ForgetExecutorRequest { name: name.into() };
+        send(message, self.deadline, move |request| async move { client.forget_executor(request).await })
+            .await
+            .map(drop)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

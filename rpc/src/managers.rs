@@ -30,7 +30,7 @@ use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Presen
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -469,6 +469,16 @@ impl ManagerApi for Managers {
             }
         });
         answer.await.map_err(|error| outage.get().filter(|_| is_for_another(&error)).cloned().unwrap_or(error))
+    }
+
+    async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
+        let by = &by;
+        self.of_all(|manager| async move { manager.drain_life(id, by.clone()).await }).await
+    }
+
+    async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
+        let name = &name;
+        self.of_all(|manager| async move { manager.forget_executor(name.clone()).await }).await
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

@@ -13,7 +13,8 @@ use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::Weight;
-use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ShardCount};
+use leasehold_model::program::Program;
+use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ServiceName, ShardCount};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{Security, SecuritySettings};
 use leasehold_rpc::tunnel::{TunnelClient, TunnelService};
@@ -37,6 +38,7 @@ pub fn join(managers: impl Display) -> Builder {
         address: None,
         name: None,
         cluster: "leasehold".to_owned(),
+        service: None,
         zone: None,
         weight: Weight::default().get(),
         shard_count: None,
@@ -60,6 +62,13 @@ fn addresses(option: &str, list: &str) -> Result<Vec<Address>, InvalidValue> {
     list.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
 }
 
+/// The file name by which this program was started, with `_` for each character that a service's name cannot have.
+fn program_name() -> Option<ServiceName> {
+    let path = PathBuf::from(std::env::args_os().next()?);
+    let valid = |letter: char| if letter.is_ascii_alphanumeric() || ".-".contains(letter) { letter } else { '_' };
+    ServiceName::new(path.file_name()?.to_string_lossy().chars().map(valid).take(128).collect::<String>()).ok()
+}
+
 /// The options of [`join`]. Set at least [`address`](Self::address) or [`name`](Self::name).
 ///
 /// [`start`](Self::start) checks the values. The manager sets the length of the lease.
@@ -74,6 +83,7 @@ pub struct Builder {
     address: Option<String>,
     name: Option<String>,
     cluster: String,
+    service: Option<String>,
     zone: Option<String>,
     weight: u32,
     shard_count: Option<u32>,
@@ -114,6 +124,12 @@ impl Builder {
     /// The manager's `cluster.name`. Default: `leasehold`.
     pub fn cluster(self, cluster: impl Into<String>) -> Self {
         Self { cluster: cluster.into(), ..self }
+    }
+
+    /// Which service this process is a copy of: 1 to 128 letters, digits, `.`, `_` or `-`. A manager whose `cluster.service`
+    /// is another refuses it. Default: the program's file name.
+    pub fn service(self, service: impl Into<String>) -> Self {
+        Self { service: Some(service.into()), ..self }
     }
 
     /// This process's failure domain. Default: none.
@@ -303,6 +319,7 @@ impl Builder {
             }
         };
         let from_address = || ExecutorName::new(address.as_str().replace(['[', ']'], "").replace(':', "-"));
+        let service = self.service.as_deref().map(ServiceName::new).transpose()?.or_else(program_name);
         Ok(Identity {
             cluster: ClusterName::new(&self.cluster)?,
             name: name.map_or_else(from_address, Ok)?,
@@ -311,6 +328,7 @@ impl Builder {
             weight: Weight::new(self.weight)?,
             shard_count: self.shard_count.map(ShardCount::new).transpose()?,
             oplog_store: None,
+            program: Program::new(service, Some(env!("CARGO_PKG_VERSION").parse()?)),
         })
     }
 

@@ -1,5 +1,6 @@
 //! The command line of `shard-manager`.
 
+mod drain;
 mod quota;
 
 use super::config::{self, ConfigCommand, ConfigOptions, load_security};
@@ -19,10 +20,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
 use leasehold_config::{Configuration as _, ManagerConfig};
 use leasehold_model::history::{Entry, Query};
-use leasehold_model::message::{ExecutorStatus, NOBODY_TAKES, Route, RoutingTable, ShardExplanation};
+use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::shard_of_key;
-use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
+use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, ShardId, StoreMark};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
@@ -32,7 +33,7 @@ use std::time::{Duration, Instant};
 
 /// Decides which executor owns which shard.
 #[derive(Debug, Parser)]
-#[command(name = "shard-manager", version, about, max_term_width = 100)]
+#[command(name = "shard-manager", version = crate::VERSION, about, max_term_width = 100)]
 pub struct Cli {
     #[command(flatten)]
     log: LogOptions,
@@ -78,18 +79,20 @@ enum Command {
     Watch(Ask),
     /// Ask an executor to leave: its shards are handed off, it is given no more
     Drain {
-        /// Its name
-        #[arg(env = "LEASEHOLD__EXECUTOR__NAME")]
-        executor: ExecutorName,
-        /// Wait until others own its shards, for at most this long [default: 5m]; exit code 75 after that
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
-        wait: Option<Duration>,
+        #[command(flatten)]
+        drain: drain::DrainArgs,
         #[command(flatten)]
         ask: Change,
     },
     /// Let a draining executor stay
     Undrain {
+        /// Its name
+        executor: ExecutorName,
+        #[command(flatten)]
+        ask: Change,
+    },
+    /// Stop reporting an executor that is gone on purpose
+    Forget {
         /// Its name
         executor: ExecutorName,
         #[command(flatten)]
@@ -214,8 +217,9 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
             let manager = ask.manager();
             history::watch(&manager, ask.answer(manager.report()).await?, ask.json).await
         }
-        Command::Drain { executor, wait, ask } => drain(executor, true, wait, &ask.find(&cli.config)?).await,
-        Command::Undrain { executor, ask } => drain(executor, false, None, &ask.find(&cli.config)?).await,
+        Command::Drain { drain, ask } => drain::start(drain, &ask.find(&cli.config)?).await,
+        Command::Undrain { executor, ask } => drain::end(&executor, &ask.find(&cli.config)?).await,
+        Command::Forget { executor, ask } => forget(executor, &ask.find(&cli.config)?).await,
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
         Command::Quota(command) => quota::run(command, &cli.config).await,
         Command::Tls(command) => credentials::tls(command),
@@ -324,6 +328,12 @@ async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> R
     Ok(if well { Exit::Fine } else { Exit::Failed })
 }
 
+async fn forget(executor: ExecutorName, ask: &Asked) -> Result<Exit, Failure> {
+    ask.answer(ask.manager().forget_executor(executor.clone())).await?;
+    show(&serde_json::json!({ "executor": executor }), ask.json, || format!("{executor} is forgotten"))?;
+    Ok(Exit::Fine)
+}
+
 async fn set_oplog_store(mark: StoreMark, ask: &Asked) -> Result<Exit, Failure> {
     ask.answer(ask.manager().set_oplog_store(mark)).await?;
     show(&serde_json::json!({ "mark": mark }), ask.json, || {
@@ -425,40 +435,6 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
         let owner = owner.as_ref().map(|owner| format!(" by {} ({})", owner.name, owner.address)).unwrap_or_default();
         let because: String = because.iter().map(|line| format!("\n  {line}")).collect();
         format!("{key}shard {shard}: {state}{owner}, epoch {epoch}{because}\n\n{listed}")
-    })?;
-    Ok(Exit::Fine)
-}
-
-/// The name is not that of a registered executor.
-fn unknown(name: &ExecutorName, registered: &[ExecutorStatus]) -> Failure {
-    let names: Vec<_> = registered.iter().filter(|it| !it.superseded).map(|it| it.name.to_string()).collect();
-    let there =
-        if names.is_empty() { "none is registered".to_owned() } else { format!("there are {}", names.join(", ")) };
-    Failure::new(Exit::Usage, format!("no executor {name}; {there}"))
-}
-
-async fn drain(executor: ExecutorName, draining: bool, wait: Option<Duration>, ask: &Asked) -> Result<Exit, Failure> {
-    let manager = ask.manager();
-    let asked = manager.set_draining(executor.clone(), draining).await;
-    if let Err(CallError::Refused(Refusal::UnknownExecutor)) = asked {
-        let known = ask.answer(manager.status()).await?.executors;
-        return Err(unknown(&executor, &known));
-    }
-    ask.answer(std::future::ready(asked)).await?;
-    let what = match wait {
-        Some(within) => {
-            super::drain_wait::until_drained(&manager, &executor, within).await?;
-            "is drained: it holds no shards"
-        }
-        None if draining => "is asked to leave",
-        None => "stays",
-    };
-    // It is done, whether or not the manager says now how the others are.
-    let left_alone = draining && manager.status().await.is_ok_and(|status| status.nobody_takes());
-    let warning = left_alone.then_some(NOBODY_TAKES);
-    show(&serde_json::json!({ "executor": executor, "draining": draining, "warning": warning }), ask.json, || {
-        let warning = warning.map(|warning| format!("\n! {warning}")).unwrap_or_default();
-        format!("{executor} {what}{warning}")
     })?;
     Ok(Exit::Fine)
 }

@@ -10,7 +10,6 @@ pub mod config;
 mod credentials;
 mod dev;
 mod dev_tls;
-mod drain_wait;
 pub mod executor;
 mod history;
 pub mod load;

@@ -7,7 +7,9 @@ use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
 use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::message::ExecutorStatus;
-use leasehold_model::report::{ClusterReport, ManagerRole, ManagerStatus, MemberState, StoreMember, span};
+use leasehold_model::report::{
+    ClusterReport, ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span,
+};
 use leasehold_persistence::election::Roster;
 
 /// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
@@ -38,6 +40,7 @@ pub(crate) fn render_status(report: &ClusterReport) -> String {
     if let Some(why) = &status.unassigned_because {
         lines.push(format!("           unassigned because {why}"));
     }
+    lines.extend(report.version.iter().map(|version| format!("version    {version}")));
     lines.extend(report.oplog_store.iter().map(|store| format!("oplogs     {store}")));
     if let Some(summary) = &report.summary {
         lines.insert(0, format!("{}\n", summary.sentence));
@@ -57,11 +60,30 @@ pub(crate) fn render_status(report: &ClusterReport) -> String {
     }
     lines.push(String::new());
     lines.push(render_executors(&status.executors));
-    if !status.troubles.is_empty() {
+    if !report.programs.is_empty() {
+        lines.extend([String::new(), render_programs(&report.programs)]);
+    }
+    if !status.troubles.is_empty() || !report.notes.is_empty() {
         lines.push(String::new());
         lines.extend(status.troubles.iter().map(|trouble| format!("! {trouble}")));
+        lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
     }
     lines.join("\n")
+}
+
+fn render_programs(programs: &[ProgramStatus]) -> String {
+    /// How many executors a row names.
+    const NAMED: usize = 8;
+    let mut rows = table(&["service", "version", "executors"]);
+    for ProgramStatus { program, executors, .. } in programs {
+        let mut names = executors.iter().take(NAMED).map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
+        if executors.len() > NAMED {
+            names += &format!(" and {} more", executors.len() - NAMED);
+        }
+        let service = program.service.as_ref().map_or("unknown", |service| service.as_str());
+        rows.add_row([service, program.version.as_ref().map_or("unknown", |version| version.as_str()), &names]);
+    }
+    rows.to_string()
 }
 
 fn render_managers(managers: &[ManagerStatus]) -> String {

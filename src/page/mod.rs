@@ -18,9 +18,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use leasehold_gateway::problem::Problem;
-use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::shard_of_key;
-use leasehold_model::{InvalidValue, ShardId, history};
+use leasehold_model::{ExecutorName, InvalidValue, ShardId, history};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
@@ -96,13 +95,21 @@ async fn status(page: State<Arc<Page>>) -> Response {
     }
 }
 
-async fn may_restart(page: State<Arc<Page>>) -> (StatusCode, String) {
+#[derive(Deserialize)]
+struct Restart {
+    executor: Option<ExecutorName>,
+}
+
+async fn may_restart(page: State<Arc<Page>>, query: Parameters<Restart>) -> Result<(StatusCode, String), Problem> {
+    let Restart { executor } = parameters(query, "executor=NAME")?;
     let no = match page.source.report().await {
-        Ok(ClusterReport { summary: Some(summary), .. }) => summary.restart_blocker,
-        Ok(_) => Some("the leader gave no summary".to_owned()),
+        Ok(report) => report.restart_blocker(executor.as_ref()),
         Err(absent) => Some(absent.to_string()),
     };
-    no.map_or((StatusCode::OK, "yes\n".to_owned()), |why| (StatusCode::SERVICE_UNAVAILABLE, format!("no: {why}\n")))
+    Ok(match no {
+        None => (StatusCode::OK, "yes\n".to_owned()),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("no: {why}\n")),
+    })
 }
 
 #[derive(Deserialize)]

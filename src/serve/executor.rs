@@ -20,6 +20,7 @@ use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl, Uplink
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder;
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::program::{AGENTS_SERVICE, Program};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_persistence::oplog::{self, Error as OplogError};
 use leasehold_rpc::channel::Dialer;
@@ -97,6 +98,7 @@ impl ExecutorProcess {
             weight: config.executor.weight,
             shard_count: config.shard_count,
             oplog_store: Some(oplog_store),
+            program: Program::new(Some(AGENTS_SERVICE.parse()?), Some(crate::VERSION.parse()?)),
         };
         let mut registry = Registry::default();
         let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security));

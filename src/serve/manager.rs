@@ -12,6 +12,7 @@ use leasehold_actors::manager::{
 };
 use leasehold_config::{Loaded, ManagerConfig, StorageUrl};
 use leasehold_gateway::lookup;
+use leasehold_model::program::Program;
 use leasehold_model::{Address, leader};
 use leasehold_persistence::cluster::{self, ClusterStore, Error as StoreError};
 use leasehold_rpc::api::ExecutorApi;
@@ -62,6 +63,7 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
             lease,
             settle: config.rebalance.settle,
             max_moves: config.rebalance.max_moves_per_pass,
+            program: Program::new(None, Some(crate::VERSION.parse().expect("the version is short ASCII text"))),
         },
         membership: Default::default(),
         quotas: Default::default(),
@@ -72,7 +74,9 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
 
 /// The settings of the actors, with those that are loaded beside [`ManagerConfig`].
 pub(crate) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
-    manager::Settings { membership: loaded.membership, quotas: loaded.quotas.clone(), ..settings(&loaded.config) }
+    let mut settings = settings(&loaded.config);
+    settings.leader.program.service = loaded.service.clone();
+    manager::Settings { membership: loaded.membership, quotas: loaded.quotas.clone(), ..settings }
 }
 
 /// What the store said, and the exit code for it.

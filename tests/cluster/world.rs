@@ -180,6 +180,7 @@ fn identity(name: &str, address: &Address) -> holder::Identity {
         weight: Weight::default(),
         shard_count: None,
         oplog_store: None,
+        program: Default::default(),
     }
 }
 
@@ -199,6 +200,7 @@ impl World {
                 lease: Ttl::from_duration(LEASE).unwrap(),
                 settle: self.terms.settle,
                 max_moves: self.terms.max_moves,
+                program: Default::default(),
             },
             membership: Default::default(),
             quotas: Default::default(),

@@ -148,3 +148,11 @@ fn the_chart_and_the_compose_file_use_this_versions_image() {
         assert!(fs::read_to_string(deploy(file)).unwrap().contains(&expected), "{file} lacks {expected}");
     }
 }
+
+/// With line tables a binary has 190 MB.
+#[test]
+fn the_profile_of_cargo_install_strips_the_binaries() {
+    let manifest = fs::read_to_string(deploy("../Cargo.toml")).unwrap();
+    let profile = manifest.split("\n[").find(|section| section.starts_with("profile.release]")).unwrap();
+    assert!(profile.lines().any(|line| line == "strip = true"), "{profile}");
+}

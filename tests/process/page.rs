@@ -80,7 +80,7 @@ fn the_history_and_a_missing_name_survive_a_failover() {
     wait_for("the metric", || {
         (managers[0].metric("leasehold_not_served_seconds_total{executor=\"b\"}") > 0.0).then_some(())
     });
-    wait_for_answer(&managers[0], 200, "yes");
+    wait_for_answer(&managers[0], 503, "a is the only executor that is not drained");
     b.terminate();
     b.ended();
     let history = || text(&place.manager(&["history", "--executor=b", "--since=1h", "--manager", &all]).stdout);
@@ -91,6 +91,8 @@ fn the_history_and_a_missing_name_survive_a_failover() {
     managers[0].process.ended();
     wait_for_answer(&managers[1], 503, "b left in the last 10 minutes");
     assert_eq!(wait_for("the history", || Some(history()).filter(|it| !it.is_empty())), before);
+    assert!(place.manager(&["forget", "b", "--manager", &all]).status.success());
+    wait_for_answer(&managers[1], 503, "a is the only executor");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 /// Waits until `status` ends with `code` and prints `part`.
-fn wait_for_status(place: &Place, args: &[&str], code: i32, part: &str) {
+pub fn wait_for_status(place: &Place, args: &[&str], code: i32, part: &str) {
     wait_for(&format!("status to end with {code} and say {part:?}"), || {
         let output = place.manager(&[&["status"], args].concat());
         (output.status.code() == Some(code) && text(&[output.stdout, output.stderr].concat()).contains(part))

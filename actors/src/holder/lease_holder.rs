@@ -490,6 +490,9 @@ impl LeaseHolder {
                 let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
                 tracing::warn!(%executor, failures, left_ms, pause_ms, %error, "a call to the manager failed");
             }
+            Note::NotDeregistered { error } => {
+                tracing::warn!(%executor, error, "could not deregister: any shards that it held wait for its lease to end");
+            }
             Note::Unregistered { refusal } => {
                 tracing::warn!(%executor, %refusal, "the registration is gone: everything is swept, a new life registers");
             }

@@ -14,7 +14,7 @@ use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Presen
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::api::{ManagerApi, Pushes, Routings};
 use std::sync::Arc;
@@ -200,6 +200,14 @@ impl ManagerApi for ManagerFront {
         }
         report.add_store_members(members);
         Ok(report)
+    }
+
+    async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
+        self.leadership()?.handle.drain_life(id, by).await
+    }
+
+    async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
+        self.leadership()?.handle.forget_executor(name).await
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

@@ -1,6 +1,7 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
 use super::history::SharedHistory;
+use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
 use super::leader::quotas::{AskQuotas, ChangeQuota};
 use super::leader::{
@@ -20,7 +21,7 @@ use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Presen
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
 use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::report::ClusterReport;
-use leasehold_model::{Address, CallError, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
 use std::sync::Arc;
 use std::time::Duration;
@@ -221,6 +222,18 @@ impl ManagerApi for ManagerHandle {
 
     async fn report(&self) -> Result<ClusterReport, CallError> {
         Ok(self.overview().await?.report)
+    }
+
+    async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| DrainLife { id, by, reply }).await
+    }
+
+    async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
+        let _room = self.room()?;
+        // Only the history knows who left under an earlier leader.
+        self.history.wait_for_entries().await?;
+        self.ask(|reply| Forget(name, reply)).await
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

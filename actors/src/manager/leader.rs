@@ -5,6 +5,7 @@
 //! It does no I/O of its own. It does not limp on: when its core ends the leadership, or when it stops for another
 //! reason, `ended` says so and the process (local mode) exits. A panic here is fail-stop (docs/decisions/0002).
 
+pub(super) mod departures;
 pub(super) mod membership;
 mod notes;
 pub(super) mod quotas;
@@ -414,8 +415,8 @@ impl Handler<Renew> for Leader {
         let request = self.request(ReplyTo::Renew(reply));
         let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
         let key_hash = key_hash(&lease_key);
-        let RenewalExtras { report, quotas, .. } = extras;
-        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report, quotas };
+        let RenewalExtras { report, program, quotas, .. } = extras;
+        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report, program, quotas };
         self.step(Event::Renew { request, facts }, ctx);
     }
 }

@@ -302,6 +302,7 @@ pub fn identity() -> Identity {
         weight: Weight::default(),
         shard_count: None,
         oplog_store: None,
+        program: Default::default(),
     }
 }
 

@@ -65,6 +65,7 @@ pub fn holder_parts(name: &str) -> HolderParts {
             weight: Default::default(),
             shard_count: None,
             oplog_store: None,
+            program: Default::default(),
         },
         mint: Box::new(fresh_follower),
         seed: 1,

@@ -254,6 +254,7 @@ pub fn settings(shards: u32) -> Settings {
             lease: Ttl::from_duration(LEASE).unwrap(),
             settle: Duration::ZERO,
             max_moves: 10_000,
+            program: Default::default(),
         },
         membership: Default::default(),
         quotas: Default::default(),

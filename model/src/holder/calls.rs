@@ -4,9 +4,11 @@ use super::event::{Attempt, Effect, Exit, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
 use super::{Following, Holder, Phase};
 use crate::extras::RegistrationExtras;
+use crate::host_report::RenewalExtras;
 use crate::ids::{GrantSeq, ManagerId, Revision};
 use crate::lease::{attempt_deadline, holder_deadline, retry_pause};
 use crate::message::{Condition, Registration, Renewal};
+use crate::program::is_wrong_service;
 use crate::quota::account::Receipt;
 use crate::refusal::{CallError, Refusal};
 use crate::routing::HASH_SCHEME;
@@ -71,7 +73,7 @@ impl Holder {
         self.asked = true;
         let request = match self.following {
             None => Request::Register(self.registration(), Box::new(self.registration_extras())),
-            Some(following) => Request::Renew(self.renewal(following), Box::new(self.report.clone().into())),
+            Some(following) => Request::Renew(self.renewal(following), Box::new(self.renewal_extras())),
         };
         out.push(Effect::Call { attempt, request, within: self.within() });
     }
@@ -103,8 +105,13 @@ impl Holder {
             tunnel_hash: None,
             oplog_store: self.identity.oplog_store.clone(),
             previous_life: self.previous_life,
+            program: self.identity.program.clone(),
             report: self.report.clone(),
         }
+    }
+
+    fn renewal_extras(&self) -> RenewalExtras {
+        RenewalExtras { program: self.identity.program.clone(), ..self.report.clone().into() }
     }
 
     fn renewal(&self, following: Following) -> Renewal {
@@ -146,7 +153,7 @@ impl Holder {
         }
     }
 
-    fn call_later(&mut self, at: Tick, out: &mut Vec<Effect>) {
+    pub(super) fn call_later(&mut self, at: Tick, out: &mut Vec<Effect>) {
         self.next_call = Some(at);
         out.push(Effect::Arm { purpose: Purpose::Call, at });
     }
@@ -235,6 +242,11 @@ impl Holder {
                 self.report.number += 1;
             }
             match verdict(refusal, self.following.is_none()) {
+                // Its lease still runs, so there is time to flush.
+                Verdict::Again if is_wrong_service(refusal) && !self.is_leaving() => {
+                    let exit = Exit { code: 78, why: format!("the manager refused for good: {refusal}") };
+                    return self.leave(now, exit, Manner::in_order(self.settings.handoff_grace), out);
+                }
                 Verdict::Again => {}
                 Verdict::NewLife => return self.unregistered(now, refusal, out),
                 Verdict::Leave { code, deregister } => {

@@ -8,6 +8,7 @@ use crate::ids::{
 };
 use crate::message::{Deregistration, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
 use crate::oplog_store::OplogStoreRef;
+use crate::program::Program;
 use crate::refusal::{CallError, Refusal};
 use crate::set::Grant;
 use crate::time::Tick;
@@ -30,6 +31,8 @@ pub struct Identity {
     pub shard_count: Option<ShardCount>,
     /// The oplog store that it uses, if any.
     pub oplog_store: Option<OplogStoreRef>,
+    /// Its service and version.
+    pub program: Program,
 }
 
 /// One life: an id and its secret, both fresh. A holder whose registration is gone asks for another (R16).
@@ -63,7 +66,7 @@ pub struct Token(pub u64);
 /// One timer per purpose; arming one again replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Purpose {
-    /// The next registration or renewal.
+    /// The next call to the manager.
     Call,
     /// The end of the lease.
     Lapse,
@@ -369,6 +372,11 @@ pub enum Note {
         revision: Revision,
         /// Why.
         why: Ignored,
+    },
+    /// The process ends without knowing that it was deregistered.
+    NotDeregistered {
+        /// How the last attempt failed.
+        error: String,
     },
     /// A registration or renewal failed and will be repeated.
     AttemptFailed {

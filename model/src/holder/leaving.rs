@@ -1,9 +1,10 @@
 //! The ways out: asked to (R37), refused for good (R16, R23), nobody answers (R38), nobody left to serve.
 
-use super::event::{Attempt, Effect, Exit, Loss, Purpose, Request};
+use super::event::{Attempt, Effect, Exit, Loss, Note, Purpose, Request};
 use super::{Holder, Phase};
+use crate::lease::retry_pause;
 use crate::message::Deregistration;
-use crate::refusal::CallError;
+use crate::refusal::{CallError, Class, Refusal};
 use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use std::time::Duration;
 /// deregistering: what it has not let go of is not given back, the lease runs out instead.
 pub const SWEEP_SLACK: Duration = Duration::from_secs(5);
 
-/// The longest that the one attempt to deregister may take.
+/// How long a leaving process tries to deregister. One attempt gets at most half, so a silent manager cannot use it up.
 pub const DEREGISTER_LIMIT: Duration = Duration::from_secs(5);
 
 /// How to leave.
@@ -27,6 +28,11 @@ pub(super) struct Manner {
 }
 
 impl Manner {
+    /// Running invocations finish under a live lease, and then everything is given back.
+    pub(super) const fn in_order(grace: Duration) -> Self {
+        Self { grace, deregister: true, renewing: true }
+    }
+
     /// The shards are lost, or about to be: nothing more is admitted, or renewed.
     pub(super) const fn at_once(deregister: bool) -> Self {
         Self { grace: Duration::ZERO, deregister, renewing: false }
@@ -47,7 +53,7 @@ impl Holder {
         if self.is_leaving() {
             return self.exit(Exit { code: 1, why: "asked a second time to stop".to_owned() }, out);
         }
-        let manner = Manner { grace: self.settings.handoff_grace, deregister: true, renewing: true };
+        let manner = Manner::in_order(self.settings.handoff_grace);
         self.leave(now, Exit { code: 0, why: "asked to stop".to_owned() }, manner, out);
     }
 
@@ -85,13 +91,20 @@ impl Holder {
             return self.exit(exit, out);
         }
         self.phase = Phase::Deregistering(exit);
+        (self.failures, self.last_failure) = (0, None);
+        self.deregister(now, out);
+        self.wait_until(now.plus(DEREGISTER_LIMIT), out);
+    }
+
+    /// Makes one attempt to give everything back.
+    pub(super) fn deregister(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        self.next_call = None;
         let attempt = self.attempt(now);
-        let within = self.within().min(DEREGISTER_LIMIT);
+        let within = self.within().min(DEREGISTER_LIMIT / 2);
         let Self { life, .. } = self;
         let request =
             Request::Deregister(Deregistration { executor: life.executor, lease_key: life.lease_key.clone() });
         out.push(Effect::Call { attempt, request, within });
-        self.wait_until(now.plus(within).plus(SWEEP_SLACK), out);
     }
 
     fn wait_until(&mut self, at: Tick, out: &mut Vec<Effect>) {
@@ -99,14 +112,38 @@ impl Holder {
         out.push(Effect::Arm { purpose: Purpose::Leave, at });
     }
 
-    /// One attempt was all there is: however it ended, the process ends.
-    pub(super) fn deregistered(&mut self, attempt: Attempt, _: Result<(), CallError>, out: &mut Vec<Effect>) {
-        if let Phase::Deregistering(exit) = &self.phase
-            && self.call == Some(attempt)
-        {
-            self.call = None;
-            self.exit(exit.clone(), out);
+    /// An attempt to deregister has ended. Repeating one is harmless: the second finds no such executor.
+    pub(super) fn deregistered(
+        &mut self,
+        now: Tick,
+        attempt: Attempt,
+        result: Result<(), CallError>,
+        out: &mut Vec<Effect>,
+    ) {
+        let Phase::Deregistering(exit) = self.phase.clone() else { return };
+        if self.call.take_if(|call| *call == attempt).is_none() {
+            return;
         }
+        let error = match result {
+            Ok(()) | Err(CallError::Refused(Refusal::UnknownExecutor)) => return self.exit(exit, out),
+            Err(error) => error,
+        };
+        self.failures += 1;
+        self.last_failure = Some(error.to_string());
+        let next = now.plus(retry_pause(self.failures, self.leave_until.since(now), self.random.jitter()));
+        let is_final = matches!(&error, CallError::Refused(refusal) if refusal.class() != Class::Retry);
+        // A life that no manager has answered does not wait for one.
+        if is_final || self.following.is_none() || next >= self.leave_until {
+            self.give_up_deregistering(exit, out);
+        } else {
+            self.call_later(next, out);
+        }
+    }
+
+    fn give_up_deregistering(&mut self, exit: Exit, out: &mut Vec<Effect>) {
+        let error = self.last_failure.take().unwrap_or_else(|| "no answer".to_owned());
+        out.push(Effect::Note(Note::NotDeregistered { error }));
+        self.exit(exit, out);
     }
 
     /// The longest wait is over.
@@ -121,7 +158,7 @@ impl Holder {
                 let code = exit.code.max(1);
                 self.exit(Exit { code, why }, out);
             }
-            Phase::Deregistering(exit) => self.exit(exit.clone(), out),
+            Phase::Deregistering(exit) => self.give_up_deregistering(exit.clone(), out),
             Phase::New | Phase::Active | Phase::Unborn | Phase::Gone => {}
         }
     }

@@ -67,7 +67,7 @@ enum Phase {
     Unborn,
     /// Waiting for sweeps.
     Leaving(leaving::Leaving),
-    /// Everything is swept, the last call is under way.
+    /// Everything is swept, and is being given back.
     Deregistering(Exit),
     /// Over.
     Gone,
@@ -170,7 +170,7 @@ impl Holder {
             Event::Started { seed } => self.start(now, seed, out),
             Event::Timer(purpose) => self.timer(now, purpose, out),
             Event::Answered { attempt, result } => self.answered(now, attempt, result, out),
-            Event::Deregistered { attempt, result } => self.deregistered(attempt, result, out),
+            Event::Deregistered { attempt, result } => self.deregistered(now, attempt, result, out),
             Event::Pushed { token, proven, push } => {
                 let answer = self.pushed(now, proven, &push, out);
                 out.push(Effect::AnswerPush { token, answer });
@@ -206,11 +206,9 @@ impl Holder {
 
     fn timer(&mut self, now: Tick, purpose: Purpose, out: &mut Vec<Effect>) {
         match purpose {
-            Purpose::Call => {
-                if self.next_call.is_some_and(|at| now >= at) {
-                    self.call(now, out);
-                }
-            }
+            Purpose::Call if self.next_call.is_none_or(|at| now < at) => {}
+            Purpose::Call if matches!(self.phase, Phase::Deregistering(_)) => self.deregister(now, out),
+            Purpose::Call => self.call(now, out),
             // Every step begins by noticing it.
             Purpose::Lapse => {}
             Purpose::Patience => self.lose_patience(now, out),

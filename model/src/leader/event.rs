@@ -6,6 +6,7 @@ use crate::extras::RegistrationExtras;
 use crate::host_report::HostReport;
 use crate::ids::{Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, Revision, ShardEpoch, ShardId, StoreMark};
 use crate::message::{Condition, Push, Registration};
+use crate::program::Program;
 use crate::quota::{Definitions, QuotaChange, QuotaGrant, QuotaReport};
 use crate::refusal::Refusal;
 use crate::set::{Claim, Grant};
@@ -38,6 +39,8 @@ pub struct RenewalFacts {
     pub condition: Condition,
     /// What its host cannot serve.
     pub report: HostReport,
+    /// Its service and version.
+    pub program: Program,
     /// What it uses and wants of quotas, if it supports them.
     pub quotas: Option<QuotaReport>,
 }
@@ -136,6 +139,10 @@ pub enum Event {
         /// To leave?
         draining: bool,
     },
+    /// An operator drains this life only.
+    DrainLife(RequestId, ExecutorId),
+    /// An operator says that this name left on purpose.
+    Forget(RequestId, ExecutorName),
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].

@@ -11,6 +11,7 @@ mod missing;
 mod note;
 mod overview;
 mod pass;
+mod programs;
 mod quotas;
 mod registration;
 mod renewal;
@@ -25,8 +26,9 @@ pub(crate) use view::millis;
 pub use view::{Published, routing_table};
 
 use crate::command::{Command, Outcome};
-use crate::host_report::HostReport;
+use crate::extras::RegistrationExtras;
 use crate::ids::{ExecutorId, ExecutorName, LeaseKeyHash, ManagerId};
+use crate::program::Program;
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ResourceName};
 use crate::refusal::Refusal;
@@ -48,6 +50,8 @@ pub struct Settings {
     pub settle: Duration,
     /// How many shards may be on their way at a time (R28).
     pub max_moves: u32,
+    /// This manager's version, and `cluster.service`.
+    pub program: Program,
 }
 
 impl Settings {
@@ -83,7 +87,7 @@ struct Waiting {
 /// Why a batch was committed: what to do when it ends.
 #[derive(Debug, Clone, Hash)]
 enum Purpose {
-    Register(RequestId, ExecutorId, ExecutorName, HostReport),
+    Register(RequestId, ExecutorId, ExecutorName, Box<RegistrationExtras>),
     Answer(RequestId),
     Reap(Vec<ExecutorId>),
     Quota(ResourceName),
@@ -190,6 +194,8 @@ impl Leader {
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
             }
+            Event::DrainLife(request, id) => self.commit(Purpose::Answer(request), vec![Command::DrainLife(id)], out),
+            Event::Forget(request, name) => self.commit(Purpose::Answer(request), vec![Command::Forget(name)], out),
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
@@ -212,6 +218,8 @@ impl Leader {
             | Event::Renew { request, .. }
             | Event::Quota(request, _)
             | Event::Deregister { request, .. }
+            | Event::DrainLife(request, _)
+            | Event::Forget(request, _)
             | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {
                 out.push(Effect::Reply(request, Reply::Refused(Refusal::NotLeader { leader: None })));
@@ -318,14 +326,15 @@ impl Leader {
             (Purpose::Register(request, ..) | Purpose::Answer(request), Some(refusal)) => {
                 Self::refuse(request, refusal, out);
             }
-            (Purpose::Register(request, id, _, report), None) => {
+            (Purpose::Register(request, id, _, extras), None) => {
                 if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
                     out.push(Effect::Note(Note::StaysDrained(id)));
                 }
                 if let Some(standing) = self.standings.get_mut(&id) {
                     standing.heard_at = Some(now);
                 }
-                self.hear_report(id, report, out);
+                self.hear_program(id, &extras.program);
+                self.hear_report(id, extras.report, out);
                 self.settle_if_cold(now, out);
                 self.await_confirmation(request, id, Some(0), out);
                 self.want_pass(now, out);

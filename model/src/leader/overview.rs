@@ -52,8 +52,10 @@ impl Leader {
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
-        let restart_blocker = absent(status, wall_ms, history).or_else(|| unsettled(&report, level, &doubts));
+        let restart_blocker =
+            absent(&self.state, status, wall_ms, history).or_else(|| unsettled(&report, level, &doubts));
         report.summary = Some(Summary { sentence, level, restart_blocker });
+        protect_only_taker(&mut report);
         let reports = self.reports().map(|(id, report)| match &report.unfit {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),
@@ -165,6 +167,8 @@ fn losers(command: &Command) -> Vec<ExecutorId> {
         | Command::Quota(_)
         | Command::SetLeaseLength(..)
         | Command::SetDraining(..)
+        | Command::DrainLife(_)
+        | Command::Forget(_)
         | Command::RaiseEpoch { .. } => Vec::new(),
     }
 }
@@ -175,10 +179,11 @@ fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> S
     since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
 }
 
-/// Names those who left lately and are not back.
-fn absent(status: &ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
+/// Names those who left lately and are neither back nor forgotten.
+fn absent(state: &ClusterState, status: &ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
     let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
-    let mut names: BTreeSet<_> = recent.flat_map(|entry| &entry.left).collect();
+    let left = recent.flat_map(|entry| entry.left.iter().filter(|name| !state.is_forgotten(name, entry.revision)));
+    let mut names: BTreeSet<_> = left.collect();
     for executor in status.executors.iter().filter(|it| !it.superseded) {
         names.remove(&executor.name);
     }
@@ -196,10 +201,21 @@ fn unsettled(report: &ClusterReport, level: Level, doubts: &BTreeMap<ExecutorId,
         troubles.first().cloned()
     } else if level != Level::Served {
         Some("not every shard is served".to_owned())
-    } else if let [only] = &executors[..] {
-        Some(format!("{} is the only executor", only.name))
     } else {
         let behind = executors.iter().find(|it| it.lagging_ms.is_some());
         behind.map(|it| format!("{} has not acknowledged its shards yet", it.name))
+    }
+}
+
+/// Blocks the restart of an executor whose shards no other would take.
+fn protect_only_taker(report: &mut ClusterReport) {
+    let executors = &report.status.executors;
+    let mut takers = executors.iter().filter(|it| !it.draining);
+    if let (Some(only), None) = (takers.next(), takers.next())
+        && let Some(Summary { restart_blocker: blocker @ None, .. }) = &mut report.summary
+    {
+        let which = if executors.len() > 1 { " that is not drained" } else { "" };
+        *blocker = Some(format!("{} is the only executor{which}", only.name));
+        report.only_taker = Some(only.name.clone());
     }
 }

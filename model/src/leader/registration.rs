@@ -21,7 +21,7 @@ pub(super) struct Knocking {
 }
 
 impl Leader {
-    /// Two clusters, two builds or two oplog stores must never mix.
+    /// Two clusters, two services, two hash schemes or two oplog stores must never mix.
     pub(super) fn screen(&self, registration: &Registration, extras: &RegistrationExtras) -> Result<(), Refusal> {
         let differs = |what, expected: String, actual: String| Err(Refusal::Mismatch { what, expected, actual });
         let (cluster, count) = (&self.state.cluster, self.state.shard_count);
@@ -31,6 +31,7 @@ impl Leader {
         if registration.hash_scheme != HASH_SCHEME {
             return differs(Mismatch::HashScheme, HASH_SCHEME.to_owned(), registration.hash_scheme.clone());
         }
+        self.settings.program.accept(&extras.program)?;
         if extras.tunnel_hash.is_some() && !registration.executor.is_follower() {
             let accepted = "the id of a follower, because no set is pushed through a tunnel";
             return Err(Refusal::InvalidField(InvalidValue::new("executor_id", registration.executor, accepted)));
@@ -74,7 +75,7 @@ impl Leader {
             if let Some(command) =
                 await_tunnel(id, &row, &extras).filter(|_| !self.state.members().tunnels.contains_key(&id))
             {
-                return self.commit(Purpose::Register(request, id, row.name, extras.report), vec![command], out);
+                return self.commit(Purpose::Register(request, id, row.name, Box::new(extras)), vec![command], out);
             }
             return self.register_again(request, id, row.key_hash, out);
         }
@@ -177,12 +178,12 @@ impl Leader {
         let name = executor.name.clone();
         let tunnel = await_tunnel(id, &executor, &extras);
         let mut command = Command::Register { id, executor, replaces };
-        if let Some(store) = extras.oplog_store {
+        if let Some(store) = extras.oplog_store.clone() {
             command = Command::WithOplogStore(store, Box::new(command));
         }
         let mut commands = self.after_last_totals(replaces.as_slice(), command);
         commands.extend(tunnel);
-        self.commit(Purpose::Register(request, id, name, extras.report), commands, out);
+        self.commit(Purpose::Register(request, id, name, Box::new(extras)), commands, out);
     }
 }
 

@@ -16,6 +16,11 @@ impl Leader {
         if let Err(refusal) = self.authenticated(id, facts.key_hash) {
             return Self::refuse(request, refusal, out);
         }
+        self.hear_program(id, &facts.program);
+        // It may have registered before `cluster.service` was set.
+        if let Err(refusal) = self.settings.program.accept(&facts.program) {
+            return Self::refuse(request, refusal, out);
+        }
         let catalog = self.hear_quotas(now, &facts);
         self.note_mismatch(now, id, &facts.claim, out);
         let released = self.hear_claim(now, id, &facts.claim, out);

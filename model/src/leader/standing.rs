@@ -4,6 +4,7 @@ use super::{Effect, Leader, Note, Waiting};
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, Revision, ShardId};
 use crate::message::{Condition, Push};
+use crate::program::Program;
 use crate::set::{Claim, Holdings};
 use crate::state::ShardState;
 use crate::time::{Tick, Ttl};
@@ -50,6 +51,8 @@ pub(super) struct ExecutorRecord {
     pub condition: Condition,
     /// The newest report of its host. `None` until a follower has sent one to this leader.
     pub report: Option<Box<HostReport>>,
+    /// Its service and version. `None` until it has registered or renewed with this leader.
+    pub program: Option<Box<Program>>,
     /// The follower that last asked for its name, and the number of that registration's report.
     pub challenger: Option<(ExecutorId, u64)>,
     /// Whether the last pass had reason to give it nothing.
@@ -76,6 +79,7 @@ impl ExecutorRecord {
             parked: Vec::new(),
             condition: Condition::default(),
             report: None,
+            program: None,
             challenger: None,
             kept_only: false,
         }

@@ -57,6 +57,7 @@ pub fn identity() -> Identity {
         weight: Weight::default(),
         shard_count: None,
         oplog_store: None,
+        program: Default::default(),
     }
 }
 
@@ -250,7 +251,7 @@ impl Bench {
         match &self.call {
             Some((attempt, Request::Deregister(_), _)) => {
                 let attempt = *attempt;
-                self.step(Event::Deregistered { attempt, result: Err(CallError::Unreachable("gone".to_owned())) })
+                self.step(Event::Deregistered { attempt, result: Ok(()) })
             }
             Some((_, Request::Register(..) | Request::Renew(..), _)) | None => effects,
         }

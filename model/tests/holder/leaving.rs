@@ -21,20 +21,49 @@ fn a_shutdown_drains_deregisters_and_exits_with_success() {
     let (attempt, request, within) = bench.call.clone().unwrap();
     let Request::Deregister(deregistration) = request else { panic!("{request:?}") };
     assert_eq!((deregistration.executor, deregistration.lease_key), (life(1).executor, life(1).lease_key));
-    assert_eq!(within, DEREGISTER_LIMIT);
+    assert_eq!(within, DEREGISTER_LIMIT / 2);
     let effects = bench.step(Event::Deregistered { attempt, result: Ok(()) });
     let exit = exits(&effects).unwrap();
     assert_eq!((exit.code, effects.len()), (0, 1));
 }
 
-/// R37: one attempt, whatever comes of it.
+fn fail_deregistration(bench: &mut Bench, error: CallError) -> Vec<Effect> {
+    let Some((attempt, Request::Deregister(_), _)) = bench.call.take() else { panic!("it does not deregister") };
+    bench.step(Event::Deregistered { attempt, result: Err(error) })
+}
+
+/// R37
 #[test]
-fn a_deregistration_that_fails_is_not_repeated() {
+fn a_deregistration_that_fails_is_repeated_for_five_seconds() {
     let mut bench = Bench::holding(&[]);
     bench.step(Event::Shutdown);
-    let (attempt, ..) = bench.call.clone().unwrap();
-    let effects = bench.step(Event::Deregistered { attempt, result: Err(CallError::Unknown("lost".to_owned())) });
-    assert_eq!((exits(&effects).unwrap().code, calls(&effects)), (0, 0));
+    let (end, mut attempts) = (bench.now.plus(DEREGISTER_LIMIT), 1);
+    while exits(&fail_deregistration(&mut bench, CallError::Unknown("lost".to_owned()))).is_none() {
+        assert_eq!(calls(&bench.fire(Purpose::Call)), 1);
+        attempts += 1;
+        assert!(bench.now < end && attempts < 100);
+    }
+    assert!(end.since(bench.now) < DEREGISTER_LIMIT / 10);
+}
+
+#[test]
+fn a_deregistration_that_hangs_ends_after_five_seconds() {
+    let mut bench = Bench::holding(&[]);
+    bench.step(Event::Shutdown);
+    assert_eq!(bench.armed(Purpose::Leave), bench.now.plus(DEREGISTER_LIMIT));
+    assert_eq!(exits(&bench.fire(Purpose::Leave)).unwrap().code, 0);
+}
+
+#[test]
+fn a_deregistration_is_not_repeated_when_that_cannot_help() {
+    for (mut bench, error) in [
+        (Bench::holding(&[]), Refusal::UnknownExecutor.into()),
+        (Bench::holding(&[]), Refusal::BadCredential(Credential::LeaseKey).into()),
+        (Bench::started(), CallError::Unreachable("nobody ever answered".to_owned())),
+    ] {
+        bench.step(Event::Shutdown);
+        assert_eq!(exits(&fail_deregistration(&mut bench, error)).unwrap().code, 0);
+    }
 }
 
 /// R17: neither a renewal nor a registration in flight is waited for.

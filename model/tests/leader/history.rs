@@ -51,6 +51,17 @@ fn the_sentence_says_what_is_in_doubt_or_not_served_since_when_and_why() {
 }
 
 #[test]
+fn a_drained_executor_may_restart_only_while_nothing_else_is_wrong() {
+    let (mut w, drained) = (settled(&[1, 2]), "e1".parse().unwrap());
+    w.drain("e1", true);
+    (0..3).for_each(|_| wait(&mut w, 1, &[1, 2]));
+    let mut report = w.core.overview(w.now, w.wall_ms(), &w.history).report;
+    assert_eq!(report.restart_blocker(Some(&drained)), None);
+    report.add_trouble("a manager is missing".to_owned());
+    assert_eq!(report.restart_blocker(Some(&drained)).unwrap(), "a manager is missing");
+}
+
+#[test]
 fn no_restart_while_a_name_that_left_in_the_last_ten_minutes_is_missing() {
     let mut w = settled(&[1, 2, 3]);
     assert_eq!(summary(&w).may_restart(), "yes");

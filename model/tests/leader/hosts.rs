@@ -261,3 +261,20 @@ fn explain_says_whom_a_slow_hand_over_waited_for() {
     hosts.settle();
     assert!(hosts.explain().ends_with("its last hand-over waited 10000 ms for h1 to let go"), "{}", hosts.explain());
 }
+
+/// E11
+#[test]
+fn hosts_that_name_no_service_are_accepted_and_noted_only_beside_agents() {
+    let mut settings = settings();
+    settings.program.service = "carts".parse().ok();
+    let mut extras = RegistrationExtras::default();
+    extras.program = settings.program.clone();
+    let mut w = World::with(4, settings);
+    w.register_with(H1, World::registration(H1, "new", "127.0.0.1:80"), extras);
+    w.ask_to_register(H2, World::registration(H2, "old", "127.0.0.1:81"));
+    let renewal = w.renew(H2);
+    w.grant(renewal);
+    assert_eq!(w.core.report(w.now).notes, [""; 0]);
+    w.register(3);
+    assert!(w.core.report(w.now).notes[0].starts_with("agents (e3) and library hosts (old, new)"));
+}

@@ -22,7 +22,12 @@ use std::time::Duration;
 pub const LEASE: Duration = Duration::from_secs(60);
 
 pub fn settings() -> Settings {
-    Settings { lease: Ttl::from_duration(LEASE).unwrap(), settle: Duration::ZERO, max_moves: 10_000 }
+    Settings {
+        lease: Ttl::from_duration(LEASE).unwrap(),
+        settle: Duration::ZERO,
+        max_moves: 10_000,
+        program: Default::default(),
+    }
 }
 
 pub fn executor(n: u128) -> ExecutorId {
@@ -251,6 +256,7 @@ impl World {
             epoch_floors: Vec::new(),
             condition: Condition::default(),
             report: Default::default(),
+            program: Default::default(),
             quotas: None,
         }
     }

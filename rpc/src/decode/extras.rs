@@ -6,10 +6,11 @@ use crate::wire;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::Registration;
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::program::Program;
 use leasehold_model::report::{
-    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember, Summary,
+    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, ProgramStatus, StoreMember, Summary,
 };
-use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, StoreMark};
+use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, ServiceName, StoreMark, Version};
 use std::mem::take;
 
 /// `Register` with its optional parts.
@@ -20,7 +21,19 @@ pub(crate) fn registration_with(mut wire: wire::RegisterRequest) -> Decoded<(Reg
     let previous = wire.previous_executor_id.as_deref();
     extras.previous_life = previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?;
     extras.report = super::host_report(wire.report.take())?;
+    extras.program = program(wire.program.take())?;
     Ok((super::registration(wire)?, extras))
+}
+
+/// What a host runs.
+pub(crate) fn program(wire: Option<wire::Program>) -> Decoded<Program> {
+    let wire::Program { service, version } = wire.unwrap_or_default();
+    let service = service.map(ServiceName::new).transpose().within("program")?;
+    Ok(Program::new(service, version.map(Version::new).transpose().within("program")?))
+}
+
+fn program_status(wire: wire::ProgramStatus) -> Decoded<ProgramStatus> {
+    Ok(ProgramStatus::new(program(wire.program)?, list("executors", wire.executors, ExecutorName::new)?))
 }
 
 fn oplog_store(wire: &wire::OplogStore) -> Decoded<OplogStoreRef> {
@@ -36,6 +49,9 @@ pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<Cluste
     let managers = list("managers", take(&mut wire.managers), manager)?;
     let members = list("store_members", take(&mut wire.store_members), |wire| Ok(member(wire)))?;
     let summary = wire.summary.take().map(summary);
+    let version = wire.version.take().map(Version::new).transpose()?;
+    let programs = list("programs", take(&mut wire.programs), program_status)?;
+    let notes = list("notes", take(&mut wire.notes), Ok)?;
     let mut report = ClusterReport::from(super::status(wire)?);
     report.summary = summary;
     report.oplog_store = store;
@@ -44,6 +60,9 @@ pub(crate) fn report(mut wire: wire::GetClusterStatusResponse) -> Decoded<Cluste
     report.presence = presence;
     report.managers = managers;
     report.store_members = members;
+    report.version = version;
+    report.programs = programs;
+    report.notes = notes;
     Ok(report)
 }
 

@@ -14,7 +14,7 @@ pub(crate) use agent::{
     agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,
 };
 pub(crate) use cluster::{draining, explanation, routing_table, shard, status};
-pub(crate) use extras::{registration_with, report};
+pub(crate) use extras::{program, registration_with, report};
 pub(crate) use follow::{followed, host_report, subscription};
 pub(crate) use history::{history, history_query};
 pub(crate) use lease::{deregistration, grant, push, push_answer, registration, renewal};

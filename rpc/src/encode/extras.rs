@@ -4,8 +4,9 @@ use crate::wire;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::message::Registration;
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::program::Program;
 use leasehold_model::report::{
-    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, StoreMember, Summary,
+    ClusterReport, Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, ProgramStatus, StoreMember, Summary,
 };
 
 /// `Register` with its optional parts.
@@ -15,7 +16,21 @@ pub(crate) fn registration_with(registration: Registration, extras: &Registratio
         tunnel_hash: extras.tunnel_hash.map(|hash| hash.0.to_vec()),
         previous_executor_id: extras.previous_life.map(|id| id.as_bytes().to_vec()),
         report: super::host_report(extras.report.clone()),
+        program: program(extras.program.clone()),
         ..super::registration(registration)
+    }
+}
+
+/// Absent if nothing is known.
+pub(crate) fn program(program: Program) -> Option<wire::Program> {
+    (program != Program::default())
+        .then(|| wire::Program { service: program.service.map(Into::into), version: program.version.map(Into::into) })
+}
+
+fn program_status(status: ProgramStatus) -> wire::ProgramStatus {
+    wire::ProgramStatus {
+        program: program(status.program),
+        executors: status.executors.into_iter().map(Into::into).collect(),
     }
 }
 
@@ -33,6 +48,9 @@ pub(crate) fn report(report: ClusterReport) -> wire::GetClusterStatusResponse {
         managers: report.managers.into_iter().map(manager).collect(),
         store_members: report.store_members.into_iter().map(member).collect(),
         summary: report.summary.map(summary),
+        version: report.version.map(Into::into),
+        programs: report.programs.into_iter().map(program_status).collect(),
+        notes: report.notes,
         ..super::status(report.status)
     }
 }

@@ -55,6 +55,7 @@ pub(crate) fn renewal(renewal: &Renewal) -> wire::RenewShardLeaseRequest {
         floor_shards,
         floor_epochs,
         report: None,
+        program: None,
         quotas: None,
     }
 }

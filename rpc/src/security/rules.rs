@@ -74,6 +74,8 @@ impl Rule {
             | "/v1/explain"
             | "/v1/drain-plan" => Self::Reader,
             "/leasehold.v1.ManagerService/SetDraining"
+            | "/leasehold.v1.ManagerService/DrainLife"
+            | "/leasehold.v1.ManagerService/ForgetExecutor"
             | "/leasehold.v1.ManagerService/SetOplogStore"
             | "/leasehold.v1.QuotaService/ChangeQuota"
             | "/v1/drain" => Self::Admin,

@@ -12,9 +12,9 @@ use crate::wire::quota_service_server::QuotaServiceServer;
 use crate::{decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use leasehold_model::StoreMark;
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::Routing;
+use leasehold_model::{ExecutorId, ExecutorName, StoreMark};
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -102,6 +102,7 @@ impl ManagerService for Handlers {
         let mut message = request.into_inner();
         let mut extras = RenewalExtras::from(decode::host_report(message.report.take()).map_err(invalid)?);
         extras.quotas = message.quotas.take().map(decode::quota::report).transpose().map_err(invalid)?;
+        extras.program = decode::program(message.program.take()).map_err(invalid)?;
         let renewal = decode::renewal(message).map_err(invalid)?;
         let outcome = self.api.renew_with(renewal, extras).await;
         answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::quota::granted(&grant) })
@@ -179,6 +180,27 @@ impl ManagerService for Handlers {
         } else {
             answered(self.api.status().await, encode::status)
         }
+    }
+
+    async fn drain_life(
+        &self,
+        request: Request<wire::DrainLifeRequest>,
+    ) -> Result<Response<wire::DrainLifeResponse>, Status> {
+        let _slot = self.call()?;
+        let id = ExecutorId::from_slice("executor_id", &request.get_ref().executor_id).map_err(invalid)?;
+        let requester = Requester::of(&request);
+        let change = self.api.drain_life(id, Some(requester.for_history()));
+        answered(requester.audit("drain", id, change).await, |()| wire::DrainLifeResponse {})
+    }
+
+    async fn forget_executor(
+        &self,
+        request: Request<wire::ForgetExecutorRequest>,
+    ) -> Result<Response<wire::ForgetExecutorResponse>, Status> {
+        let _slot = self.call()?;
+        let name = ExecutorName::new(&request.get_ref().name).map_err(invalid)?;
+        let outcome = Requester::of(&request).audit("forget", name.clone(), self.api.forget_executor(name)).await;
+        answered(outcome, |()| wire::ForgetExecutorResponse {})
     }
 
     async fn set_oplog_store(

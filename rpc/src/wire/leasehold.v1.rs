@@ -1554,9 +1554,22 @@ pub struct RegisterRequest {
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
+    /// Its service and version. Absent: not checked.
+    #[prost(message, optional, tag = "31")]
+    pub program: ::core::option::Option<Program>,
     /// SHA-256 of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     #[prost(bytes = "vec", optional, tag = "70")]
     pub tunnel_hash: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+/// What a host runs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Program {
+    /// 1 to 128 of letters, digits, '.', '\_', '-'. A manager with `cluster.service` refuses another as INVALID_FIELD `service`.
+    #[prost(string, optional, tag = "1")]
+    pub service: ::core::option::Option<::prost::alloc::string::String>,
+    /// Its version of Leasehold: 1 to 64 visible ASCII characters.
+    #[prost(string, optional, tag = "2")]
+    pub version: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Names an oplog store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1599,6 +1612,9 @@ pub struct RenewShardLeaseRequest {
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
+    /// As in its registration, for a leader that did not see that.
+    #[prost(message, optional, tag = "31")]
+    pub program: ::core::option::Option<Program>,
     /// Absent if the executor does not support quotas.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaReport>,
@@ -1766,6 +1782,15 @@ pub struct GetClusterStatusResponse {
     /// The members of etcd. Empty in local mode.
     #[prost(message, repeated, tag = "23")]
     pub store_members: ::prost::alloc::vec::Vec<StoreMember>,
+    /// The leader's version.
+    #[prost(string, optional, tag = "30")]
+    pub version: ::core::option::Option<::prost::alloc::string::String>,
+    /// The executors, grouped by service and version.
+    #[prost(message, repeated, tag = "31")]
+    pub programs: ::prost::alloc::vec::Vec<ProgramStatus>,
+    /// What may be a mistake but is no trouble, one sentence each.
+    #[prost(string, repeated, tag = "32")]
+    pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// How the cluster is, in short.
     #[prost(message, optional, tag = "50")]
     pub summary: ::core::option::Option<Summary>,
@@ -1775,6 +1800,15 @@ pub struct GetClusterStatusResponse {
     /// The executors that use tunnels or did so lately, by name.
     #[prost(message, repeated, tag = "71")]
     pub presence: ::prost::alloc::vec::Vec<Presence>,
+}
+/// The executors that run one service at one version.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProgramStatus {
+    #[prost(message, optional, tag = "1")]
+    pub program: ::core::option::Option<Program>,
+    /// Their names, in order.
+    #[prost(string, repeated, tag = "2")]
+    pub executors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An executor that was removed because its lease lapsed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1897,6 +1931,22 @@ pub struct SetDrainingRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDrainingResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainLifeRequest {
+    /// Which life: 16 bytes.
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainLifeResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetExecutorRequest {
+    /// Whom: 1 to 128 of letters, digits, '.', '\_', '-'.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetExecutorResponse {}
 /// How the cluster is, in short.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Summary {
@@ -2468,6 +2518,58 @@ pub mod manager_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.ManagerService", "SetDraining"));
             self.inner.unary(req, path, codec).await
         }
+        /// Drains one life. Unlike with SetDraining, the next process under its name starts undrained. Safe to repeat.
+        pub async fn drain_life(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainLifeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainLifeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/DrainLife",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "DrainLife"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says that an executor left on purpose. Refused while it is registered. Safe to repeat.
+        pub async fn forget_executor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetExecutorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetExecutorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/ForgetExecutor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.ManagerService", "ForgetExecutor"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
         pub async fn set_oplog_store(
             &mut self,
@@ -2603,6 +2705,22 @@ pub mod manager_service_server {
             request: tonic::Request<super::SetDrainingRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetDrainingResponse>,
+            tonic::Status,
+        >;
+        /// Drains one life. Unlike with SetDraining, the next process under its name starts undrained. Safe to repeat.
+        async fn drain_life(
+            &self,
+            request: tonic::Request<super::DrainLifeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainLifeResponse>,
+            tonic::Status,
+        >;
+        /// Says that an executor left on purpose. Refused while it is registered. Safe to repeat.
+        async fn forget_executor(
+            &self,
+            request: tonic::Request<super::ForgetExecutorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetExecutorResponse>,
             tonic::Status,
         >;
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
@@ -3132,6 +3250,97 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetDrainingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/DrainLife" => {
+                    #[allow(non_camel_case_types)]
+                    struct DrainLifeSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::DrainLifeRequest>
+                    for DrainLifeSvc<T> {
+                        type Response = super::DrainLifeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrainLifeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::drain_life(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DrainLifeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/ForgetExecutor" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForgetExecutorSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::ForgetExecutorRequest>
+                    for ForgetExecutorSvc<T> {
+                        type Response = super::ForgetExecutorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForgetExecutorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::forget_executor(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForgetExecutorSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

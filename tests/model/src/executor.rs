@@ -31,6 +31,7 @@ pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId) -> Holder {
         weight: Weight::default(),
         shard_count: None,
         oplog_store: None,
+        program: Default::default(),
     };
     let settings = Settings {
         handoff_grace: UNIT,
@@ -280,6 +281,7 @@ impl State {
             | Note::PushApplied { .. }
             | Note::PushIgnored { .. }
             | Note::AttemptFailed { .. }
+            | Note::NotDeregistered { .. }
             | Note::WriteFenced { .. } => return,
         };
         self.marks.add(mark);

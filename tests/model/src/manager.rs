@@ -58,7 +58,7 @@ impl State {
         let id = ManagerId::from_u128(number.into());
         let units = if number == 1 { protocol.scenario.leases.0 } else { protocol.scenario.leases.1 };
         let lease = Ttl::from_duration(UNIT * units.into()).expect("a valid lease");
-        let settings = Settings { lease, settle: Duration::ZERO, max_moves: 2 };
+        let settings = Settings { lease, settle: Duration::ZERO, max_moves: 2, program: Default::default() };
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
         let state = self.loaded(protocol.bug, lease);
         let mut effects = Vec::new();
@@ -415,6 +415,7 @@ impl State {
                     epoch_floors: renewal.epoch_floors.clone(),
                     condition: renewal.condition,
                     report: extras.report.clone(),
+                    program: extras.program.clone(),
                     quotas: None,
                 };
                 Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), facts }

@@ -46,10 +46,15 @@ impl Requester {
         name: ExecutorName,
         draining: bool,
     ) -> Result<(), CallError> {
+        let change = manager.set_draining_by(name.clone(), draining, Some(self.for_history()));
+        self.audit(if draining { "drain" } else { "undrain" }, name, change).await
+    }
+
+    /// Who asks and why, in one line.
+    pub(crate) fn for_history(&self) -> String {
         let user = self.user.as_ref().map(|user| format!("{user} at ")).unwrap_or_default();
         let reason = self.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        let change = manager.set_draining_by(name.clone(), draining, Some(format!("{user}{}{reason}", self.peer)));
-        self.audit(if draining { "drain" } else { "undrain" }, name, change).await
+        format!("{user}{}{reason}", self.peer)
     }
 
     pub(crate) fn of<T>(request: &Request<T>) -> Self {

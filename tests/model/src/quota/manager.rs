@@ -34,7 +34,8 @@ pub struct Manager {
 impl Manager {
     pub fn take_over(number: u8, state: ClusterState, now: Tick, effects: &mut Vec<Effect>) -> Self {
         let lease = Ttl::from_duration(UNIT * LEASE.into()).expect("a valid lease");
-        let (settings, state) = (Settings { lease, settle: Duration::ZERO, max_moves: 1 }, Arc::new(state));
+        let (settings, state) =
+            (Settings { lease, settle: Duration::ZERO, max_moves: 1, program: Default::default() }, Arc::new(state));
         let leader = Leader::take_over(settings, ManagerId::from_u128(number.into()), Arc::clone(&state), now, effects);
         Self { number, leader, commits: Commits::new(state), callers: BTreeMap::new(), writing: None, stalled: false }
     }
@@ -91,7 +92,17 @@ impl Cluster {
             Request::Renew(renewal, extras) => {
                 let leasehold_model::message::Renewal { claim, heard, epoch_floors, condition, .. } = renewal;
                 let report = extras.report;
-                let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report, quotas };
+                let facts = RenewalFacts {
+                    executor,
+                    key_hash,
+                    claim,
+                    heard,
+                    epoch_floors,
+                    condition,
+                    report,
+                    program: Default::default(),
+                    quotas,
+                };
                 Event::Renew { request, facts }
             }
             Request::Deregister(_) => Event::Deregister { request, id: executor, key_hash, quotas },

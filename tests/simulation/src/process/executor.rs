@@ -104,6 +104,7 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
             weight: Weight::default(),
             shard_count: None,
             oplog_store: None,
+            program: Default::default(),
         },
         mint: Box::new(if site.followers { lease_key::fresh_follower } else { lease_key::fresh_life }),
         wrap_host: Box::new(|agents| Box::new(FaultyHost { agents, faults })),

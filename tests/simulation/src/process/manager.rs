@@ -65,6 +65,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             lease: Ttl::from_duration(LEASE).expect("a lease of seconds"),
             settle: Duration::from_millis(300),
             max_moves: 1024,
+            program: Default::default(),
         },
         membership: super::gateway::MEMBERSHIP,
         quotas: crate::quotas::configured(site),

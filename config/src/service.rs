@@ -1,0 +1,25 @@
+//! `cluster.service` of a manager.
+
+use crate::key::{Default, Key};
+use crate::keys::key;
+use crate::kind::Kind;
+use crate::reader::Reader;
+use leasehold_model::ServiceName;
+
+key!(
+    SERVICE,
+    "cluster.service",
+    Kind::Name,
+    unset "any service may join" e.g. "carts",
+    "The only service whose processes may hold shards. Executors with agents are the service shard-executor."
+);
+
+/// `None` also for a binary whose `keys` lack it.
+pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<ServiceName> {
+    if !keys.contains(&&SERVICE) {
+        return None;
+    }
+    let service = reader.optional(&SERVICE, |text| text.parse().ok());
+    reader.show_unset(&SERVICE, "", "unset");
+    service
+}

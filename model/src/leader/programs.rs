@@ -1,0 +1,55 @@
+//! Which services and versions the executors run, for the report.
+
+use super::Leader;
+use super::hosts::list;
+use crate::ids::{ExecutorId, ExecutorName, ServiceName};
+use crate::program::{AGENTS_SERVICE, Program};
+use crate::report::{ClusterReport, ProgramStatus};
+use std::collections::BTreeMap;
+
+impl Leader {
+    pub(super) fn hear_program(&mut self, id: ExecutorId, program: &Program) {
+        if let Some(record) = self.standings.get_mut(&id) {
+            record.program.get_or_insert_with(|| Box::new(program.clone()));
+        }
+    }
+
+    /// Lists what the executors run, and notes a mix of services. Leaves out those that this leader has not heard yet.
+    pub(super) fn report_programs(&self, report: &mut ClusterReport) {
+        let mut programs = BTreeMap::<_, Vec<_>>::new();
+        let mut services = BTreeMap::<_, Vec<_>>::new();
+        for executor in report.status.executors.iter().filter(|it| !it.superseded) {
+            let Some(program) = self.standings.get(&executor.id).and_then(|it| it.program.as_deref()) else { continue };
+            programs.entry(program).or_default().push(executor.name.clone());
+            // For hosts that name no service: only executors with agents are dialled or have an oplog store.
+            let has_agents = !executor.id.is_follower() || executor.condition.oplog_store != 0;
+            let service = program.service.as_ref().map(ServiceName::as_str).or(has_agents.then_some(AGENTS_SERVICE));
+            services.entry(service).or_default().push(&executor.name);
+        }
+        report.notes.extend(mixed_services(services));
+        let status = |(program, executors): (&Program, _)| ProgramStatus::new(program.clone(), executors);
+        report.programs = programs.into_iter().map(status).collect();
+        report.version = self.settings.program.version.clone();
+    }
+}
+
+/// The notes on executors that are grouped by service. A library host that names none may be a copy of any.
+fn mixed_services(mut services: BTreeMap<Option<&str>, Vec<&ExecutorName>>) -> Vec<String> {
+    const REMEDY: &str = "give each its own cluster, and set cluster.service";
+    let names = |names: &[&ExecutorName]| list(names.iter().map(ToString::to_string), ", ");
+    let mut notes = Vec::new();
+    if let Some(agents) = services.remove(&Some(AGENTS_SERVICE)).filter(|_| !services.is_empty()) {
+        let hosts: Vec<_> = services.values().flatten().copied().collect();
+        notes.push(format!(
+            "agents ({}) and library hosts ({}) split the shards; {REMEDY}",
+            names(&agents),
+            names(&hosts)
+        ));
+    }
+    let named: Vec<_> =
+        services.into_iter().filter_map(|(service, hosts)| Some(format!("{} ({})", service?, names(&hosts)))).collect();
+    if named.len() > 1 {
+        notes.push(format!("different services split the shards: {}; {REMEDY}", list(named.into_iter(), ", ")));
+    }
+    notes
+}

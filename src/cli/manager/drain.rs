@@ -1,0 +1,170 @@
+//! `shard-manager drain` and `undrain`.
+
+use super::Asked;
+use crate::cli::{Exit, Failure, show};
+use leasehold_model::message::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
+use leasehold_model::{CallError, ExecutorId, ExecutorName, Refusal};
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::managers::Managers;
+use std::future::ready;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The pause between two questions to the manager.
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// Names the executor in whose environment a stop hook runs.
+const OWN_NAME: &str = "LEASEHOLD__EXECUTOR__NAME";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct DrainArgs {
+    /// Its name. A stop hook leaves it out, which means $LEASEHOLD__EXECUTOR__NAME with --until-exit
+    executor: Option<ExecutorName>,
+    /// End the drain with the running process, however that ends
+    #[arg(long)]
+    until_exit: bool,
+    /// Wait until others own its shards, for at most this long [default: 5m]; exit code 75 after that
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
+    wait: Option<Duration>,
+}
+
+pub(super) async fn start(args: DrainArgs, ask: &Asked) -> Result<Exit, Failure> {
+    let until_exit = args.until_exit || args.executor.is_none();
+    let name = args.executor.map_or_else(own_name, Ok)?;
+    let mut drain = Drain { ask, manager: ask.manager(), name, until_exit, life: None, accepted: false };
+    let what = match args.wait {
+        Some(within) => drain.wait(within).await.map(|()| "is drained: it holds no shards")?,
+        None => drain.request().await.map(|()| "is asked to leave")?,
+    };
+    // It is done, whether or not the manager says now how the others are.
+    let left_alone = drain.manager.status().await.is_ok_and(|status| status.nobody_takes());
+    print(&drain.name, true, what, left_alone.then_some(NOBODY_TAKES), ask)
+}
+
+pub(super) async fn end(name: &ExecutorName, ask: &Asked) -> Result<Exit, Failure> {
+    set_draining(&ask.manager(), name, false, ask).await?;
+    print(name, false, "stays", None, ask)
+}
+
+fn own_name() -> Result<ExecutorName, Failure> {
+    let unset = |_| Failure::new(Exit::Usage, format!("name the executor to drain, or set {OWN_NAME}"));
+    Ok(std::env::var(OWN_NAME).map_err(unset)?.parse()?)
+}
+
+fn print(name: &ExecutorName, draining: bool, what: &str, warning: Option<&str>, ask: &Asked) -> Result<Exit, Failure> {
+    show(&serde_json::json!({ "executor": name, "draining": draining, "warning": warning }), ask.json, || {
+        let warning = warning.map(|warning| format!("\n! {warning}")).unwrap_or_default();
+        format!("{name} {what}{warning}")
+    })?;
+    Ok(Exit::Fine)
+}
+
+async fn set_draining(manager: &Managers, name: &ExecutorName, draining: bool, ask: &Asked) -> Result<(), Failure> {
+    match manager.set_draining(name.clone(), draining).await {
+        Err(CallError::Refused(Refusal::UnknownExecutor)) => {
+            Err(unknown(name, &ask.answer(manager.status()).await?.executors))
+        }
+        answer => ask.answer(ready(answer)).await,
+    }
+}
+
+/// The name is not that of a registered executor.
+fn unknown(name: &ExecutorName, registered: &[ExecutorStatus]) -> Failure {
+    let names: Vec<_> = registered.iter().filter(|it| !it.superseded).map(|it| it.name.to_string()).collect();
+    let there =
+        if names.is_empty() { "none is registered".to_owned() } else { format!("there are {}", names.join(", ")) };
+    Failure::new(Exit::Usage, format!("no executor {name}; {there}"))
+}
+
+/// A drain and how far it has come.
+struct Drain<'a> {
+    ask: &'a Asked,
+    manager: Managers,
+    name: ExecutorName,
+    until_exit: bool,
+    /// With `until_exit`, the life that is drained. It is looked up once, so no repeated or late request hits its successor.
+    life: Option<ExecutorId>,
+    accepted: bool,
+}
+
+impl Drain<'_> {
+    async fn request(&mut self) -> Result<(), Failure> {
+        if !self.until_exit {
+            return set_draining(&self.manager, &self.name, true, self.ask).await;
+        }
+        let life = match self.life {
+            Some(life) => life,
+            None => {
+                let all = self.ask.answer(self.manager.status()).await?.executors;
+                let found = all.iter().find(|it| it.name == self.name && !it.superseded);
+                *self.life.insert(found.ok_or_else(|| unknown(&self.name, &all))?.id)
+            }
+        };
+        match self.manager.drain_life(life, None).await {
+            // It has left meanwhile.
+            Err(CallError::Refused(Refusal::UnknownExecutor)) => Ok(()),
+            answer => self.ask.answer(ready(answer)).await,
+        }
+    }
+
+    /// Requests the drain, and waits until the executor holds no shard and no shard is unassigned. Managers may be away at any
+    /// time. Fails with 75 when `within` has passed, and with 1 when waiting cannot help.
+    async fn wait(&mut self, within: Duration) -> Result<(), Failure> {
+        let began = Instant::now();
+        // The first attempt is not cut short, so even the shortest wait starts the drain.
+        let mut obstacle = self.poll().await?;
+        if !self.accepted {
+            tracing::warn!(error = obstacle, "the drain is not confirmed yet; trying again");
+        }
+        while let Some(last) = obstacle {
+            let again = async {
+                sleep(POLL_PAUSE).await;
+                self.poll().await
+            };
+            let polled = timeout(within.saturating_sub(began.elapsed()), again).await;
+            obstacle = polled.map_err(|_| self.timed_out(within, &last))??;
+        }
+        Ok(())
+    }
+
+    /// What is still to be waited for. That may be a manager.
+    async fn poll(&mut self) -> Result<Option<String>, Failure> {
+        let remaining = async {
+            if !self.accepted {
+                self.request().await?;
+                self.accepted = true;
+            }
+            self.remaining(&self.manager.status().await?)
+        };
+        match remaining.await {
+            Err(Failure { exit: Exit::NobodyAnswers | Exit::TryAgain, message }) => Ok(Some(message)),
+            other => other,
+        }
+    }
+
+    fn remaining(&self, status: &ClusterStatus) -> Result<Option<String>, Failure> {
+        let name = &self.name;
+        let lives = || status.executors.iter().filter(|it| it.name == *name && self.life.is_none_or(|id| id == it.id));
+        if lives().any(|life| !life.draining && !life.superseded) {
+            return Err(Failure::new(Exit::Failed, format!("{name} is not draining any more; drain it again")));
+        }
+        match (lives().map(|life| life.owned + life.releasing).sum::<u32>(), status.totals.unassigned) {
+            (0, 0) => Ok(None),
+            _ if status.nobody_takes() => {
+                Err(Failure::new(Exit::Failed, format!("{name} cannot hand off: {NOBODY_TAKES}")))
+            }
+            (0, unassigned) => Ok(Some(format!("{unassigned} shards have no owner yet"))),
+            (held, _) => Ok(Some(format!("it holds {held} shards"))),
+        }
+    }
+
+    fn timed_out(&self, within: Duration, obstacle: &str) -> Failure {
+        let (name, within) = (&self.name, humantime::format_duration(within));
+        let next = if self.accepted {
+            "the drain goes on, run this again to wait"
+        } else {
+            "no manager confirmed the drain, run this again"
+        };
+        Failure::new(Exit::TryAgain, format!("{name} is not drained after {within}: {obstacle}; {next}"))
+    }
+}
