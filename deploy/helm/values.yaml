@@ -23,16 +23,19 @@ storage:
 
 networkPolicy:
   enabled: true
-  callers: [{podSelector: {}}]  # peers that may reach gateways; default: this namespace
-  members: []                   # peers that may reach managers, such as services that use the library
-  monitoring: []                # peers that may reach every HTTP port
+  # Peers that may reach gateways. Default: this namespace, or anybody if gateway.serviceType is LoadBalancer or NodePort.
+  callers: null
+  members: []     # peers that may reach managers, such as services that use the library
+  monitoring: []  # peers that may reach every HTTP port
 
 # In each of the three sections:
+#   image     a tag for this role alone; default: image.tag
 #   config    keys of docs/configuration.md
 #   env       more environment variables, which `config` can use as $(NAME)
 #   pod       more fields of the pod's spec, such as nodeSelector or serviceAccountName
 #   sidecars  containers that start before the process and stop after it, such as a bridged application
 manager:
+  image: {tag: ""}
   replicas: 1
   config:
     store.url: sqlite:/var/lib/leasehold/manager.db
@@ -44,6 +47,7 @@ manager:
   sidecars: []
 
 executor:
+  image: {tag: ""}
   replicas: 3
   handoffGraceSeconds: 10
   # How long the preStop hook waits for shards to move. 0 removes the hook, and the admin token that it needs.
@@ -57,6 +61,7 @@ executor:
   sidecars: []
 
 gateway:
+  image: {tag: ""}
   replicas: 2
   serviceType: ClusterIP
   tunnels: {enabled: false, serviceType: LoadBalancer}  # opens port 7492 to executors anywhere; see docs/tunnels.md

@@ -3,8 +3,9 @@
 import json
 import os
 import secrets
+from collections.abc import Callable
 
-from support import ROOT, artifact, blocks, eventually, expect, main, refused, run, say
+from support import ROOT, VERSION, artifact, blocks, eventually, expect, main, refused, run, say
 
 CHART = ROOT / "deploy/helm"
 # Turns on what the shipped values leave off.
@@ -47,6 +48,46 @@ def validate(manifests, *options):
     return run("kubectl", "apply", "--dry-run=server", "--validate=strict", "--filename=-", *options, stdin=manifests)
 
 
+def check_callers() -> None:
+    say("an exposed gateway accepts any source, unless callers are listed")
+    office = [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
+    cases: list[tuple[str, object, object]] = [
+        ("ClusterIP", {}, [[{"podSelector": {}}]]),
+        ("LoadBalancer", {}, ["any"]),
+        ("NodePort", {}, ["any"]),
+        ("LoadBalancer", {"callers": office}, [office]),
+        ("LoadBalancer", {"callers": []}, []),
+    ]
+    for service_type, policy, expected in cases:
+        values = json.dumps({"gateway": {"serviceType": service_type}, "networkPolicy": policy})
+        manifests = render("--values=-", "--show-only=templates/policies.yaml", stdin=values)
+        items = json.loads(validate(manifests, "--output=json"))["items"]
+        rules = [rule for item in items for rule in item["spec"].get("ingress", [])]
+        sources = [rule.get("from", "any") for rule in rules if any(it["port"] == "http" for it in rule["ports"])]
+        expect(sources == expected, f"{values}: HTTP is open to {sources}")
+
+
+def check_upgrade(shell: Callable[[str], str], script: str) -> None:
+    say("the manual's upgrade takes managers first, and each step can be rolled back")
+
+    def tags() -> list[str]:
+        workloads = ("statefulset/leasehold-manager", "statefulset/leasehold-executor", "deployment/leasehold-gateway")
+        images = run("kubectl", "get", *workloads, "--output=jsonpath={.items[*].spec.template.spec.containers[0].image}")
+        return [image.rpartition(":")[2] for image in images.split()]
+
+    # No pod runs here, so there is nothing to wait for.
+    managers, others = script.replace(" --wait", "").splitlines()
+    for command, expected in [
+        (managers, ["new", VERSION, VERSION]),
+        ("helm rollback leasehold", [VERSION] * 3),
+        (managers, ["new", VERSION, VERSION]),
+        (others, ["new"] * 3),
+        ("helm rollback leasehold", ["new", VERSION, VERSION]),
+    ]:
+        shell(f"OLD={VERSION} NEW=new; touch my-values.yaml; {command}")
+        expect(tags() == expected, f"{command}: the tags are {tags()}, not {expected}")
+
+
 def check_chart(check):
     run("scripts/manifests.sh", check.folder)
     start_api_server(check)
@@ -59,6 +100,8 @@ def check_chart(check):
         expect(plain.read_text() == (check.folder / plain.name).read_text(), f"{plain} is stale: run `make manifests`")
         validate(plain.read_text())
 
+    check_callers()
+
     say("mistakes are refused")
     refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
     refused("needs an etcd", lambda: render("--set=manager.replicas=2"))
@@ -68,7 +111,8 @@ def check_chart(check):
     run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
     os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
     (check.folder / "deploy").symlink_to(ROOT / "deploy")
-    install, read_secrets, without_helm = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
+    scripts = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
+    install, read_secrets, upgrade, without_helm = scripts
 
     def shell(script):
         return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
@@ -78,6 +122,7 @@ def check_chart(check):
     generated = shell(read_secrets)
     shell("helm upgrade leasehold deploy/helm --set executor.replicas=4")
     expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
+    check_upgrade(shell, upgrade)
     shell("helm uninstall leasehold")
     shell(without_helm)
 

@@ -25,7 +25,7 @@ template:
     {{- end }}
     containers:
       - name: {{ .role }}
-        image: {{ $values.image.repository }}:{{ $values.image.tag | default .root.Chart.AppVersion }}
+        image: {{ $values.image.repository }}:{{ ($own.image).tag | default $values.image.tag | default .root.Chart.AppVersion }}
         imagePullPolicy: {{ $values.image.pullPolicy }}
         command: {{ toJson .command }}
         env:

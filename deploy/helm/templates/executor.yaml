@@ -9,7 +9,7 @@
   "executor.managers" (print .Release.Name "-manager:7470")
   "executor.handoff_grace" (print $own.handoffGraceSeconds "s")) }}
 {{- if $own.drainSeconds }}
-{{- /* `drain` takes the executor's name from the environment. If it fails, SIGTERM still hands the shards over. */}}
+{{- /* Without a name, `drain` drains this pod's process until it exits. If it fails, SIGTERM still hands the shards over. */}}
 {{- $drain := list "shard-manager" "--set" "admin.token_file=/etc/leasehold/tokens/admin"
   "drain" (print "--wait=" $own.drainSeconds "s") "--reason=pod is stopping" }}
 {{- $_ := set $pod "preStop" (dict "exec" (dict "command" $drain)) }}

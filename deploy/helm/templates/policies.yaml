@@ -23,6 +23,12 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "leasehold.labels" (dict "root" $) | nindent 14 }}
+    {{- if and (eq $role "gateway") (kindIs "invalid" $.Values.networkPolicy.callers) }}
+    - ports: [{port: grpc}, {port: http}]
+      {{- if not (has $.Values.gateway.serviceType (list "LoadBalancer" "NodePort")) }}
+      from: [{"podSelector":{}}]
+      {{- end }}
+    {{- end }}
     {{- with and (eq $role "gateway") $.Values.networkPolicy.callers }}
     - ports: [{port: grpc}, {port: http}]
       from: {{ toJson . }}
