@@ -1,6 +1,7 @@
 //! The manager's and the holder's actors: each turns messages into events of the pure core and performs its effects.
 
 pub mod clock;
+pub mod expiry;
 pub mod holder;
 pub mod labels;
 pub mod lease_key;

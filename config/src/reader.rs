@@ -7,9 +7,10 @@ use crate::layers::Layers;
 use crate::show::ShownValue;
 use crate::source::Source;
 use leasehold_model::lease::Allowance;
-use leasehold_model::secret::without_password;
+use leasehold_model::secret::{NOT_A_FILE, looks_like_path, without_password};
 use leasehold_model::{Address, InvalidValue};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 /// Reads each key once. A value that is refused is noted, and a built-in one stands in for it until loading fails.
@@ -41,25 +42,9 @@ impl Reader {
         let (text, source) = self.layers.value(key).filter(|(text, _)| !(unset_by_empty && text.is_empty()))?;
         let parsed =
             if let Kind::Whole { .. } = key.kind { parse(&kind::plain_digits(text.clone())) } else { parse(&text) };
-        // The text goes into what is shown and into complaints; a URL may hold a password, also where none belongs.
-        let text = match key.kind {
-            Kind::Storage(_)
-            | Kind::SharedStorage(_)
-            | Kind::Archive
-            | Kind::Endpoint
-            | Kind::Apps
-            | Kind::Address
-            | Kind::Addresses => without_password(&text),
-            Kind::Duration { .. }
-            | Kind::Whole { .. }
-            | Kind::OneOf(_)
-            | Kind::Name
-            | Kind::Listen
-            | Kind::Allowance
-            | Kind::File
-            | Kind::Region
-            | Kind::AgentTypes => text,
-        };
+        // The text goes into what is shown and into complaints, and may hold a secret where none belongs.
+        let is_no_file = key.kind == Kind::File && !looks_like_path(&text) && !Path::new(&text).exists();
+        let text = if is_no_file { NOT_A_FILE.to_owned() } else { without_password(&text) };
         if parsed.is_some() {
             self.shown.push(ShownValue::set(key.path, text, &source));
         } else {

@@ -165,7 +165,8 @@ fn a_variable_that_is_nearly_a_key_is_warned_about_and_others_are_left_alone() {
 fn names_field_value_and_range<T: Configuration + std::fmt::Debug>() {
     for key in T::keys() {
         let refused = refusal::<T>(&flags(&[&format!("{}=no\tsense", key.path)]));
-        let expected = format!("{}: \"no\\tsense\" (flag) is not accepted; expected {}", key.path, key.accepted());
+        let shown = if key.kind == Kind::File { leasehold_model::secret::NOT_A_FILE } else { "no\tsense" };
+        let expected = format!("{}: {shown:?} (flag) is not accepted; expected {}", key.path, key.accepted());
         assert_eq!(refused, expected);
     }
 }

@@ -115,3 +115,13 @@ tests:
       - expr: count by (job) (ALERTS{alertname="LeaseholdLogLinesDropped",alertstate="firing"})
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  # 13 days are left. "good" is then renewed to 15 days.
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_certificate_expiry_timestamp_seconds{job="leasehold-good"}', values: 1123200x70 1296000x19}
+      - {series: 'leasehold_certificate_expiry_timestamp_seconds{job="leasehold-bad"}', values: 1123200x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdCertificateExpiring",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]

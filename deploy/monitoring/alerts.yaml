@@ -97,3 +97,11 @@ groups:
         annotations:
           summary: A process is dropping log lines.
           runbook: Unblock the log collector or lower log.level.
+
+      - alert: LeaseholdCertificateExpiring
+        expr: leasehold_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires within 14 days.
+          runbook: Renew the file that the label setting names. If you have, the log says why it was not reloaded.

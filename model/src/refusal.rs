@@ -338,7 +338,23 @@ pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 /// The reason of [`CallError::Unreachable`]: who had to do it was not reached, nothing was done.
 pub const UNREACHABLE: &str = "UNREACHABLE";
 
+/// How the text of [`CallError::certificate_refused`] begins.
+const CERTIFICATE_REFUSED: &str = "CERTIFICATE_REFUSED: ";
+
 impl CallError {
+    /// No connection was made, because one side refused the other's certificate.
+    #[must_use]
+    pub fn certificate_refused(why: impl std::fmt::Display) -> Self {
+        Self::Unreachable(format!("{CERTIFICATE_REFUSED}{why}"))
+    }
+
+    /// Whether [`Self::certificate_refused`] made it. Trying again helps only after a certificate was replaced.
+    #[must_use]
+    pub fn is_certificate_refused(&self) -> bool {
+        // A code in the text and not a variant, because programs match this enum exhaustively.
+        matches!(self, Self::Unreachable(why) if why.starts_with(CERTIFICATE_REFUSED))
+    }
+
     /// The machine-readable reason, spelled the same on the wire, in metrics and in `docs/errors.md`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {

@@ -1,5 +1,6 @@
 //! Where a store is. What an operator writes is read by `leasehold-config`.
 
+use leasehold_credentials::File;
 use leasehold_model::secret::without_password;
 use std::fmt;
 use std::path::PathBuf;
@@ -22,6 +23,18 @@ pub enum StoreUrl {
     },
     /// `etcd:http://HOST:PORT,http://…`: one to 16 endpoints, `http` or `https`.
     Etcd(Vec<String>),
+}
+
+impl StoreUrl {
+    /// The file of the client's certificate, if the URL names one.
+    #[must_use]
+    pub fn certificate(&self) -> Option<File> {
+        #[cfg(feature = "postgres")]
+        if let Self::Postgres(url) = self {
+            return crate::cluster::postgres::address::Address::certificate(url);
+        }
+        None
+    }
 }
 
 impl fmt::Display for StoreUrl {

@@ -285,6 +285,16 @@ async fn certificates_are_checked_against_the_file_that_the_settings_name() {
 }
 
 #[tokio::test]
+async fn a_new_connection_to_s3_trusts_a_changed_authority() {
+    let (server, old, new) = (S3::start(), Certificates::make("old"), Certificates::make("s3"));
+    let endpoint = encrypted(&new, server.port()).await;
+    let blobs =
+        opened(&Bucket::url(), &Settings { ca_file: Some(old.files().ca), ..Bucket::settings(&endpoint) }).await;
+    fs::copy(new.files().ca, old.files().ca).unwrap();
+    assert_eq!(blobs.check().await, Ok(()));
+}
+
+#[tokio::test]
 async fn keys_in_a_file_are_as_good_as_others() {
     let server = S3::start();
     let folder = tempfile::tempdir().unwrap();

@@ -656,7 +656,8 @@ fn enable_auth(etcd: &Etcd) {
 }
 
 fn as_manager(endpoints: Vec<String>) -> EtcdOptions {
-    EtcdOptions { user: Some("manager".into()), password: Some("hunter3".into()), ..options(endpoints) }
+    let password = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd_support/manager.password");
+    EtcdOptions { user: Some(("manager".into(), password.into())), ..options(endpoints) }
 }
 
 #[tokio::test]
@@ -667,11 +668,14 @@ async fn user_password_and_certificates_are_used_and_their_absence_is_said_at_on
     let etcd = Etcd::start_with(&config.with_args(["--auth-token-ttl=1"]));
     let (key, _) = crate::etcd_support::election(&etcd, &cluster());
     enable_auth(&etcd);
-    let with = |user: &str, password: &str| EtcdOptions {
-        user: Some(user.into()),
-        password: Some(password.into()),
-        tls: Some(crate::etcd_support::tls(&files)),
-        ..options(etcd.endpoints())
+    let with = |user: &str, password: &str| {
+        let file = files.ca.with_file_name("password");
+        std::fs::write(&file, password).unwrap();
+        EtcdOptions {
+            user: Some((user.into(), file)),
+            tls: Some(crate::etcd_support::tls(&files)),
+            ..options(etcd.endpoints())
+        }
     };
     let leading = lead_on(with("manager", "hunter3"), key).await;
     let mut state = started(&leading, 64).await;

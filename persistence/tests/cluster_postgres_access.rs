@@ -50,13 +50,13 @@ async fn a_servers_certificate_is_asked_about_as_the_url_says_and_a_wrong_one_is
     encrypted(&server, &url).await;
     let at_localhost = url.replace("127.0.0.1", "localhost");
     encrypted(&server, &format!("{at_localhost}?sslmode=verify-ca&sslrootcert={ca}")).await;
-    let unknown = "invalid peer certificate: ";
+    let unknown = "certificate is not trusted";
     refused(&format!("{url}?sslmode=verify-full&sslrootcert={stranger}"), &[unknown, "sslmode=verify-full", &stranger])
         .await;
     refused(&format!("{url}?sslmode=verify-full"), &[unknown, "sslmode=verify-full"]).await;
     // As libpq has it: whoever names an authority wants it to be asked.
     refused(&format!("{url}?sslmode=require&sslrootcert={stranger}"), &[unknown, &stranger]).await;
-    let name = ["certificate not valid for name \"localhost\"", "sslmode=verify-full"];
+    let name = ["does not name localhost", "sslmode=verify-full"];
     refused(&format!("{at_localhost}?sslmode=verify-full&sslrootcert={ca}"), &name).await;
     refused(&format!("{url}?sslmode=disable"), &["no encryption", "28000", "sslmode=disable", "sslmode=verify-full"])
         .await;
@@ -75,10 +75,14 @@ async fn a_certificate_of_ones_own_is_shown_to_a_server_that_wants_one() {
     encrypted(&server, &format!("{full}&sslcert={cert}&sslkey={key}")).await;
     refused(&full, &["requires a valid client certificate"]).await;
     refused(&format!("{full}&sslcert={cert}"), &["sslcert and sslkey are used together"]).await;
-    refused(&format!("{full}&sslcert=/no/cert&sslkey={key}"), &["sslcert = /no/cert", "No such file"]).await;
+    refused(&format!("{full}&sslcert=/no/cert&sslkey={key}"), &["sslcert: /no/cert", "No such file"]).await;
     let stranger = Certificates::make("machine");
     let (cert, key) = (stranger.files().cert.display().to_string(), stranger.files().key.display().to_string());
-    refused(&format!("{full}&sslcert={cert}&sslkey={key}"), &["alert", "sslmode=verify-full"]).await;
+    refused(
+        &format!("{full}&sslcert={cert}&sslkey={key}"),
+        &["refuses this process's certificate", "sslmode=verify-full"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,7 +100,7 @@ async fn a_password_is_taken_from_a_passfile_and_its_absence_is_told_with_what_t
     refused(&url, &["28P01", "no password was found", "PGPASSFILE"]).await;
     refused(&url.replace("guarded@", "guarded:hunter3@"), &["28P01"]).await;
     fs::write(&passfile, "hunter:2\n").unwrap();
-    refused(&named, &["passfile = ", "line 1 is not host:port:database:user:password"]).await;
+    refused(&named, &["passfile: ", "line 1 is not host:port:database:user:password"]).await;
     fs::set_permissions(&passfile, fs::Permissions::from_mode(0o644)).unwrap();
-    refused(&named, &["passfile = ", "chmod 600"]).await;
+    refused(&named, &["passfile: ", "chmod 600"]).await;
 }

@@ -72,7 +72,7 @@ async fn a_server_over_tls_is_used_if_its_certificate_is_trusted_and_otherwise_t
     assert_eq!(over_tls(port, &own.ca).await, [Ok(()), Ok(())]);
     for (ca_file, part) in [
         (&strange.files().ca, "oplog.ca_file has to name who signs it"),
-        (&own.key, "oplog.ca_file: the certificates in"),
+        (&own.key, "is not a list of PEM certificates"),
     ] {
         for told in over_tls(port, ca_file).await {
             let Err(Error::Invalid(told)) = told else { panic!("{part}: {told:?}") };

@@ -2,7 +2,7 @@
 
 use crate::guard::guarded;
 use crate::security::Security;
-use crate::security::client::Identity;
+use crate::security::client::{Identity, Protocol};
 use crate::status;
 use crate::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW, Timing, Tunnel, Via};
 use futures::future::{BoxFuture, Either, MapOk};
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::{Bytes, http};
 use tonic::transport::channel::ResponseFuture;
@@ -196,16 +197,20 @@ impl Dialer {
     async fn connect(self, address: Address) -> io::Result<Box<dyn Io>> {
         match &self.via {
             Some(via) => via.connect(&self, &address).await,
-            None => self.connect_for(b"h2", &address, self.settings.connect_timeout).await,
+            None => {
+                let within = self.settings.connect_timeout;
+                // Waiting for the server's answer must not make a slow connection time out.
+                self.connect_for(Protocol::Http2(Instant::now() + within / 5 * 4), &address, within).await
+            }
         }
     }
 
     /// A direct connection for an upgrade request.
     pub(crate) async fn connect_http1(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
-        self.connect_for(b"http/1.1", address, within).await
+        self.connect_for(Protocol::Http1, address, within).await
     }
 
-    async fn connect_for(&self, protocol: &[u8], address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
+    async fn connect_for(&self, protocol: Protocol, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
         let connect = || self.connect_plain(address, within);
         self.security().secure(address, protocol, connect().await?, connect()).await
     }

@@ -302,9 +302,18 @@ impl Managers {
         let began = Instant::now();
         let mut trail = Trail::default();
         let mut manager = self.next(&trail).expect("nobody was asked yet");
+        let mut certificate_refused = None;
         loop {
             let share = self.deadline.saturating_sub(began.elapsed()) / u32::try_from(shares).unwrap_or(u32::MAX);
-            let answer = self.follow(manager, &mut trail, share, &call).await;
+            let mut answer = self.follow(manager, &mut trail, share, &call).await;
+            // A standby's closed port must not hide why the leader was not reached.
+            if let Err(error @ CallError::Unreachable(_)) = &mut answer {
+                if error.is_certificate_refused() {
+                    certificate_refused = Some(error.clone());
+                } else if let Some(earlier) = &certificate_refused {
+                    error.clone_from(earlier);
+                }
+            }
             shares = shares.saturating_sub(1).max(1);
             if !answer.as_ref().is_err_and(&goes_on) || began.elapsed() >= self.deadline {
                 return answer;

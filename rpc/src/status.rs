@@ -10,6 +10,7 @@ pub use details::details;
 pub use http::{http_status, http_status_of, retry_after_secs};
 
 use crate::security::Denied;
+use crate::security::client::CertificateRefused;
 use crate::tunnel::Rejection;
 use leasehold_model::refusal::Credential;
 pub use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
@@ -125,10 +126,12 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
         };
     }
     if !sent {
+        let wrapped = || causes(status).filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref());
+        if let Some(refused) = wrapped().find(|cause| cause.is::<CertificateRefused>()) {
+            return CallError::certificate_refused(refused);
+        }
         // A gateway that was to carry the connection may have refused the credentials.
-        let rejection =
-            causes(status).find_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref());
-        if let Some(&Rejection::Denied(denied)) = rejection {
+        if let Some(&Rejection::Denied(denied)) = wrapped().find_map(|cause| cause.downcast_ref()) {
             return denied.into();
         }
         return CallError::Unreachable(chain(status));

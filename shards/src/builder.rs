@@ -8,6 +8,7 @@ use crate::{Error, Handler, RequestBody, Shards, tunnel};
 use bytes::Bytes;
 use http::{Request, Response};
 use leasehold_actors::clock::{HolderClock, SharedClock};
+use leasehold_actors::expiry;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
@@ -274,6 +275,8 @@ impl Builder {
         };
         let keeper = FenceKeeper::new();
         let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace);
+        let security = dialer.security().clone();
+        expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
     }
 

@@ -22,7 +22,7 @@ pub enum Error {
     /// No manager accepted the registration in time. Trying again may help.
     #[error("{0}")]
     Unreachable(String),
-    /// The manager refused for good: another cluster, a wrong token, or a newer process with the same name.
+    /// The manager refused for good: another cluster, a wrong token or certificate, or a newer process with the same name.
     #[error("{0}")]
     Rejected(String),
     /// The lease thread could not start, or stopped without handing over.

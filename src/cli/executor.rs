@@ -7,11 +7,13 @@ use super::oplog::{self, OplogArgs};
 use super::target::{TargetArgs, until_signal};
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, show};
 use crate::router::{Doubt, WITHIN_MOST};
+use crate::serve::certificate;
 use crate::serve::gateway::GatewayProcess;
 use clap::{Parser, Subcommand};
 use leasehold_config::{ExecutorConfig, GatewayConfig};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, AgentId, InvalidValue};
+use leasehold_rpc::security::Security;
 use serde::Serialize;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -122,7 +124,13 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Load(args) => load(args, &options).await,
         Command::Counts(args) => counts(args, &options).await,
         Command::Oplog(args) => oplog::run(args, &options).await,
-        Command::Config { route: true, command } => config::run::<GatewayConfig>(&options, &command),
+        Command::Config { route: true, command } => {
+            if let ConfigCommand::Check = command {
+                let loaded = options.load::<GatewayConfig>(Vec::new())?;
+                certificate::check_gateway(&Security::load(&loaded.security)?, loaded.tunnels.as_ref())?;
+            }
+            config::run::<GatewayConfig>(&options, &command)
+        }
         Command::Config { route: false, command } => {
             if let ConfigCommand::Check = command {
                 super::serve::check(&options).await?;

@@ -13,6 +13,7 @@ use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::page::MOVES_OF_A_SHARD;
 use crate::router::WITHIN_MOST;
+use crate::serve::certificate;
 use crate::serve::manager::{self, ManagerProcess, loaded_settings};
 use crate::serve::replica::{self, ReplicaProcess};
 use clap::{Parser, Subcommand};
@@ -235,7 +236,8 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
 
 /// Refuses what [`serve`] would refuse for its configuration alone.
 fn check(options: &ConfigOptions) -> Result<(), Failure> {
-    let config = options.load::<ManagerConfig>(Vec::new())?.config;
+    let leasehold_config::Loaded { config, security, .. } = options.load::<ManagerConfig>(Vec::new())?;
+    certificate::check_manager(&Security::load(&security)?, config.leadership.as_ref(), config.listen.grpc)?;
     match &config.leadership {
         None => manager::configured(&config).and_then(|()| manager::check_folder(&config)),
         Some(leadership) => replica::configured(&config, &leadership.etcd).map(drop),

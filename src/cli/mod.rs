@@ -115,6 +115,7 @@ impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let exit = match &error {
             CallError::Refused(refusal) => exit_of(refusal),
+            CallError::Unreachable(_) if error.is_certificate_refused() => Exit::NotPermitted,
             CallError::Unreachable(_) => Exit::NobodyAnswers,
             CallError::Unknown(_) => Exit::TryAgain,
         };
@@ -136,7 +137,8 @@ impl From<leasehold_config::ConfigError> for Failure {
 
 impl From<leasehold_rpc::security::Error> for Failure {
     fn from(error: leasehold_rpc::security::Error) -> Self {
-        Self::new(Exit::BadConfiguration, error.to_string())
+        let exit = if error.is_certificate_refused() { Exit::NotPermitted } else { Exit::BadConfiguration };
+        Self::new(exit, error.to_string())
     }
 }
 

@@ -3,10 +3,12 @@
 use super::config::{ConfigOptions, load_security};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
+use crate::serve::certificate;
 use crate::serve::executor::{ExecutorProcess, configured};
 use leasehold_config::{BlobStorage, ExecutorConfig, Loaded, StorageUrl};
 use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;
+use leasehold_rpc::security::Security;
 use std::path::Path;
 
 /// Runs an executor with the shipped agent types.
@@ -46,7 +48,8 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
 /// # Errors
 /// 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
-    let Loaded { config, uses, .. } = options.load::<ExecutorConfig>(Vec::new())?;
+    let Loaded { config, uses, security, uplink, .. } = options.load::<ExecutorConfig>(Vec::new())?;
+    certificate::check_executor(&Security::load(&security)?, &config, uplink.as_ref())?;
     configured(AgentTypes::new(shipped()).with_uses(&uses), &config).await?;
     if let StorageUrl::Sqlite(folder) = &config.oplog.url {
         check_can_be_folder("oplog.url", folder)?;

@@ -171,19 +171,24 @@ impl Target {
     }
 
     async fn send(&self, request: Request, within: Duration, doubt: &Doubt) -> Result<InvocationAnswer, CallFailure> {
-        match self {
-            Self::Direct(router, managers) => match router.send(request, within, doubt).await {
-                Ok(answer) => Ok(answer),
-                Err(error) => {
-                    let no_table = router.subscribe().borrow().is_none();
-                    let CallFailure { reason, mut failure } = routed(error);
-                    if no_table {
-                        failure = wrong_port::explained(failure, managers, Wanted::Manager).await;
-                    }
-                    Err(CallFailure { reason, failure })
-                }
-            },
-            Self::Gateway(gateway) => gateway.send(request, within, doubt).await,
+        let (router, managers) = match self {
+            Self::Direct(router, managers) => (router, managers),
+            Self::Gateway(gateway) => return gateway.send(request, within, doubt).await,
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = router.send(request, within, doubt) => answer,
+            // Without a table nothing was sent.
+            error = router.certificate_refused() => {
+                return Err(CallFailure { reason: error.reason(), failure: Failure::from(error).about(&named(managers)) });
+            }
+        };
+        let no_table = || router.subscribe().borrow().is_none();
+        match answer.map_err(routed) {
+            Err(CallFailure { reason, failure }) if no_table() => {
+                Err(CallFailure { reason, failure: wrong_port::explained(failure, managers, Wanted::Manager).await })
+            }
+            answer => answer,
         }
     }
 
@@ -239,9 +244,12 @@ fn routed(error: RouterError) -> CallFailure {
     let answered = error.attempts().tried.iter().any(|tried| {
         tried.executor.is_some() && tried.answers.keys().any(|reason| !matches!(*reason, "UNREACHABLE" | "TIMED_OUT"))
     });
+    let last = error.attempts().last_heard.clone();
+    let certificate_refused = last.is_some_and(|(_, why)| CallError::Unreachable(why).is_certificate_refused());
     let exit = match &error {
         _ if error.attempts().may_have_run => Exit::TryAgain,
         RouterError::Refused { refusal, .. } => super::exit_of(refusal),
+        RouterError::DeadlineExceeded { .. } if certificate_refused => Exit::NotPermitted,
         RouterError::DeadlineExceeded { .. } if answered => Exit::TryAgain,
         RouterError::DeadlineExceeded { .. } => Exit::NobodyAnswers,
     };
@@ -324,7 +332,7 @@ impl Through {
             if let CallError::Unknown(why) = &error {
                 reached |= unknown.replace(why.clone()).is_some_and(|before| before != *why);
             }
-            let Some(wait) = self.pause(&outcome, tries, deadline) else {
+            let Some(wait) = self.pause(&outcome, tries, deadline).filter(|_| !error.is_certificate_refused()) else {
                 let error = if may_have_run { in_doubt(error) } else { error };
                 return Err(self.failed(error, deadline, reached).await);
             };

@@ -2,6 +2,7 @@
 
 use crate::page;
 use axum::Router;
+use axum::body::HttpBody;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
@@ -54,7 +55,14 @@ async fn check(State(access): State<Access>, request: Request, next: Next) -> Re
         return (StatusCode::FORBIDDEN, format!("{route} has no access rule\n")).into_response();
     };
     match access.check(route, rule, &Peer::of(request.extensions()), request.headers()) {
-        Ok(()) => next.run(request).await,
+        Ok(()) => {
+            let held = access.held_tokens(rule, request.headers());
+            let response = next.run(request).await;
+            if response.body().size_hint().exact().is_some() {
+                return response;
+            }
+            response.map(|stream| held.guard(Body::new(stream))).into_response()
+        }
         // A browser cannot send a token until the page has asked for one.
         Err(Denied::Token(_)) if page::wants_document(&request) => {
             (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], page::document()).into_response()

@@ -3,7 +3,7 @@
 use super::archive::{self, Layers};
 use super::servers::Servers;
 use super::uplink::{self, ManagerLink};
-use super::{aside, bind, limits, store_url};
+use super::{aside, bind, certificate, limits, store_url};
 use crate::agents::Quotas;
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
@@ -83,6 +83,7 @@ impl ExecutorProcess {
         uplink: Option<&Uplink>,
     ) -> Result<Self, Failure> {
         let types = configured(types, config).await?;
+        certificate::check_executor(security, config, uplink)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Executor, security, grpc, http);
@@ -101,6 +102,7 @@ impl ExecutorProcess {
             program: Program::new(Some(AGENTS_SERVICE.parse()?), Some(crate::VERSION.parse()?)),
         };
         let mut registry = Registry::default();
+        certificate::register_expiry(&mut registry, security, store_url(&config.oplog.url, None).certificate());
         let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security));
         let actors = start_actors(config, link, identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);

@@ -5,7 +5,7 @@ use crate::cli::{Exit, Failure};
 use crate::http::{Closing, Guarded, Operations};
 use crate::router::{Router, RouterSettings};
 use crate::serve::servers::Servers;
-use crate::serve::{bind, limits};
+use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
 use leasehold_gateway::forward::Forwarder;
@@ -61,6 +61,7 @@ impl GatewayProcess {
         security: &Security,
         tunnels: Option<&leasehold_config::Tunnels>,
     ) -> Result<Self, Failure> {
+        certificate::check_gateway(security, tunnels)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_gateway(security, grpc, http, tunnels.map(|tunnels| tunnels.listen));
@@ -81,7 +82,8 @@ impl GatewayProcess {
         if let Some(tunnels) = &tunnels {
             tunnels.forward_with(Arc::clone(&forwarder));
         }
-        let routes = http::routes(router.clone(), deadline, operations(&router, &forwarder, tunnels.as_ref()));
+        let routes =
+            http::routes(router.clone(), deadline, operations(&router, &forwarder, tunnels.as_ref(), security));
         let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
@@ -102,6 +104,7 @@ impl GatewayProcess {
         let not_joined = async { self.tunnels.as_ref()?.joined().await.err() };
         let refusal = tokio::select! {
             refusal = self.router.rejected() => refusal,
+            error = self.router.certificate_refused() => return Failure::from(error).about("route.managers"),
             Some(error) = not_joined => {
                 return Failure::from(error).about("the gateway cannot join the cluster; check route.managers");
             }
@@ -149,8 +152,9 @@ async fn start_tunnels(
 }
 
 /// Health and metrics. A gateway is ready once it has a routing table and, with tunnels, has joined.
-fn operations(router: &Router, forwarder: &Forwarder, tunnels: Option<&Tunnels>) -> axum::Router {
+fn operations(router: &Router, forwarder: &Forwarder, tunnels: Option<&Tunnels>, security: &Security) -> axum::Router {
     let mut registry = Registry::default();
+    certificate::register_expiry(&mut registry, security, None);
     let own = registry.sub_registry_with_prefix("leasehold");
     router.metrics().register(own);
     forwarder.register_metrics(own);

@@ -2,7 +2,7 @@
 
 use super::executor::make_folder;
 use super::servers::Servers;
-use super::{aside, bind, limits, store_url};
+use super::{aside, bind, certificate, limits, store_url};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
 use crate::page::{self, Source};
@@ -147,6 +147,7 @@ impl ManagerProcess {
         settings: manager::Settings,
     ) -> Result<Self, Failure> {
         configured(config)?;
+        certificate::check_manager(security, None, config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
@@ -154,6 +155,7 @@ impl ManagerProcess {
         let (of, at) = (config.clone(), grpc.to_string());
         let store = aside(async move { open_store(&of, &at).await }).await??;
         let mut registry = Registry::default();
+        certificate::register_expiry(&mut registry, security, store_url(&config.store, None).certificate());
         let with = Surroundings {
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),

@@ -1,6 +1,7 @@
 //! Whole processes: what a configuration becomes. The binaries and `shard-manager dev` are made of these.
 
 pub(crate) mod archive;
+pub(crate) mod certificate;
 mod door;
 pub mod executor;
 pub(crate) mod gateway;

@@ -6,7 +6,7 @@
 use super::door::Door;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::servers::{Servers, told};
-use super::{bind, limits};
+use super::{bind, certificate, limits};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
 use crate::page::{self, Source};
@@ -18,6 +18,7 @@ use leasehold_actors::manager::{
     StopElection, Surroundings, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
+use leasehold_credentials::File;
 use leasehold_gateway::lookup;
 use leasehold_model::{Address, Ttl, election};
 use leasehold_persistence::Elections;
@@ -29,9 +30,7 @@ use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ManagerServer};
 use prometheus_client::registry::Registry;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,34 +50,11 @@ pub struct ReplicaProcess {
     servers: Servers,
 }
 
-/// A secret or a certificate, from the file that `key` names.
-fn read(key: &str, path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path)
-        .map_err(|error| Failure::new(Exit::BadConfiguration, format!("{key} = {}: {error}", path.display())))
-}
-
-fn options(access: &EtcdAccess) -> Result<EtcdOptions, Failure> {
-    let (mut user, mut password) = (None, None);
-    if let Some((name, file)) = &access.user {
-        let first_line = |text: String| text.lines().next().unwrap_or_default().to_owned();
-        (user, password) = (Some(name.clone()), Some(first_line(read("store.password_file", file)?)));
-    }
-    let identity = match &access.identity {
-        Some((cert, key)) => Some((read("store.cert_file", cert)?, read("store.key_file", key)?)),
-        None => None,
-    };
-    let tls = match &access.ca_file {
-        Some(file) => Some(EtcdTls { ca: read("store.ca_file", file)?, identity }),
-        None => None,
-    };
-    Ok(EtcdOptions {
-        endpoints: access.endpoints.clone(),
-        user,
-        password,
-        tls,
-        request_timeout: access.request_timeout,
-        compaction_retention_revisions: access.compaction_retention_revisions,
-    })
+fn options(access: &EtcdAccess) -> EtcdOptions {
+    let EtcdAccess { endpoints, request_timeout, compaction_retention_revisions, user, ca_file, identity } =
+        access.clone();
+    let tls = ca_file.map(|ca| EtcdTls { ca, identity });
+    EtcdOptions { endpoints, user, tls, request_timeout, compaction_retention_revisions }
 }
 
 /// How etcd is reached. What is refused for the configuration alone is refused here: for a start, and for `config check`.
@@ -86,13 +62,13 @@ fn options(access: &EtcdAccess) -> Result<EtcdOptions, Failure> {
 /// # Errors
 /// 78, naming the key.
 pub(crate) fn configured(config: &ManagerConfig, access: &EtcdAccess) -> Result<EtcdOptions, Failure> {
-    let connection = EtcdConnection::lazy(options(access)?).map_err(|error| store_failure(config, &error))?;
+    let connection = EtcdConnection::lazy(options(access)).map_err(|error| store_failure(config, &error))?;
     Ok(connection.options().clone())
 }
 
 /// The managers and the members of etcd, as `config` reaches them.
 pub(crate) fn roster(config: &ManagerConfig, leadership: &Leadership) -> Result<EtcdRoster, Failure> {
-    EtcdRoster::new(&options(&leadership.etcd)?, config.cluster.clone()).map_err(|error| store_failure(config, &error))
+    EtcdRoster::new(&options(&leadership.etcd), config.cluster.clone()).map_err(|error| store_failure(config, &error))
 }
 
 /// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
@@ -138,6 +114,7 @@ impl ReplicaProcess {
         security: &Security,
         mut manager: Settings,
     ) -> Result<Self, Failure> {
+        certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
@@ -153,6 +130,8 @@ impl ReplicaProcess {
         let connection = connect(config, &leadership.etcd, storing).await?;
         let roster = Arc::new(roster(config, leadership)?);
         let mut registry = Registry::default();
+        let for_store = leadership.etcd.identity.as_ref().map(|(cert, _)| File::new("store.cert_file", cert));
+        certificate::register_expiry(&mut registry, security, for_store);
         // Longer than its own lease no leadership waits for its store.
         manager.store_patience = leadership.lease_ttl;
         // R45: a connection of its own, driven by the election's own thread.

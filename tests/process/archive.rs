@@ -332,17 +332,14 @@ fn an_archive_that_cannot_work_ends_the_start_with_78_and_what_to_do() {
     let endpoint = format!("oplog.archive.endpoint={}", server.endpoint());
     let below = format!("oplog.archive.url=file://{}/file/archive", place.path().display());
     let credentials = |name: &str| format!("oplog.archive.credentials_file={name}");
-    let (right, nobody, absent) = (credentials("keys"), credentials("nobody"), credentials("absent"));
+    let (right, nobody, absent) = (credentials("keys"), credentials("nobody"), credentials("./absent"));
     let bucket = "oplog.archive.url=s3://bucket/some";
     for (list, parts) in [
         (vec![], ["oplog.archive.url: not set", "file:///FOLDER or s3://BUCKET/PREFIX"]),
         (vec![bucket, "oplog.url=memory:"], ["oplog.archive.to", "set oplog.archive.to to list or none"]),
         (vec![below.as_str()], ["oplog.archive.url = file://", "or one that can be made"]),
         (vec![bucket, &endpoint, &nobody], ["InvalidAccessKeyId", "correct the credentials, which are from nobody"]),
-        (
-            vec![bucket, &endpoint, &absent],
-            ["the credentials in absent", "name another one in oplog.archive.credentials_file"],
-        ),
+        (vec![bucket, &endpoint, &absent], ["./absent cannot be read", "oplog.archive.credentials_file"]),
         (vec!["oplog.archive.url=s3://missing", &endpoint, &right], ["NoSuchBucket", "there is no bucket missing"]),
     ] {
         let list = [&["oplog.archive.to=blobs"], list.as_slice()].concat();

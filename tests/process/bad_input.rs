@@ -235,10 +235,10 @@ fn config_check_refuses_what_serve_refuses_for_its_configuration_alone() {
             assert!(text(&output.stderr).contains(told), "{command:?}: {}", text(&output.stderr));
         }
     }
-    let etcd = ["--set", "store.url=etcd:https://127.0.0.1:1", "--set", "store.ca_file=absent"];
+    let etcd = ["--set", "store.url=etcd:https://127.0.0.1:1", "--set", "store.ca_file=absent.pem"];
     for (settings, told) in [
         (["--set", "store.url=postgres://u@127.0.0.1:1/x?sslmod=x"].as_slice(), "\"sslmod\" is not known here"),
-        (&etcd, "store.ca_file = absent"),
+        (&etcd, "store.ca_file: absent.pem"),
     ] {
         for command in [["config", "check"].as_slice(), &["serve"]] {
             let output = place.manager(&[command, settings].concat());

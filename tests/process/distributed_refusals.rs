@@ -113,7 +113,7 @@ fn credentials_that_etcd_refuses_end_the_process_with_78() {
 fn a_password_file_that_is_not_there_is_named() {
     let place = Place::new();
     let etcd = ["--set", "store.url=etcd:http://127.0.0.1:1"];
-    let user = ["--set", "store.user=leasehold", "--set", "store.password_file=nofile"];
+    let user = ["--set", "store.user=leasehold", "--set", "store.password_file=no/file"];
     let mut manager = place.manager_with(&[&etcd[..], &user].concat());
-    ended_with(&mut manager, 78, &["store.password_file = nofile: No such file"]);
+    ended_with(&mut manager, 78, &["store.password_file: no/file cannot be read: No such file"]);
 }

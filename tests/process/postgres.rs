@@ -124,14 +124,18 @@ fn a_postgresql_url_that_cannot_be_right_ends_the_start_with_78() {
         78,
         &["the parameter \"sslmod\" is not known here; expected one of sslmode"],
     );
-    ends(&format!("{url}?sslmode=verify-full&sslrootcert=no.pem"), 78, &["sslrootcert = no.pem: No such file"]);
+    ends(
+        &format!("{url}?sslmode=verify-full&sslrootcert=no.pem"),
+        78,
+        &["sslrootcert: no.pem cannot be read: No such file"],
+    );
     ends(&format!("{url}?sslmode=require"), 78, &["server does not support TLS (sslmode=require)"]);
     let mut with_file = std::process::Command::new(manager_binary());
     with_file.args(["serve", "--set", "listen.grpc=127.0.0.1:0", "--set", "listen.http=127.0.0.1:0"]);
     with_file.args(["--set", &format!("store.url={url}")]).env("PGPASSFILE", "/no/such/passfile");
     let output = with_file.output().unwrap();
     assert_eq!(output.status.code(), Some(78), "{}", text(&output.stderr));
-    assert!(text(&output.stderr).contains("PGPASSFILE = /no/such/passfile: No such file"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("PGPASSFILE: /no/such/passfile cannot be read"), "{}", text(&output.stderr));
 }
 
 #[test]
@@ -146,7 +150,7 @@ fn a_postgresql_that_wants_tls_is_served_over_it_and_every_other_way_is_refused_
     );
     let stranger = Certificates::make("server");
     let ca = stranger.files().ca.display().to_string();
-    ends(&format!("{url}?sslmode=verify-full&sslrootcert={ca}"), 78, &["invalid peer certificate", &ca]);
+    ends(&format!("{url}?sslmode=verify-full&sslrootcert={ca}"), 78, &["certificate is not trusted", &ca]);
     let ca = certificates.files().ca.display().to_string();
     let place = Place::new();
     let mut manager = manager_on(&place, &format!("{url}?sslmode=verify-full&sslrootcert={ca}"));

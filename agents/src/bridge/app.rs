@@ -6,33 +6,24 @@ use async_trait::async_trait;
 use axum::body::Body;
 use axum::http::{Method, Request, Response, StatusCode, Uri, header};
 use futures::StreamExt;
-use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
+use leasehold_credentials::File;
 use leasehold_model::InvalidValue;
 use leasehold_persistence::tls;
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tower::util::BoxCloneSyncService;
-use tower::{BoxError, Service, service_fn};
 
 /// The most characters of an application's own words that are passed on.
 const WORDS_MOST: usize = 1000;
 /// The most bytes read of an answer that is no 200.
 const REFUSAL_MOST: usize = 64 * 1024;
-
-/// Makes connections, encrypted or not.
-type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
 /// Where questions go.
 pub(super) struct App(Arc<Inner>);
@@ -40,7 +31,7 @@ pub(super) struct App(Arc<Inner>);
 struct Inner {
     /// Without a slash at its end.
     base: String,
-    client: Client<Connector, Body>,
+    client: Client<tls::Connector, Body>,
     calls: Semaphore,
     settings: BridgeSettings,
     /// It was logged that there is no answer.
@@ -56,29 +47,16 @@ impl App {
         if !spoken || uri.host().is_none_or(str::is_empty) || uri.query().is_some() {
             return Err(refused());
         }
-        // Certificates are read only if they are needed.
-        let roots = if encrypted { tls::roots(settings.ca_file.as_deref()) } else { Ok(RootCertStore::empty()) };
-        let tls = roots.and_then(tls::client).map_err(|why| {
-            let file = settings.ca_file.as_deref().unwrap_or_else(|| "".as_ref());
-            InvalidValue::new("ca_file", file.display(), format!("certificates to trust, in PEM: {why}"))
+        let ca_file = settings.ca_file.as_ref().map(|path| File::new("bridge.ca_file", path));
+        let connector = tls::connector(encrypted, ca_file.clone(), settings.timeout).map_err(|why| {
+            let file = ca_file.map(|file| file.to_string()).unwrap_or_default();
+            InvalidValue::new("ca_file", file, format!("certificates to trust, in PEM: {why}"))
         })?;
-        let client = Client::builder(TokioExecutor::new()).build(connector(tls, settings.timeout));
+        let client = Client::builder(TokioExecutor::new()).build(connector);
         let base = url.trim_end_matches('/').to_owned();
         let calls = Semaphore::new(settings.calls.clamp(1, Semaphore::MAX_PERMITS));
         Ok(Self(Arc::new(Inner { base, client, calls, settings, away: AtomicBool::new(false) })))
     }
-}
-
-/// Each connection, its handshake included, is made within this time: the client may go on making one that no question waits for any more.
-fn connector(tls: ClientConfig, within: Duration) -> Connector {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(tcp);
-    BoxCloneSyncService::new(service_fn(move |uri| {
-        let connecting = https.clone().call(uri);
-        async move { timeout(within, connecting).await? }
-    }))
 }
 
 #[async_trait]
@@ -240,6 +218,8 @@ fn chain(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
+    use tower::Service;
 
     #[test]
     fn segments_of_a_path_are_encoded() {
@@ -261,7 +241,7 @@ mod tests {
     async fn a_handshake_that_is_not_answered_ends_in_time() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri: Uri = format!("https://{}", silent.local_addr().unwrap()).parse().unwrap();
-        let mut connector = connector(tls::client(RootCertStore::empty()).unwrap(), Duration::from_millis(50));
+        let mut connector = tls::connector(false, None, Duration::from_millis(50)).unwrap();
         let connecting = timeout(Duration::from_secs(20), connector.call(uri)).await.expect("it has ended");
         assert!(connecting.err().unwrap().is::<tokio::time::error::Elapsed>());
     }

@@ -23,6 +23,7 @@ use leasehold_model::routing::shard_of_key;
 use leasehold_model::{CallError, InvalidValue, Refusal, ShardCount};
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::security::HeldTokens;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Access, Peer};
@@ -72,20 +73,29 @@ impl Forwarder {
 
     /// Answers a request at the gateway's HTTP port: with the owner's answer, or with a problem.
     pub async fn answer(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
-        self.answer_under(Rule::Caller, peer, request).await
+        self.answer_under(Rule::Caller, false, peer, request).await
     }
 
     /// The same at the tunnel port.
     pub(crate) async fn answer_at_tunnel_port(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let from_gateway = self.router.routing().is_some_and(|(it, _)| is_from_peer(request.headers(), &it.members));
-        self.answer_under(self.access.at_tunnel_port(Rule::Caller, from_gateway), peer, request).await
+        self.answer_under(self.access.at_tunnel_port(Rule::Caller, from_gateway), from_gateway, peer, request).await
     }
 
-    async fn answer_under(&self, rule: Rule, peer: &Peer, request: Request<Body>) -> Response<Body> {
+    async fn answer_under(
+        &self,
+        rule: Rule,
+        from_gateway: bool,
+        peer: &Peer,
+        request: Request<Body>,
+    ) -> Response<Body> {
         if let Err(denied) = self.access.check("a request with Leasehold-Key", rule, peer, request.headers()) {
             return unauthorized(denied).map(Body::new);
         }
-        let answer = self.forward(request).await;
+        // The first gateway watches the caller's token. A new join token must not cut what it relays.
+        let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, request.headers()) };
+        let answer = self.forward(request.map(|body| held.clone().guard(body))).await;
+        let answer = answer.map(|response| response.map(|body| held.guard(body)));
         self.outcomes.get_or_create(&[("outcome", answer.as_ref().map_or_else(Problem::reason, |_| "answered"))]).inc();
         answer.unwrap_or_else(hop::failure)
     }

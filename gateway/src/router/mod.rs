@@ -211,6 +211,13 @@ impl Router {
         refusal.expect("the sender lives as long as the router")
     }
 
+    /// Resolves, with the cause, when a refused certificate keeps it from getting its first routing table.
+    pub async fn certificate_refused(&self) -> CallError {
+        let mut refused = self.0.tables.certificate_refused.subscribe();
+        let error = refused.wait_for(|error| error.is_some() && self.routing().is_none()).await;
+        error.ok().and_then(|error| error.clone()).expect("the sender lives as long as the router")
+    }
+
     /// What this router counted.
     #[must_use]
     pub fn metrics(&self) -> &RouterMetrics {

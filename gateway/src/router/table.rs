@@ -62,6 +62,8 @@ pub(super) struct Tables {
     routing: RwLock<Option<(Routing, Instant)>>,
     /// Set while the managers refuse this router's credentials for good.
     pub(super) rejected: watch::Sender<Option<Refusal>>,
+    /// Why there is no first table, if a certificate is the cause.
+    pub(super) certificate_refused: watch::Sender<Option<CallError>>,
     wanted: Notify,
     /// Told each time that `routing` is set.
     pub(super) received: Notify,
@@ -216,6 +218,7 @@ pub(super) fn start(
         table: watch::Sender::new(None),
         routing: RwLock::default(),
         rejected: watch::Sender::new(None),
+        certificate_refused: watch::Sender::new(None),
         wanted: Notify::new(),
         received: Notify::new(),
         metrics,
@@ -296,6 +299,7 @@ impl Follower {
                 Ok(stream) => {
                     refused = None;
                     self.tables.rejected.send_replace(None);
+                    self.tables.certificate_refused.send_replace(None);
                     self.tables.metrics.watch("begun");
                     self.tables.watched.store(true, Ordering::Relaxed);
                     if self.follow(stream).await {
@@ -308,6 +312,8 @@ impl Follower {
                     self.tables.metrics.watch("failed");
                     if let CallError::Refused(refusal @ Refusal::BadCredential(_)) = error {
                         self.note_refusal(refusal, refused.get_or_insert((Instant::now(), 0)));
+                    } else if error.is_certificate_refused() && self.tables.table.borrow().is_none() {
+                        self.tables.certificate_refused.send_replace(Some(error));
                     }
                 }
             }

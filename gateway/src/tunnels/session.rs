@@ -7,17 +7,20 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use leasehold_model::membership::{Notice, TunnelRecord};
 use leasehold_model::{ExecutorName, InvalidValue};
-use leasehold_rpc::security::peer;
+use leasehold_rpc::security::rules::Rule;
+use leasehold_rpc::security::{HeldTokens, peer};
 use leasehold_rpc::tunnel::{self, Body, Hello, Rejection, Tunnel};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 /// How long a request waits for the routing table to show its executor's registration.
 const TABLE_LAG: Duration = Duration::from_secs(2);
+/// How long a tunnel whose join token was removed takes calls while its executor opens another.
+const REPLACE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Decides on a member's request for a tunnel, and starts its session.
 pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Rejection> {
@@ -36,7 +39,8 @@ pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result
         return Err(Rejection::NoManager);
     }
     let _slot = Arc::clone(&shared.slots).try_acquire_owned().map_err(|_| Rejection::Full)?;
-    let session = Session { shared: Arc::clone(shared), hello, name: record.name, _slot };
+    let tokens = shared.access.held_tokens(Rule::Member, request.headers());
+    let session = Session { tokens, shared: Arc::clone(shared), hello, name: record.name, _slot };
     shared.spawn(session.run(hyper::upgrade::on(request)));
     Ok(tunnel::accepted())
 }
@@ -59,6 +63,7 @@ struct Session {
     shared: Arc<Shared>,
     hello: Hello,
     name: ExecutorName,
+    tokens: HeldTokens,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -95,6 +100,7 @@ impl Session {
             biased;
             why = tunnel.closed() => why,
             () = retired => "it was replaced, or the gateway is stopping".to_owned(),
+            () = self.outlived_token(tunnel) => "its join token was removed".to_owned(),
         };
         self.shared.registry.remove(*executor, *number);
         info!(%name, %executor, %number, why, "tunnel ended");
@@ -111,6 +117,19 @@ impl Session {
             .await
         };
         timeout(self.shared.settings.timing.step_deadline, start).await?
+    }
+
+    /// When its join token is removed, asks the executor for a new tunnel. Resolves if the executor opens none.
+    async fn outlived_token(&self, tunnel: &Tunnel) {
+        self.tokens.removed().await;
+        let Hello { executor, number, .. } = self.hello;
+        let ask = async { tokio::join!(timeout(REPLACE_WITHIN, tunnel.ask_to_move()), sleep(REPLACE_WITHIN)).0 };
+        let answer = Box::pin(ask).await;
+        debug!(name = %self.name, ?answer, "an executor was asked to replace a tunnel whose token was removed");
+        if self.shared.members().tunnels.get(&executor).is_some_and(|record| record.number > number) {
+            // It has shown a valid token, so the calls under way may finish.
+            std::future::pending().await
+        }
     }
 
     /// Does this tunnel's part when the gateway stops. Never resolves.

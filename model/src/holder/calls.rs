@@ -255,6 +255,11 @@ impl Holder {
                 }
             }
         }
+        // A running executor keeps trying: a renewed certificate is read without a restart.
+        if error.is_certificate_refused() && !self.ever_granted {
+            let exit = Exit { code: 77, why: format!("manager {}: {error}", self.settings.managers) };
+            return self.leave(now, exit, Manner::at_once(false), out);
+        }
         self.failures = self.failures.saturating_add(1);
         self.last_failure = Some(error.to_string());
         self.again = false;

@@ -3,9 +3,11 @@
 //! One endpoint is used until it fails; then the next one is. What failed is connected anew when its turn comes again, so a
 //! connection whose packets go nowhere is never used twice, and an endpoint that is dead costs one call its time, once.
 
-use super::{EtcdOptions, Failure, LeaderKey, asks_nobody, asks_who, failure, head_key, prefix};
+use super::options::Login;
+use super::{EtcdOptions, Failure, LeaderKey, asks_nobody, failure, head_key, needs_login, prefix};
 use crate::cluster::Error;
-use etcd_client::{Client, GetOptions};
+use etcd_client::{Client, ConnectOptions, GetOptions};
+use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,6 +22,7 @@ pub struct EtcdConnection {
 
 struct Shared {
     options: EtcdOptions,
+    login: Reread<Login>,
     /// What drives its connections; none: whatever drives the call that connects.
     runtime: Option<Handle>,
     inner: Mutex<Inner>,
@@ -75,8 +78,10 @@ impl EtcdConnection {
 
     fn driven(options: EtcdOptions, runtime: Option<Handle>) -> Result<Self, Error> {
         options.check()?;
+        let files = options.clone();
+        let login = Reread::new(move || files.login()).map_err(|error| Error::Incompatible(error.to_string()))?;
         let inner = Mutex::new(Inner { current: 0, client: None, generation: 0 });
-        Ok(Self { shared: Arc::new(Shared { options, runtime, inner }) })
+        Ok(Self { shared: Arc::new(Shared { options, login, runtime, inner }) })
     }
 
     /// Turns to the first endpoint that answers a read of the head of `cluster`. Each is given one `request_timeout`.
@@ -140,7 +145,7 @@ impl EtcdConnection {
     /// What etcd refuses a user it will refuse again, until a person changes something.
     pub(crate) fn refused(&self, why: &str) -> Error {
         let (who, what) = match &self.shared.options.user {
-            Some(user) => (
+            Some((user, _)) => (
                 format!("user {user:?}"),
                 "check store.user, the first line of store.password_file, and that the user may read and write the prefix \
                  /leasehold/CLUSTER/",
@@ -222,22 +227,21 @@ impl EtcdConnection {
 
     /// Credentials may be rolled out before etcd asks for them. Once it does, the calls that it refuses have the client made anew.
     async fn connect(&self, endpoint: String) -> Result<Client, etcd_client::Error> {
-        let options = &self.shared.options;
-        let connected = self.connect_by(endpoint.clone(), options).await;
+        let Login { as_user, anonymous } = self.shared.login.fresh().await;
+        let connected = self.connect_by(endpoint.clone(), as_user).await;
         if !connected.as_ref().is_err_and(asks_nobody) {
             return connected;
         }
         tracing::warn!(
             endpoint,
-            user = options.user,
+            user = self.shared.options.user.as_ref().map(|(user, _)| user),
             "etcd's authentication is not enabled: whoever reaches it may write; store.user is used once it is"
         );
-        self.connect_by(endpoint, &options.without_user()).await
+        self.connect_by(endpoint, anonymous).await
     }
 
     /// A client leaves its connections to the runtime that it is made on.
-    async fn connect_by(&self, endpoint: String, options: &EtcdOptions) -> Result<Client, etcd_client::Error> {
-        let options = options.to_connect();
+    async fn connect_by(&self, endpoint: String, options: ConnectOptions) -> Result<Client, etcd_client::Error> {
         let connecting = async move { Client::connect([endpoint], Some(options)).await };
         let Some(runtime) = &self.shared.runtime else { return connecting.await };
         let connected = runtime.spawn(connecting).await;
@@ -291,8 +295,8 @@ impl EtcdConnection {
         let picked = picked?;
         let failed = match timeout(left, call(picked.client.clone())).await {
             Ok(Ok(answer)) => return Ok(answer),
-            // Its client was made before etcd asked for users.
-            Ok(Err(error)) if self.shared.options.user.is_some() && asks_who(&error) => {
+            // Its client was made before etcd asked for users, or before the password changed.
+            Ok(Err(error)) if self.shared.options.user.is_some() && needs_login(&error) => {
                 Failure::NotSent(failure(&error).why().to_owned())
             }
             Ok(Err(error)) => failure(&error),

@@ -1,5 +1,6 @@
 //! What an error of etcd's client says about a call.
 
+use leasehold_credentials::explain_refusal;
 use std::error::Error as _;
 use tonic::{Code, ConnectError, Status};
 
@@ -79,6 +80,8 @@ const OLD_TOKEN: &str = "etcdserver: revision of auth store is old";
 const ASKS_NOBODY: &str = "etcdserver: authentication is not enabled";
 /// Said to whoever has not logged in once etcd does ask, before anything is applied.
 const ASKS_WHO: &str = "etcdserver: user name is empty";
+/// Said to a login, also to the one that follows a call whose token was refused.
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 /// Said before a transaction is proposed.
 const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 const TOO_LARGE: &str = "etcdserver: request is too large";
@@ -120,9 +123,9 @@ pub(crate) fn asks_nobody(error: &etcd_client::Error) -> bool {
     says(error, ASKS_NOBODY)
 }
 
-/// Whether etcd refused a call because nobody had logged in for it.
-pub(crate) fn asks_who(error: &etcd_client::Error) -> bool {
-    says(error, ASKS_WHO)
+/// Whether etcd refused a call because its client has not logged in, or cannot again.
+pub(crate) fn needs_login(error: &etcd_client::Error) -> bool {
+    says(error, ASKS_WHO) || says(error, WRONG_PASSWORD)
 }
 
 fn of_status(status: &Status) -> Failure {
@@ -176,7 +179,8 @@ fn never_connected(status: &Status) -> bool {
 
 /// The message, with what caused it: "transport error" alone helps nobody.
 fn text(status: &Status) -> String {
-    format!("etcd: {}", caused(status.message().to_owned(), status.source()))
+    let refusal = explain_refusal(status, "store.ca_file");
+    format!("etcd: {}", refusal.unwrap_or_else(|| caused(status.message().to_owned(), status.source())))
 }
 
 /// `text`, with each cause that says more.

@@ -6,7 +6,7 @@ mod options;
 
 pub use connection::EtcdConnection;
 pub(crate) use error::{Failure, Limit, failure};
-use error::{asks_nobody, asks_who};
+use error::{asks_nobody, needs_login};
 pub use options::{EtcdOptions, EtcdTls};
 
 use leasehold_model::ClusterName;

@@ -8,7 +8,6 @@ use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, ShardCount, ShardId, Ttl};
 use leasehold_persistence::cluster::{Error, EtcdClusterStore, Write};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls, LeaderKey, prefix};
-use std::fs;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -139,6 +138,5 @@ pub async fn settled<T>(ask: impl AsyncFn() -> Result<T, Error>) -> Result<T, Er
 
 /// The certificates of `files`, for a client.
 pub fn tls(files: &TlsFiles) -> EtcdTls {
-    let read = |path| fs::read_to_string(path).unwrap();
-    EtcdTls { ca: read(&files.ca), identity: Some((read(&files.cert), read(&files.key))) }
+    EtcdTls { ca: files.ca.clone(), identity: Some((files.cert.clone(), files.key.clone())) }
 }

@@ -1,12 +1,16 @@
 //! The client's side: the TLS handshake, and the headers that say who calls.
 
 use super::peer::PeerCredential;
+use super::preface::await_acceptance;
 use super::rules::{Role, Rule};
+use super::tls::CA_FILE;
 use super::{Security, TokenKind};
 use crate::channel::Io;
+use leasehold_credentials::{explain_refusal, tls_error};
 use leasehold_model::Address;
 use rustls::pki_types::ServerName;
 use std::io;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tonic::codegen::http::{HeaderMap, Request};
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
@@ -60,33 +64,65 @@ impl Identity {
     }
 }
 
+/// One side of a new connection refused the other's certificate. Holds the cause and the remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct CertificateRefused(String);
+
+impl CertificateRefused {
+    /// The refusal as an I/O error, if one caused `error`.
+    pub(crate) fn behind(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
+        explain_refusal(error, CA_FILE).map(|why| io::Error::other(Self(why)))
+    }
+}
+
+/// What a client speaks inside TLS.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Protocol {
+    Http1,
+    /// A client with a certificate waits until this time to hear whether it is accepted.
+    Http2(Instant),
+}
+
+/// The host of `address` as a certificate names it.
+pub(super) fn host(address: &Address) -> &str {
+    address.as_str().rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']'])
+}
+
 impl Security {
     /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. During a transition, a peer without
     /// TLS is reached by `reconnect`.
     pub(crate) async fn secure(
         &self,
         peer: &Address,
-        protocol: &[u8],
+        protocol: Protocol,
         io: Box<dyn Io>,
         reconnect: impl Future<Output = io::Result<Box<dyn Io>>>,
     ) -> io::Result<Box<dyn Io>> {
         let Some(config) = self.0.tls.as_ref().and_then(|tls| tls.current().client.clone()) else { return Ok(io) };
-        let host = peer.as_str().rsplit_once(':').map_or("", |(host, _)| host);
-        let name = self.settings().server_name.as_deref().unwrap_or_else(|| host.trim_matches(['[', ']']));
+        let name = self.settings().server_name.as_deref().unwrap_or_else(|| host(peer));
         let name = ServerName::try_from(name.to_owned())
             .map_err(|_| io::Error::other(format!("a certificate cannot name {name}; set tls.server_name")))?;
-        let error = match TlsConnector::from(config).with_alpn(vec![protocol.to_vec()]).connect(name, io).await {
-            Ok(stream) => return Ok(Box::new(stream)),
+        let handshake = async {
+            let alpn = if let Protocol::Http1 = protocol { "http/1.1" } else { "h2" };
+            let stream = TlsConnector::from(config).with_alpn(vec![alpn.into()]).connect(name, io).await?;
+            match protocol {
+                Protocol::Http2(until) if self.settings().cert_file.is_some() => await_acceptance(stream, until).await,
+                Protocol::Http1 | Protocol::Http2(_) => Ok(Box::new(stream) as Box<dyn Io>),
+            }
+        };
+        let error = match handshake.await {
+            Ok(stream) => return Ok(stream),
             Err(error) => error,
         };
-        let advice = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        if let Some(refused) = CertificateRefused::behind(&error) {
+            return Err(refused);
+        }
+        let advice = match tls_error(&error) {
             // Only a peer that answers in another protocol is dialled again, never one with a bad certificate.
             Some(rustls::Error::InvalidMessage(_)) if self.settings().transition => return reconnect.await,
             Some(rustls::Error::InvalidMessage(_)) => {
                 "; the peer does not speak TLS: set tls.cert_file there, or security.transition here"
-            }
-            Some(rustls::Error::InvalidCertificate(_)) => {
-                "; check the peer's tls.cert_file against tls.ca_file and tls.server_name here"
             }
             Some(_) | None => "",
         };

@@ -6,22 +6,31 @@
 pub(crate) mod client;
 mod denied;
 mod files;
+#[cfg(feature = "server")]
+mod held;
+mod own;
 pub mod peer;
+mod preface;
 mod report;
 pub mod rules;
 mod tls;
 mod tokens;
 
 pub use denied::Denied;
+#[cfg(feature = "server")]
+pub use held::HeldTokens;
 pub use leasehold_model::security::SecuritySettings;
+pub use own::DialledBy;
 pub use report::{InsecureCaller, SecurityStatus, security_status};
 pub use tokens::TokenKind;
 
-use files::{File, Watched};
-use std::sync::{Arc, Weak};
+use files::Watched;
+use leasehold_credentials::File;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tls::Tls;
 use tokens::Tokens;
+use tokio::sync::Notify;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 /// How often the files are read again.
@@ -33,11 +42,24 @@ const RELOAD_EVERY: Duration = Duration::from_secs(1);
 pub struct Error {
     key: &'static str,
     why: String,
+    certificate_refused: bool,
 }
 
 impl Error {
     fn new(key: &'static str, why: impl std::fmt::Display) -> Self {
-        Self { key, why: why.to_string() }
+        Self { key, why: why.to_string(), certificate_refused: false }
+    }
+
+    /// Whether the files are well-formed, but peers would refuse the certificate.
+    #[must_use]
+    pub const fn is_certificate_refused(&self) -> bool {
+        self.certificate_refused
+    }
+}
+
+impl From<leasehold_credentials::Error> for Error {
+    fn from(error: leasehold_credentials::Error) -> Self {
+        Self::new(error.key, error.why)
     }
 }
 
@@ -52,6 +74,8 @@ struct Credentials {
     join: Option<Watched<Tokens>>,
     admin: Option<Watched<Tokens>>,
     caller: Option<Watched<Tokens>>,
+    dialled_by: Mutex<Vec<DialledBy>>,
+    tokens_reloaded: Notify,
 }
 
 impl std::fmt::Debug for Security {
@@ -64,7 +88,8 @@ impl Security {
     /// Reads the files, and reads them again every second until the last clone is dropped.
     ///
     /// # Errors
-    /// Names the setting whose file is unreadable or invalid, or that needs another setting.
+    /// Names the setting whose file is unreadable or invalid, or that needs another setting. A certificate must be
+    /// valid now, and under mutual TLS also for a client.
     pub fn load(settings: &SecuritySettings) -> Result<Self, Error> {
         if !settings.is_set() {
             return Ok(Self::default());
@@ -76,7 +101,11 @@ impl Security {
             join: tokens(TokenKind::Join)?,
             admin: tokens(TokenKind::Admin)?,
             caller: tokens(TokenKind::Caller)?,
+            ..Credentials::default()
         });
+        if let Some(tls) = &credentials.tls {
+            tls.current().check(settings, &[])?;
+        }
         // A thread of its own, so that a slow file system never delays a renewal.
         let weak = Arc::downgrade(&credentials);
         std::thread::Builder::new()
@@ -94,18 +123,52 @@ impl Security {
 
     /// Reads the files again now. An invalid file is logged, and its last valid content stays in use.
     pub fn reload(&self) {
-        self.0.tls.iter().for_each(Watched::reload);
-        TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)).for_each(Watched::reload);
+        if let Some(tls) = &self.0.tls {
+            tls.reload(|new| {
+                new.check(self.settings(), &self.0.dialled_by.lock().unwrap_or_else(PoisonError::into_inner))?;
+                // Peers may require mutual TLS though this process does not, so the new one must be no worse.
+                tls.current().check_as_client().map_or(Ok(()), |()| new.check_as_client())
+            });
+        }
+        for tokens in TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)) {
+            if tokens.reload(|_| Ok(())) {
+                self.0.tokens_reloaded.notify_waiters();
+            }
+        }
     }
 
-    /// What to warn of at the start: secret files that every user can read, and short tokens.
+    /// Checks that `peers` would accept this process's certificate, now and at each reload.
+    ///
+    /// # Errors
+    /// Why they would refuse it, and the remedy.
+    pub fn require(&self, peers: DialledBy) -> Result<(), Error> {
+        let Some(tls) = &self.0.tls else { return Ok(()) };
+        let mut all = self.0.dialled_by.lock().unwrap_or_else(PoisonError::into_inner);
+        tls.current().check(self.settings(), std::slice::from_ref(&peers))?;
+        if !all.contains(&peers) {
+            all.push(peers);
+        }
+        Ok(())
+    }
+
+    /// When the certificate in use and its authority expire, in Unix seconds, each with its setting.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<(&'static str, u64)> {
+        self.0.tls.as_ref().map(|tls| tls.current().expiries.clone()).unwrap_or_default()
+    }
+
+    /// What to warn of at the start: secret files that every user can read, short tokens, and a certificate that is
+    /// unfit for mutual TLS.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let settings = self.settings();
         let secrets = TokenKind::ALL.into_iter().filter_map(|kind| kind.file(settings));
-        let secrets = secrets.chain(File::named(tls::KEY_FILE, settings.key_file.as_deref()));
+        let secrets = secrets.chain(settings.key_file.as_ref().map(|path| File::new(tls::KEY_FILE, path)));
         let short = TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)?.current().warning(kind));
-        secrets.filter_map(|file| file.permission_warning()).chain(short).collect()
+        let open = secrets.filter(|file| file.mode().is_some_and(|mode| mode & 0o004 != 0));
+        let open = open.map(|file| file.error("is readable by others; run chmod o-r on it").to_string());
+        let unfit = self.0.tls.as_ref().and_then(|tls| tls.current().check_as_client().err());
+        open.chain(short).chain(unfit.map(|error| format!("{error}. Peers with mutual TLS may refuse it"))).collect()
     }
 
     /// The current configuration for listeners. `None` without a certificate.

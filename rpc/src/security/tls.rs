@@ -1,19 +1,19 @@
 //! rustls configurations from PEM files.
 
-use super::files::{Content, File, Watched};
+use super::files::Watched;
 use super::{Error, SecuritySettings};
+use leasehold_credentials::{Authorities, Content, File, Identity, expiry};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 
 const CERT_FILE: &str = "tls.cert_file";
 pub(super) const KEY_FILE: &str = "tls.key_file";
-const CA_FILE: &str = "tls.ca_file";
+pub(super) const CA_FILE: &str = "tls.ca_file";
 
 /// Both sides of TLS. Sessions are not resumed, so every connection verifies certificates.
 pub(super) struct Tls {
@@ -21,6 +21,10 @@ pub(super) struct Tls {
     pub(super) server: Option<Arc<ServerConfig>>,
     /// Present with a certificate authority.
     pub(super) client: Option<Arc<ClientConfig>>,
+    pub(super) own: Option<Identity>,
+    pub(super) authorities: Option<Authorities>,
+    /// In Unix seconds, by setting.
+    pub(super) expiries: Vec<(&'static str, u64)>,
 }
 
 impl Tls {
@@ -28,7 +32,7 @@ impl Tls {
     pub(super) fn watch(settings: &SecuritySettings) -> Result<Option<Watched<Self>>, Error> {
         check(settings)?;
         let paths = [(CERT_FILE, &settings.cert_file), (KEY_FILE, &settings.key_file), (CA_FILE, &settings.ca_file)];
-        let files: Vec<_> = paths.into_iter().filter_map(|(key, path)| File::named(key, path.as_deref())).collect();
+        let files: Vec<_> = paths.into_iter().filter_map(|(key, path)| Some(File::new(key, path.as_ref()?))).collect();
         if files.is_empty() {
             return Ok(None);
         }
@@ -38,12 +42,19 @@ impl Tls {
 
     fn parse(contents: &[Content], verify_clients: bool) -> Result<Self, Error> {
         let find = |key| contents.iter().find(|content| content.file.key == key);
-        let roots = find(CA_FILE).map(roots).transpose()?;
-        let identity = find(CERT_FILE).zip(find(KEY_FILE)).map(|(cert, key)| identity(cert, key)).transpose()?;
+        let authorities = find(CA_FILE).map(Authorities::parse).transpose()?;
+        let own = find(CERT_FILE).zip(find(KEY_FILE)).map(|(cert, key)| Identity::parse(cert, key)).transpose()?;
+        let of_authority = authorities.as_ref().and_then(|all| all.expiry(own.as_ref()));
+        let expiries = [(CERT_FILE, find(CERT_FILE).and_then(expiry)), (CA_FILE, of_authority)];
+        let roots = authorities.as_ref().map(|all| Arc::clone(&all.roots));
+        let identity = own.as_ref().map(|own| Arc::new(SingleCertAndKey::from(Arc::clone(&own.certified))));
         let client_roots = roots.clone().filter(|_| verify_clients);
         Ok(Self {
             server: identity.clone().map(|identity| server(identity, client_roots)).transpose()?,
             client: roots.map(|roots| client(roots, identity)),
+            own,
+            authorities,
+            expiries: expiries.into_iter().filter_map(|(key, at)| Some((key, at?))).collect(),
         })
     }
 }
@@ -68,29 +79,6 @@ fn check(settings: &SecuritySettings) -> Result<(), Error> {
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
-}
-
-// The PEM parser's errors can quote the file, which may hold a key, so they are not passed on.
-fn certificates(Content { file, bytes }: &Content) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let parsed = CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
-    parsed.ok().filter(|all| !all.is_empty()).ok_or_else(|| file.error("is not a list of PEM certificates"))
-}
-
-fn roots(ca: &Content) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        roots.add(certificate).map_err(|error| ca.file.error(format_args!("has an invalid certificate: {error}")))?;
-    }
-    Ok(Arc::new(roots))
-}
-
-fn identity(cert: &Content, key: &Content) -> Result<Arc<SingleCertAndKey>, Error> {
-    let chain = certificates(cert)?;
-    let der = PrivateKeyDer::from_pem_slice(&key.bytes);
-    let der = der.map_err(|_| key.file.error("holds no unencrypted private key in PEM"))?;
-    let certified = CertifiedKey::from_der(chain, der, &provider())
-        .map_err(|error| key.file.error(format_args!("cannot be used with {CERT_FILE}: {error}")))?;
-    Ok(Arc::new(certified.into()))
 }
 
 fn server(identity: Arc<SingleCertAndKey>, clients: Option<Arc<RootCertStore>>) -> Result<Arc<ServerConfig>, Error> {

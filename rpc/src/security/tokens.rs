@@ -1,7 +1,8 @@
 //! Token files, and the headers that carry tokens.
 
-use super::files::{Content, File, Watched};
+use super::files::Watched;
 use super::{Error, SecuritySettings};
+use leasehold_credentials::{Content, File};
 use ring::digest::{Digest, SHA256, digest};
 use subtle::{Choice, ConstantTimeEq};
 use tonic::codegen::http::header::AUTHORIZATION;
@@ -61,7 +62,7 @@ impl TokenKind {
             Self::Admin => &settings.admin_token_file,
             Self::Caller => &settings.caller_token_file,
         };
-        File::named(self.key(), path.as_deref())
+        path.as_ref().map(|path| File::new(self.key(), path))
     }
 }
 
@@ -76,12 +77,12 @@ pub(super) struct Tokens {
 
 impl Tokens {
     pub(super) fn watch(file: File) -> Result<Watched<Self>, Error> {
-        Watched::new(vec![file], Box::new(|contents| Self::parse(&contents[0])))
+        Watched::new(vec![file], Box::new(|contents| Ok(Self::parse(&contents[0])?)))
     }
 
-    fn parse(Content { file, bytes }: &Content) -> Result<Self, Error> {
+    fn parse(Content { file, text }: &Content) -> Result<Self, leasehold_credentials::Error> {
         let mut tokens = Vec::new();
-        for (line, number) in bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(1..) {
+        for (line, number) in text.lines().map(|line| line.trim_ascii().as_bytes()).zip(1..) {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }

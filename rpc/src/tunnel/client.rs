@@ -147,7 +147,7 @@ impl TunnelClient {
                     backoff.reset();
                 }
                 if moving {
-                    tracing::info!(%executor, "the gateway is leaving; opening another tunnel");
+                    tracing::info!(%executor, "the gateway asks for another tunnel; opening one");
                     return self.open(&mut hello, &mut backoff, MOVE_WITHIN).await;
                 }
                 sleep(backoff.next(self.random.random())).await;

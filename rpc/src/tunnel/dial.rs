@@ -3,6 +3,7 @@
 use super::Body;
 use super::handshake::{check_answer, value};
 use crate::channel::{Dialer, Io};
+use crate::security::client::CertificateRefused;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
@@ -65,6 +66,9 @@ pub(super) async fn upgrade(
     headers: HeaderMap,
 ) -> io::Result<(HeaderMap, Box<dyn Io>)> {
     let broken = |error: hyper::Error| {
+        if let Some(refused) = CertificateRefused::behind(&error) {
+            return refused;
+        }
         let error = crate::status::with_causes(error.to_string(), &error);
         io::Error::other(format!("{error}; check that this is a gateway's tunnels.address"))
     };

@@ -5,13 +5,17 @@ use super::dial::{in_turn, race, step, upgrade};
 use super::handshake::{field, upgrade_headers, value};
 use super::{MANAGER_PATH, Timing};
 use crate::channel::{Dialer, Io};
+use crate::security::client::Protocol;
 use crate::status::with_causes;
 use leasehold_model::Address;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use tokio::time::{Duration, Instant};
 
 /// One address may be a load balancer with a dead gateway behind it, so a short list is tried more than once.
 const LEAST_ATTEMPTS: usize = 3;
+/// How long to wait for a manager to accept or refuse the certificate.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The gateways that carry a dialer's connections.
 pub(crate) struct Via {
@@ -41,7 +45,8 @@ impl Via {
     pub(crate) async fn connect(&self, dialer: &Dialer, wanted: &Address) -> io::Result<Box<dyn Io>> {
         let (manager, io) = self.open(dialer, wanted).await?;
         let again = async { Ok(self.open(dialer, &manager).await?.1) };
-        dialer.security().secure(&manager, b"h2", io, again).await
+        let protocol = Protocol::Http2(Instant::now() + ACCEPTED_WITHIN);
+        dialer.security().secure(&manager, protocol, io, again).await
     }
 
     async fn open(&self, dialer: &Dialer, wanted: &Address) -> io::Result<(Address, Box<dyn Io>)> {

@@ -119,7 +119,7 @@ fn unusable_settings_end_with_78_and_name_the_key_but_no_secret() {
         (&[CERT, "--set=tls.key_file=certs/ca.key"], "cannot be used with tls.cert_file"),
         (&["--set=tls.ca_file=spaced"], "tls.ca_file: spaced is not a list"),
         (&[CA, "--set=tls.server_name=a:1"], "tls.server_name"),
-        (&["--set=cluster.join_token_file=absent"], "cluster.join_token_file: absent cannot be read"),
+        (&["--set=cluster.join_token_file=absent.token"], "cluster.join_token_file: absent.token cannot be read"),
         (&["--set=admin.token_file=empty"], "admin.token_file: empty has 0 tokens"),
         (&["--set=admin.token_file=spaced"], "line 1"),
     ];

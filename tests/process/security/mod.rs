@@ -1,9 +1,13 @@
 //! TLS and tokens, as `docs/security.md` describes them.
 
+mod certificates;
 mod client;
 mod commands;
 pub mod credentials;
+mod files;
 mod quota_commands;
 mod rotation;
 mod routes;
+mod stores;
+mod streams;
 mod transition;

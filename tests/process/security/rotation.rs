@@ -34,7 +34,7 @@ async fn a_new_certificate_is_served_once_its_key_fits_and_open_connections_go_o
     write(&place, "certs/node.key", &[&read(&place, "new/node.key")]);
     manager.logged("credentials reloaded", "keys");
     succeeded(&ask("--set=tls.ca_file=new/ca.pem"));
-    refused(&ask(CA), 69, &["UnknownIssuer", "tls.ca_file"]);
+    refused(&ask(CA), 77, &["is not trusted", "tls.ca_file"]);
     connected.status().await.expect("it trusts only the old authority, so this is its old connection");
 }
 

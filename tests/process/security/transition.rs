@@ -42,7 +42,7 @@ fn a_client_verifies_the_servers_name_and_never_falls_back_from_a_bad_certificat
     let address = manager.address();
     let ask = |name| manager_command(&place, "executors", &["--manager", &address, CA, TRANSITION, name]);
     succeeded(&ask("--set=tls.server_name=node.test"));
-    refused(&ask("--set=tls.server_name=other.test"), 69, &["not valid for name", "tls.server_name"]);
+    refused(&ask("--set=tls.server_name=other.test"), 77, &["does not name other.test", "tls.server_name"]);
 }
 
 #[test]

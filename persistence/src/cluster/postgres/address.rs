@@ -4,9 +4,11 @@
 
 use super::passfile;
 use crate::cluster::Error;
+use leasehold_credentials::{Authorities, File, Identity, Reread};
+use leasehold_model::secret::keyword_password;
+use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::env;
-use std::fs;
 use std::str::FromStr;
 
 /// Read here.
@@ -15,7 +17,7 @@ const OURS: [&str; 5] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "passfil
 const DRIVERS: [&str; 6] = ["user", "password", "host", "port", "dbname", "options"];
 
 /// How a server is reached, and what an error about that should say of it.
-#[derive(Debug)]
+#[derive(Clone)]
 pub(crate) struct Address {
     pub connect: PgConnectOptions,
     /// Whether a password was found.
@@ -37,6 +39,11 @@ impl<'a> Parameters<'a> {
                 return Err("what follows its ? is not a parameter; in a password write %3F for it".to_owned());
             }
             if !known().any(|known| known == key) {
+                if let Some(("password", _)) = all.last() {
+                    return Err(
+                        "what follows its password is not a known parameter; in a password write %26 for &".to_owned()
+                    );
+                }
                 let expected = known().collect::<Vec<_>>().join(", ");
                 return Err(format!("the parameter {key:?} is not known here; expected one of {expected}"));
             }
@@ -49,30 +56,21 @@ impl<'a> Parameters<'a> {
     fn value<'n>(&self, key: &'n str, variable: &'n str) -> Result<Option<(&'n str, String)>, String> {
         let text = self.0.iter().rev().find(|(name, _)| *name == key).map(|(_, text)| text);
         let value = match text {
-            Some(text) => Some((key, decoded(text).ok_or_else(|| format!("{key}: {text:?} is not percent-encoded"))?)),
+            Some(text) => Some((key, decoded(text).ok_or_else(|| format!("{key} is not percent-encoded"))?)),
             None => env::var(variable).ok().map(|value| (variable, value)),
         };
         Ok(value.filter(|(_, value)| !value.is_empty()))
     }
 
-    /// The path of a file of PEM that is there and holds what it should.
-    fn pem(&self, key: &str, variable: &str, holds: &str) -> Result<Option<String>, String> {
-        let Some((name, path)) = self.value(key, variable)? else { return Ok(None) };
-        if key == "sslrootcert" && path == "system" {
-            return Ok(Some(path));
-        }
-        let text = fs::read(&path).map_err(|why| format!("{name} = {path}: {why}"))?;
-        let begins = |line: &str| line.starts_with("-----BEGIN ") && line.contains(holds);
-        if String::from_utf8_lossy(&text).lines().any(begins) {
-            return Ok(Some(path));
-        }
-        Err(format!("{name} = {path}: there is no {holds} in PEM in it"))
+    /// The file that `key` or `variable` names.
+    fn file(&self, key: &'static str, variable: &'static str) -> Result<Option<File>, String> {
+        Ok(self.value(key, variable)?.map(|(name, path)| File::new(name, path)))
     }
 
     /// With what is asked for, applied to `connect`; and that in words.
     fn tls(&self, mut connect: PgConnectOptions) -> Result<(PgConnectOptions, String), String> {
         let (name, text) = self.value("sslmode", "PGSSLMODE")?.unwrap_or(("sslmode", "prefer".to_owned()));
-        let root = self.pem("sslrootcert", "PGSSLROOTCERT", "CERTIFICATE")?;
+        let root = self.value("sslrootcert", "PGSSLROOTCERT")?;
         let mode = match text.as_str() {
             "disable" => PgSslMode::Disable,
             "prefer" => PgSslMode::Prefer,
@@ -89,19 +87,21 @@ impl<'a> Parameters<'a> {
         };
         connect = connect.ssl_mode(mode);
         let mut told = format!("sslmode={text}");
-        match root.as_deref() {
+        match root {
             // Overrules the variable, which the driver reads too.
-            Some("system") => connect = connect.ssl_root_cert_from_pem(Vec::new()),
-            Some(root) => {
-                connect = connect.ssl_root_cert(root);
+            Some((_, root)) if root == "system" => connect = connect.ssl_root_cert_from_pem(Vec::new()),
+            Some((name, root)) => {
+                let authorities = Authorities::parse(&File::new(name, &root).read()?)?;
+                connect = connect.ssl_root_cert_from_pem(authorities.pem.into_bytes());
                 told = format!("{told}, sslrootcert={root}");
             }
             None => {}
         }
-        let cert = self.pem("sslcert", "PGSSLCERT", "CERTIFICATE")?;
-        let key = self.pem("sslkey", "PGSSLKEY", "PRIVATE KEY")?;
-        match (cert, key) {
-            (Some(cert), Some(key)) => connect = connect.ssl_client_cert(cert).ssl_client_key(key),
+        match (self.file("sslcert", "PGSSLCERT")?, self.file("sslkey", "PGSSLKEY")?) {
+            (Some(cert), Some(key)) => {
+                let Identity { chain_pem, key_pem, .. } = Identity::read_for_store(&cert, &key)?;
+                connect = connect.ssl_client_cert_from_pem(chain_pem).ssl_client_key_from_pem(key_pem);
+            }
             (None, None) => {}
             (Some(_), None) | (None, Some(_)) => {
                 return Err("sslcert and sslkey are used together; one of them is missing".to_owned());
@@ -112,15 +112,14 @@ impl<'a> Parameters<'a> {
 
     /// The password that is not in the URL.
     fn password(&self, connect: &PgConnectOptions) -> Result<Option<String>, String> {
-        if let Some((name, path)) = self.value("passfile", "PGPASSFILE")? {
-            let named = passfile::password(path.as_ref(), connect);
-            return named.map_err(|why| format!("{name} = {path}: {why}"));
+        if let Some(file) = self.file("passfile", "PGPASSFILE")? {
+            return Ok(passfile::password(&file, connect)?);
         }
         let Some(file) = env::home_dir().map(|home| home.join(".pgpass")).filter(|file| file.exists()) else {
             return Ok(None);
         };
-        Ok(passfile::password(&file, connect).unwrap_or_else(|why| {
-            tracing::warn!(path = %file.display(), why, "the passfile is not used");
+        Ok(passfile::password(&File::new("passfile", &file), connect).unwrap_or_else(|why| {
+            tracing::warn!(path = %file.display(), %why, "the passfile is not used");
             None
         }))
     }
@@ -155,7 +154,31 @@ impl Address {
         Self::of(url).map_err(|why| Error::Incompatible(format!("the URL of the PostgreSQL server: {why}")))
     }
 
+    /// The address for each new connection of `application`.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn for_sessions(url: &str, application: String) -> Result<Reread<Self>, Error> {
+        let url = url.to_owned();
+        Reread::new(move || {
+            let address = Self::parse(&url)?;
+            // Poolers in session mode take no other parameters at the start of a session than the common ones.
+            let connect = address.connect.application_name(&application).extra_float_digits(None);
+            Ok(Self { connect: connect.disable_statement_logging(), ..address })
+        })
+    }
+
+    /// The file of the client's certificate, if `url` is valid and there is one.
+    pub fn certificate(url: &str) -> Option<File> {
+        let (_, query) = url.split_once('?').unwrap_or_default();
+        Parameters::parse(query).ok()?.file("sslcert", "PGSSLCERT").ok()?
+    }
+
     fn of(url: &str) -> Result<Self, String> {
+        // It would become part of another value, which errors quote.
+        if keyword_password(url).is_some() {
+            return Err("password= is not one of its parameters; put ? before the first and & between them".to_owned());
+        }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let parameters = Parameters::parse(query)?;
         let drivers = parameters.0.iter().filter(|(key, _)| DRIVERS.contains(key));
@@ -186,6 +209,8 @@ impl Address {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use leasehold_harness::Certificates;
+    use std::fs;
 
     fn refused(url: &str) -> String {
         match Address::parse(url).map(|it| it.tls) {
@@ -204,12 +229,12 @@ mod tests {
             ("connect_timeout=3", "\"connect_timeout\" is not known"),
             ("sslmode=allow", "sslmode: \"allow\" is not accepted; expected disable, prefer"),
             ("sslmode=verify_full", "sslmode: \"verify_full\" is not accepted"),
-            ("sslrootcert=/no/such.pem", "sslrootcert = /no/such.pem: No such file"),
-            (&format!("sslrootcert={file}"), "there is no CERTIFICATE in PEM in it"),
-            (&format!("sslcert=x&sslkey={file}"), "sslcert = x: No such file"),
+            ("sslrootcert=/no/such.pem", "sslrootcert: /no/such.pem cannot be read: No such file"),
+            (&format!("sslrootcert={file}"), "is not a list of PEM certificates"),
+            (&format!("sslcert=x.pem&sslkey={file}"), "sslcert: x.pem cannot be read: No such file"),
             ("sslmode=%2", "is not percent-encoded"),
             ("geheim42@db/x", "in a password write %3F"),
-            ("passfile=/no/such", "passfile = /no/such: No such file"),
+            ("passfile=/no/such", "passfile: /no/such cannot be read: No such file"),
         ] {
             let told = refused(&format!("postgres://me@db/x?{query}"));
             assert!(told.contains(part), "{query}: {told}");
@@ -220,7 +245,7 @@ mod tests {
     fn what_a_url_asks_for_of_tls_is_what_the_driver_is_told() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a b.pem");
-        fs::write(&path, "a comment\n-----BEGIN CERTIFICATE-----\n").unwrap();
+        fs::copy(Certificates::make("db").files().ca, &path).unwrap();
         let root = path.display().to_string().replace(' ', "%20");
         for (query, mode) in [
             (String::new(), PgSslMode::Prefer),

@@ -1,6 +1,7 @@
 //! What an error of PostgreSQL means to a manager.
 
 use crate::cluster::Error;
+use leasehold_credentials::explain_refusal;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 use std::fmt;
 use std::time::Duration;
@@ -27,7 +28,7 @@ impl fmt::Display for Failed {
 pub(crate) fn told(error: &sqlx::Error) -> String {
     match (state(error), error.as_database_error()) {
         (Some(state), Some(said)) => format!("{} (SQLSTATE {state})", said.message()),
-        _ => error.to_string(),
+        _ => explain_refusal(error, "sslrootcert").unwrap_or_else(|| error.to_string()),
     }
 }
 

@@ -2,29 +2,21 @@
 //!
 //! Not left to the driver, which logs a line that it cannot read, with the password in it.
 
+use leasehold_credentials::{Error, File};
 use sqlx::postgres::PgConnectOptions;
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-
-/// The largest file that is read.
-const MAX_BYTES: u64 = 1 << 20;
 
 /// The password of the first line that fits, if one does.
 ///
 /// # Errors
 /// Says, without showing any of it, why the file cannot be used.
-pub(super) fn password(path: &Path, connect: &PgConnectOptions) -> Result<Option<String>, String> {
-    let said = |why: std::io::Error| why.to_string();
-    let file = File::open(path).map_err(said)?;
-    let mode = file.metadata().map_err(said)?.permissions().mode();
-    if mode & 0o077 != 0 {
-        return Err(format!("others may read it (mode {:o}): chmod 600", mode & 0o777));
+pub(super) fn password(file: &File, connect: &PgConnectOptions) -> Result<Option<String>, Error> {
+    let content = file.read()?;
+    // Unlike libpq, this lets the group read: Kubernetes mounts secrets so.
+    if let Some(mode) = file.mode().filter(|mode| mode & 0o027 != 0) {
+        return Err(file.error(format_args!("is open to others (mode {mode:o}): chmod 600, or 640 for its group")));
     }
-    let mut text = String::new();
-    file.take(MAX_BYTES).read_to_string(&mut text).map_err(said)?;
-    find(&text, connect)
+    find(&content.text, connect).map_err(|why| file.error(format_args!("cannot be used: {why}")))
 }
 
 fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String> {
@@ -66,6 +58,7 @@ fn fields(line: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     fn connect() -> PgConnectOptions {
         PgConnectOptions::new_without_pgpass().host("db").port(5432).username("me").database("x")
@@ -99,9 +92,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("passfile");
         std::fs::write(&path, "hunter2\n").unwrap();
-        for (mode, part) in [(0o640, "chmod 600"), (0o600, "line 1 is not host:port:database:user:password")] {
+        for (mode, part) in [(0o644, "chmod 600"), (0o600, "line 1 is not host:port:database:user:password")] {
             std::fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
-            let told = password(&path, &connect()).unwrap_err();
+            let told = password(&File::new("passfile", &path), &connect()).unwrap_err().why;
             assert!(told.contains(part) && !told.contains("hunter2"), "{told}");
         }
     }

@@ -4,9 +4,10 @@ use super::address::Address;
 use super::error::{Failed, code, of_statement, unwritten};
 use super::{Options, SESSION_OVERRIDES};
 use crate::cluster::{Error, schema};
+use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::migrate::Migrator;
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
+use sqlx::postgres::{PgConnection, PgSslMode};
 use sqlx::{ConnectOptions, Row, query, raw_sql};
 use std::io::ErrorKind;
 use std::sync::LazyLock;
@@ -22,10 +23,7 @@ const MAX_NAME: usize = 63;
 
 /// Where the store is, for one cluster.
 pub(super) struct Server {
-    connect: PgConnectOptions,
-    /// What was asked for of TLS, and whether a password was found: said when the server refuses.
-    tls: String,
-    has_password: bool,
+    address: Reread<Address>,
     pub cluster: ClusterName,
     pub options: Options,
     /// Names the store in errors; without a password.
@@ -36,23 +34,23 @@ impl Server {
     /// # Errors
     /// [`Error::Incompatible`] when `url` is none, or names a file that cannot be used.
     pub fn new(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
-        let Address { connect, has_password, tls } = Address::parse(url)?;
         let mut name = match &options.address {
             Some(address) => format!("leasehold-manager {address}"),
             None => "leasehold-manager".to_owned(),
         };
         name.truncate(name.floor_char_boundary(MAX_NAME));
+        let address = Address::for_sessions(url, name)?;
+        let connect = address.last().connect;
         let database = connect.get_database().unwrap_or_else(|| connect.get_username());
         let host = connect.get_socket().map_or_else(|| connect.get_host().to_owned(), |it| it.display().to_string());
         let place = format!("PostgreSQL {host}:{}/{database}, cluster {cluster}", connect.get_port());
-        // Poolers in session mode take no other parameters at the start of a session than the common ones.
-        let connect = connect.application_name(&name).extra_float_digits(None).disable_statement_logging();
-        Ok(Self { connect, tls, has_password, cluster: cluster.clone(), options, place })
+        Ok(Self { address, cluster: cluster.clone(), options, place })
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
-        let connected = timeout(self.options.connect_timeout, self.connect.connect()).await;
+        let connect = self.address.fresh().await.connect;
+        let connected = timeout(self.options.connect_timeout, connect.connect()).await;
         match connected {
             Ok(connected) => connected.map_err(Failed::Sql),
             Err(_) => Err(Failed::Silent(self.options.connect_timeout)),
@@ -62,18 +60,18 @@ impl Server {
     /// What a connection that could not be made means to a manager that starts: wrong credentials or certificates will not get right
     /// by waiting.
     pub fn refused(&self, failed: &Failed) -> Error {
+        let Address { connect, has_password, tls } = self.address.last();
         let hint = match (failed, code(failed)) {
-            (Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)), _) => format!(" ({})", self.tls),
+            (Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)), _) => format!(" ({tls})"),
             // What the TLS library says of the other side; nothing else in making a connection reports this kind.
-            (Failed::Sql(sqlx::Error::Io(why)), _) if why.kind() == ErrorKind::InvalidData => format!(" ({})", self.tls),
-            (_, Some("28P01")) if !self.has_password => {
+            (Failed::Sql(sqlx::Error::Io(why)), _) if why.kind() == ErrorKind::InvalidData => format!(" ({tls})"),
+            (_, Some("28P01")) if !has_password => {
                 "; no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL".into()
             }
             // No line of pg_hba.conf fits: whether it asks for TLS is not said.
-            (_, Some("28000")) if matches!(self.connect.get_ssl_mode(), PgSslMode::Disable) => {
+            (_, Some("28000")) if matches!(connect.get_ssl_mode(), PgSslMode::Disable) => {
                 format!(
-                    " ({}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)",
-                    self.tls
+                    " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
                 )
             }
             (_, Some("28000" | "28P01" | "3D000" | "42501")) => String::new(),
@@ -161,7 +159,7 @@ mod tests {
             + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int))";
         let postgres = Postgres::start();
         let server = Server::new(&postgres.url(), &ClusterName::new("c").unwrap(), Options::default()).unwrap();
-        let mut connection = PgConnectOptions::connect(&server.connect).await.unwrap();
+        let mut connection = server.connect().await.unwrap();
         server.set_up(&mut connection).await.unwrap();
         let longest: i32 = query(LONGEST_MS).fetch_one(&mut connection).await.unwrap().get(0);
         assert!(Duration::from_millis(longest.try_into().unwrap()) < Profile::Lan.duration() * 2 / 3, "{longest} ms");

@@ -7,9 +7,10 @@ use crate::cluster::postgres::error::{Failed, code};
 use crate::cluster::postgres::{SESSION_OVERRIDES, pooler};
 use crate::cluster::schema::{migrator, newest_known};
 use crate::oplog::{Error, Warning};
+use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::migrate::{MigrateError, Migrator};
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgRow};
+use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{ConnectOptions, Row, query, raw_sql};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -55,7 +56,7 @@ const WRITERS_WAIT: Duration = Duration::from_millis(50);
 
 /// Where the store is, for one cluster.
 pub(super) struct Server {
-    connect: PgConnectOptions,
+    address: Reread<Address>,
     pub settings: Settings,
     /// Names the store in errors; without a password.
     pub place: String,
@@ -71,19 +72,20 @@ impl Server {
     /// # Errors
     /// As [`address`].
     pub fn new(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
-        let Address { connect, .. } = address(url)?;
+        let address = Address::for_sessions(url, "leasehold-executor".to_owned());
+        let address = address.map_err(|error| Error::Invalid(error.to_string()))?;
+        let connect = address.last().connect;
         let database = connect.get_database().unwrap_or_else(|| connect.get_username());
         let host = connect.get_socket().map_or_else(|| connect.get_host().to_owned(), |it| it.display().to_string());
         let place = format!("PostgreSQL {host}:{}/{database}, cluster {cluster}", connect.get_port());
-        // Poolers in session mode take no other parameters at the start of a session than the common ones.
-        let connect = connect.application_name("leasehold-executor").extra_float_digits(None);
-        Ok(Self { connect: connect.disable_statement_logging(), settings, place })
+        Ok(Self { address, settings, place })
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
         let limit = self.settings.connect_timeout;
-        let connected = timeout(limit, self.connect.connect()).await;
+        let connect = self.address.fresh().await.connect;
+        let connected = timeout(limit, connect.connect()).await;
         connected.map_or(Err(Failed::Silent(limit)), |connected| connected.map_err(Failed::Sql))
     }
 

@@ -214,7 +214,7 @@ async fn demand(place: &Place) -> Result<(), Error> {
     let Place { client, settings, name, schema } = place;
     let limit = settings.connect_timeout;
     let config = AsyncConnectionConfig::new().set_connection_timeout(Some(limit)).set_response_timeout(Some(limit));
-    let connected = client.get_multiplexed_async_connection_with_config(&config).await;
+    let connected = client.last().get_multiplexed_async_connection_with_config(&config).await;
     let mut connection = connected.map_err(|error| place.unopened(&error))?;
     let found = Cmd::new().arg("EXISTS").arg(schema).query_async::<u64>(&mut connection).await;
     match found.map_err(|error| place.unopened(&error))? {

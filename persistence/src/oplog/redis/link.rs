@@ -5,6 +5,7 @@ use super::server::{self, Unfit};
 use super::trust;
 use super::values::{Answer, corrupt};
 use crate::oplog::{Error, Warning};
+use leasehold_credentials::Reread;
 use leasehold_model::AgentId;
 use redis::aio::MultiplexedConnection;
 use redis::{
@@ -18,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 /// Where the store is, for one cluster.
 pub(super) struct Place {
-    pub client: Client,
+    pub client: Reread<Client>,
     pub settings: Settings,
     /// Names the store in errors; without a password.
     pub name: String,
@@ -33,7 +34,7 @@ impl Place {
 
     /// Why the first exchange with the server came to nothing.
     pub fn unopened(&self, error: &RedisError) -> Error {
-        let encrypted = matches!(self.client.get_connection_info().addr(), ConnectionAddr::TcpTls { .. });
+        let encrypted = matches!(self.client.last().get_connection_info().addr(), ConnectionAddr::TcpTls { .. });
         let hint = if encrypted && error.is_timeout() {
             "; if the server speaks no TLS there, write redis://"
         } else if !encrypted && error.is_connection_dropped() && !error.is_connection_refusal() {
@@ -125,7 +126,8 @@ impl Link {
     async fn connect(&self, state: &mut State) -> Result<Vec<Warning>, Unfit> {
         let limit = self.place.settings.connect_timeout;
         let config = AsyncConnectionConfig::new().set_connection_timeout(Some(limit)).set_response_timeout(Some(limit));
-        let mut fresh = self.place.client.get_multiplexed_async_connection_with_config(&config).await?;
+        let client = self.place.client.fresh().await;
+        let mut fresh = client.get_multiplexed_async_connection_with_config(&config).await?;
         let number = Cmd::new().arg("CLIENT").arg("ID").query_async::<i64>(&mut fresh).await?;
         let (run, warnings) = server::inspect(&mut fresh).await?;
         // A server that was restarted has nothing under way, and gives the number to somebody else.

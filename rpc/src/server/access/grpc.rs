@@ -1,16 +1,13 @@
 //! Applies [`Access`] to every gRPC call, before its message is read.
 
 use super::{Access, Peer};
-use crate::security::rules::Rule;
 use crate::wire::security_service_server::SecurityService;
 use crate::{status, wire};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use std::pin::Pin;
 use std::task::{Context, Poll};
 use tonic::body::Body;
-use tonic::codegen::Bytes;
-use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
+use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::Service;
 
@@ -42,7 +39,7 @@ where
         if let Err(denied) = access.check(uri.path(), rule, &peer, request.headers()) {
             return ready(Ok(status::denied(denied).into_http())).boxed();
         }
-        let stream_headers = STREAMS.contains(&uri.path()).then(|| request.headers().clone());
+        let held = STREAMS.contains(&uri.path()).then(|| access.held_tokens(rule, request.headers()));
         let response = self.1.call(request);
         Box::pin(async move {
             let response = response.await?;
@@ -51,43 +48,11 @@ where
             if code == Some(Code::PermissionDenied) {
                 access.0.refusals.log(&peer, uri.path(), "BAD_LEASE_KEY");
             }
-            Ok(match stream_headers.filter(|_| code.is_none()) {
-                Some(headers) => {
-                    response.map(|body| Body::new(Rechecked { body: Some(body), access, rule, peer, headers }))
-                }
+            Ok(match held.filter(|_| code.is_none()) {
+                Some(held) => response.map(|body| held.guard_grpc(body)),
                 None => response,
             })
         })
-    }
-}
-
-/// A stream that ends instead of sending more once its token is withdrawn. It ends without an error, so a client with
-/// a newer token just opens it again.
-struct Rechecked {
-    body: Option<Body>,
-    access: Access,
-    rule: Rule,
-    peer: Peer,
-    headers: HeaderMap,
-}
-
-impl http_body::Body for Rechecked {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
-        let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let frame = std::task::ready!(Pin::new(body).poll_frame(cx));
-        let is_data = matches!(&frame, Some(Ok(frame)) if frame.is_data());
-        if !is_data || self.access.decide(self.rule, &self.peer, &self.headers).is_ok() {
-            return Poll::Ready(frame);
-        }
-        self.body = None;
-        let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-        Poll::Ready(Some(Ok(http_body::Frame::trailers(trailers))))
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) use grpc::Checked;
 pub use stream::{Accepted, Peer};
 
 use crate::security::rules::{Role, Rule};
-use crate::security::{Denied, Security, TokenKind};
+use crate::security::{Denied, HeldTokens, Security, TokenKind};
 use audit::RefusalLog;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -97,6 +97,17 @@ impl Access {
             self.0.insecure_callers.note(peer, route, lack);
         }
         Ok(())
+    }
+
+    /// The tokens that a request was admitted with, for what it keeps open.
+    #[must_use]
+    pub fn held_tokens(&self, rule: Rule, headers: &HeaderMap) -> HeldTokens {
+        let security = &self.0.security;
+        // The transition admits a request without the token.
+        let needed = |kind: &TokenKind| !security.settings().transition || kind.find(headers).is_some();
+        let demanded = demanded_token(security, rule).filter(needed);
+        let alternative = (demanded.is_some() && rule == Rule::Reader).then_some(TokenKind::Admin);
+        HeldTokens::new(security, demanded.into_iter().chain(alternative), headers)
     }
 
     /// `Ok(Some(_))`: the caller lacks something, and the transition lets it in.

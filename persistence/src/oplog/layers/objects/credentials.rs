@@ -2,10 +2,9 @@
 
 use super::told::NoCredentials;
 use async_trait::async_trait;
+use leasehold_credentials::File;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +13,6 @@ use tokio::time::Instant;
 
 /// How long keys of a file are used until it is read again.
 const FRESH: Duration = Duration::from_secs(10);
-
-/// The largest file that is read, in bytes.
-const MAX_FILE: u64 = 64 << 10;
 
 /// Keys in a file.
 #[derive(Debug)]
@@ -39,12 +35,8 @@ impl FromFile {
 /// # Errors
 /// What is wrong with the file, without what stands in it.
 fn load(path: &Path) -> Result<AwsCredential, String> {
-    let advice = "correct the file, or name another one in oplog.archive.credentials_file";
-    let refused = |why: String| format!("the credentials in {} cannot be used: {why}; {advice}", path.display());
-    let mut text = String::new();
-    let file = File::open(path).map_err(|error| refused(error.to_string()))?;
-    file.take(MAX_FILE).read_to_string(&mut text).map_err(|error| refused(error.to_string()))?;
-    keys(&text).map_err(refused)
+    let file = File::new("oplog.archive.credentials_file", path);
+    keys(&file.read()?.text).map_err(|why| file.error(format_args!("cannot be used: {why}")).into())
 }
 
 /// The keys in `text`, in the section `default` or before any.

@@ -8,16 +8,14 @@ use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
 use hyper::StatusCode;
 use hyper::http::response::Parts;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector as Tcp;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use leasehold_credentials::File;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
     HttpService,
 };
-use rustls::{ClientConfig, RootCertStore};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -28,10 +26,13 @@ const IDLE: Duration = Duration::from_secs(20);
 /// The most of a refusal that is read.
 const MAX_REFUSAL: usize = 64 << 10;
 
+/// The setting that names whom to trust.
+const CA_KEY: &str = "oplog.archive.ca_file";
+
 /// Makes clients.
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
-    tls: ClientConfig,
+    tls: tls::Connector,
     attempt: Duration,
     /// S3's own host; others are asked for credentials.
     host: String,
@@ -43,29 +44,23 @@ impl Connector {
     /// # Errors
     /// What is wrong with the certificates.
     pub fn new(host: String, encrypted: bool, ca_file: Option<&Path>, attempt: Duration) -> Result<Self, String> {
-        let roots = if encrypted { tls::roots(ca_file)? } else { RootCertStore::empty() };
-        Ok(Self { tls: tls::client(roots)?, attempt, host })
+        let ca_file = ca_file.map(|path| File::new(CA_KEY, path));
+        Ok(Self { tls: tls::connector(encrypted, ca_file, attempt)?, attempt, host })
     }
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        let mut tcp = Tcp::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(self.attempt));
-        let tls = HttpsConnectorBuilder::new().with_tls_config(self.tls.clone());
-        let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).pool_max_idle_per_host(MAX_CALLS);
         let (attempt, host) = (self.attempt, self.host.clone());
-        Ok(HttpClient::new(Service { client: client.build(connector), attempt, host }))
+        Ok(HttpClient::new(Service { client: client.build(self.tls.clone()), attempt, host }))
     }
 }
 
 #[derive(Debug)]
 struct Service {
-    client: Client<HttpsConnector<Tcp>, HttpRequestBody>,
+    client: Client<tls::Connector, HttpRequestBody>,
     attempt: Duration,
     host: String,
 }
@@ -98,7 +93,10 @@ impl Service {
         let response = self.client.request(request).await.map_err(|error| {
             // Whatever was sent may be sent again: objects' paths are used once.
             let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
-            HttpError::new(kind, error)
+            match tls::lasting(&error, CA_KEY) {
+                Some(why) => HttpError::new_boxed(kind, why.into()),
+                None => HttpError::new(kind, error),
+            }
         })?;
         let (parts, body) = response.into_parts();
         if !may_be_refusal(parts.status) {

@@ -1,0 +1,155 @@
+//! Authorities, and a process's own certificate with the checks that its peers will make.
+
+use crate::pem::sections;
+use crate::{Content, Error, Fault, File};
+use rustls::RootCertStore;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
+use std::sync::Arc;
+use std::time::Duration;
+use webpki::{EndEntityCert, KeyUsage};
+
+/// The certificates of a file, decoded and as clean PEM. There is at least one.
+fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, String), Error> {
+    let (mut all, mut pem) = (Vec::new(), String::new());
+    for section in sections(content)?.into_iter().filter(|section| section.label.ends_with("CERTIFICATE")) {
+        let advice = "write it again with `openssl x509`";
+        let invalid =
+            || content.file.error(format_args!("has an invalid certificate at line {}; {advice}", section.line));
+        all.push(section.decode().ok_or_else(invalid)?);
+        pem.push_str(&section.pem);
+    }
+    if all.is_empty() {
+        return Err(content.file.error("is not a list of PEM certificates"));
+    }
+    Ok((all, pem))
+}
+
+/// The end of a certificate's validity in Unix seconds. `None` unless it is X.509 version 3.
+fn not_after(der: &CertificateDer<'_>) -> Option<u64> {
+    // webpki has no accessor for the date, but names it when it refuses a later time.
+    let (certificate, never) = (EndEntityCert::try_from(der).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
+    let refused = certificate.verify_for_usage(&[], &[], &[], never, KeyUsage::client_auth(), None, None).err()?;
+    let webpki::Error::CertExpired { not_after, .. } = refused else { return None };
+    Some(not_after.as_secs())
+}
+
+/// When the first of a file's certificates expires, in Unix seconds. `None` if it has no valid ones.
+#[must_use]
+pub fn expiry(content: &Content) -> Option<u64> {
+    certificates(content).ok()?.0.iter().filter_map(not_after).min()
+}
+
+/// The authorities of one file.
+pub struct Authorities {
+    /// For rustls.
+    pub roots: Arc<RootCertStore>,
+    /// For a client that parses PEM itself.
+    pub pem: String,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl Authorities {
+    /// Takes every certificate of the file.
+    ///
+    /// # Errors
+    /// There is none, or one is invalid.
+    pub fn parse(content: &Content) -> Result<Self, Error> {
+        let ((certificates, pem), mut roots) = (certificates(content)?, RootCertStore::empty());
+        for (certificate, number) in certificates.iter().zip(1..) {
+            let invalid =
+                |_| content.file.error(format_args!("has an invalid certificate: number {number} is not X.509"));
+            roots.add(certificate.clone()).map_err(invalid)?;
+        }
+        Ok(Self { roots: Arc::new(roots), pem, certificates })
+    }
+
+    /// When the authority of `own` expires, or else the last one, in Unix seconds. A bundle may keep unused old ones.
+    #[must_use]
+    pub fn expiry(&self, own: Option<&Identity>) -> Option<u64> {
+        let chain = own.iter().flat_map(|own| &own.certified.cert);
+        let chain: Vec<_> = chain.filter_map(|der| EndEntityCert::try_from(der).ok()).collect();
+        let all = self.certificates.iter().zip(&self.roots.roots);
+        let signers = all.filter(|(_, root)| chain.iter().any(|signed| signed.issuer() == root.subject.as_ref()));
+        let of_signers = signers.filter_map(|(der, _)| not_after(der)).max();
+        of_signers.or_else(|| self.certificates.iter().filter_map(not_after).max())
+    }
+}
+
+/// The side of a connection that shows a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    /// It accepts the connection.
+    Server,
+    /// It dials.
+    Client,
+}
+
+/// A certificate chain and its key. It has no `Debug`, so it cannot be logged.
+pub struct Identity {
+    /// For rustls.
+    pub certified: Arc<CertifiedKey>,
+    /// The chain, for a client that parses PEM itself.
+    pub chain_pem: String,
+    /// The key, likewise.
+    pub key_pem: String,
+    /// The certificate's file.
+    pub file: File,
+}
+
+impl Identity {
+    /// Pairs a chain with its key. Both may be in one file.
+    ///
+    /// # Errors
+    /// One is missing or invalid, or they do not belong together.
+    pub fn parse(cert: &Content, key: &Content) -> Result<Self, Error> {
+        let (chain, chain_pem) = certificates(cert)?;
+        EndEntityCert::try_from(&chain[0]).map_err(|error| cert.file.error(Fault::from(&error).explain("")))?;
+        let found = sections(key)?.into_iter().find_map(|section| Some((section.decode()?, section.pem)));
+        let (der, key_pem) = found.ok_or_else(|| key.file.error("holds no unencrypted private key in PEM"))?;
+        let certified = CertifiedKey::from_der(chain, der, &default_provider())
+            .map_err(|error| key.file.error(format_args!("cannot be used with {}: {error}", cert.file.key)))?;
+        Ok(Self { certified: Arc::new(certified), chain_pem, key_pem, file: cert.file.clone() })
+    }
+
+    /// Reads a client certificate for a store. Only the store knows which authorities it trusts.
+    ///
+    /// # Errors
+    /// As [`Self::parse`], or it is not valid now, or not for a client.
+    pub fn read_for_store(cert: &File, key: &File) -> Result<Self, Error> {
+        let identity = Self::parse(&cert.read()?, &key.read()?)?;
+        identity.check(Usage::Client, None).map_err(|fault| cert.error(fault.explain("")))?;
+        Ok(identity)
+    }
+
+    /// Verifies it now, as a peer that trusts `authorities` would. Without them only its dates and usage count.
+    ///
+    /// # Errors
+    /// Why the peer would refuse it.
+    pub fn check(&self, usage: Usage, authorities: Option<&Authorities>) -> Result<(), Fault> {
+        let purpose = if usage == Usage::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        let (roots, between) =
+            authorities.map_or((&[][..], &[][..]), |it| (&it.roots.roots, &self.certified.cert[1..]));
+        let (algorithms, leaf) = (default_provider().signature_verification_algorithms.all, self.leaf());
+        let verified = leaf.verify_for_usage(algorithms, roots, between, UnixTime::now(), purpose, None, None);
+        match verified.map(drop).map_err(|error| Fault::from(&error)) {
+            Err(Fault::Untrusted | Fault::IsAuthority) if authorities.is_none() => Ok(()),
+            verified => verified,
+        }
+    }
+
+    /// Checks that it is valid for a DNS name or an IP address.
+    ///
+    /// # Errors
+    /// It is not.
+    pub fn check_name(&self, name: &str) -> Result<(), Fault> {
+        let wanted =
+            ServerName::try_from(name).map_err(|_| Fault::Name { wanted: name.to_owned(), has: Vec::new() })?;
+        self.leaf().verify_is_valid_for_subject_name(&wanted).map_err(|error| Fault::from(&error))
+    }
+
+    fn leaf(&self) -> EndEntityCert<'_> {
+        EndEntityCert::try_from(&self.certified.cert[0]).expect("`parse` has read it")
+    }
+}

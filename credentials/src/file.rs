@@ -1,0 +1,92 @@
+//! A file that a setting names.
+
+use leasehold_model::secret;
+use std::fmt;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+/// The largest file that is read: 1 MiB.
+const MAX_BYTES: u64 = 1024 * 1024;
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// A file that cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {why}")]
+pub struct Error {
+    /// The setting that names the file.
+    pub key: &'static str,
+    /// The file, and what is wrong with it.
+    pub why: String,
+}
+
+impl From<Error> for String {
+    fn from(error: Error) -> Self {
+        error.to_string()
+    }
+}
+
+/// A file and the setting that names it. It is displayed as its path, unless that may be a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub struct File {
+    /// The setting.
+    pub key: &'static str,
+    path: PathBuf,
+}
+
+/// What a file held when it was read. It has no `Debug`, so it cannot be logged.
+#[derive(PartialEq, Eq)]
+pub struct Content {
+    /// Where it is from.
+    pub file: File,
+    /// Without byte order marks.
+    pub text: String,
+}
+
+impl fmt::Display for File {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.path.to_string_lossy();
+        f.write_str(if secret::looks_like_path(&name) || self.path.exists() { &name } else { secret::NOT_A_FILE })
+    }
+}
+
+impl File {
+    /// The file at `path`. Nothing is read yet.
+    pub fn new(key: &'static str, path: impl Into<PathBuf>) -> Self {
+        Self { key, path: path.into() }
+    }
+
+    /// An error whose subject is this file.
+    pub fn error(&self, why: impl fmt::Display) -> Error {
+        Error { key: self.key, why: format!("{self} {why}") }
+    }
+
+    /// Its permission bits, if it exists.
+    #[must_use]
+    pub fn mode(&self) -> Option<u32> {
+        Some(std::fs::metadata(&self.path).ok()?.permissions().mode() & 0o777)
+    }
+
+    /// Reads all of it.
+    ///
+    /// # Errors
+    /// It is unreadable, not a regular file, too large, or in UTF-16.
+    pub fn read(&self) -> Result<Content, Error> {
+        let unreadable = |error| self.error(format_args!("cannot be read: {error}"));
+        // Opening a pipe would block, and it could not be read a second time.
+        if !std::fs::metadata(&self.path).map_err(unreadable)?.is_file() {
+            return Err(self.error("is not a regular file"));
+        }
+        let mut bytes = Vec::new();
+        let file = std::fs::File::open(&self.path).map_err(unreadable)?;
+        file.take(MAX_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+        if bytes.len() as u64 > MAX_BYTES {
+            return Err(self.error(format_args!("is larger than {MAX_BYTES} bytes")));
+        }
+        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = bytes[..] {
+            return Err(self.error("is in UTF-16; save it as UTF-8"));
+        }
+        // Comments may be in any encoding, and joined files have marks in the middle.
+        Ok(Content { file: self.clone(), text: String::from_utf8_lossy(&bytes).replace(BYTE_ORDER_MARK, "") })
+    }
+}

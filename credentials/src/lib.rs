@@ -1,0 +1,14 @@
+//! Reads and checks certificates, keys and files with secrets, for the cluster's connections and for the stores'.
+//!
+//! No error quotes a file's content, or a file name that may be a secret.
+
+mod certificate;
+mod fault;
+mod file;
+mod pem;
+mod reread;
+
+pub use certificate::{Authorities, Identity, Usage, expiry};
+pub use fault::{Fault, explain_refusal, tls_error};
+pub use file::{Content, Error, File};
+pub use reread::Reread;

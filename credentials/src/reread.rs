@@ -1,0 +1,80 @@
+//! A value that is made from files again for each new connection.
+
+use std::fmt;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// How long a connection waits for the files. A slower read still counts for the next connection.
+const READ_WITHIN: Duration = Duration::from_millis(250);
+
+/// The last valid value of some files. Cheap to clone.
+#[derive(Clone)]
+pub struct Reread<T> {
+    read: Arc<dyn Fn() -> Result<T, String> + Send + Sync>,
+    last: Arc<RwLock<T>>,
+    /// Locked during a read, so that a file system that hangs takes only one thread.
+    last_error: Arc<Mutex<Option<String>>>,
+}
+
+impl<T> fmt::Debug for Reread<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reread").finish_non_exhaustive()
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Reread<T> {
+    /// Reads for the first time.
+    ///
+    /// # Errors
+    /// The error of `read`.
+    pub fn new<E: fmt::Display>(read: impl Fn() -> Result<T, E> + Send + Sync + 'static) -> Result<Self, E> {
+        let last = Arc::new(RwLock::new(read()?));
+        Ok(Self { read: Arc::new(move || read().map_err(|error| error.to_string())), last, last_error: Arc::default() })
+    }
+
+    /// The last valid value, without reading.
+    #[must_use]
+    pub fn last(&self) -> T {
+        self.last.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Reads again. Invalid files are logged once, and the last valid value is returned.
+    pub async fn fresh(&self) -> T {
+        let this = self.clone();
+        let read = async {
+            let mut last_error = Arc::clone(&this.last_error).lock_owned().await;
+            tokio::task::spawn_blocking(move || this.update(&mut last_error)).await
+        };
+        if tokio::time::timeout(READ_WITHIN, read).await.is_err() {
+            tracing::warn!(waited = ?READ_WITHIN, "credentials not read in time; the last valid ones stay in use");
+        }
+        self.last()
+    }
+
+    fn update(&self, last_error: &mut Option<String>) {
+        let error = (self.read)().map(|value| *self.last.write().unwrap_or_else(PoisonError::into_inner) = value).err();
+        if error.is_some() && error != *last_error {
+            tracing::warn!(error, "credentials not reloaded; the last valid ones stay in use");
+        }
+        *last_error = error;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_valid_value_outlasts_a_read_that_fails_or_hangs() {
+        let (file, reads) = std::sync::mpsc::channel();
+        let reads = std::sync::Mutex::new(reads);
+        file.send(Ok(1)).unwrap();
+        let value = Reread::new(move || reads.lock().unwrap().recv().unwrap_or(Err("gone"))).unwrap();
+        file.send(Err("half written")).unwrap();
+        assert_eq!([value.fresh().await, value.fresh().await], [1, 1]);
+        file.send(Ok(2)).unwrap();
+        drop(file);
+        tokio::time::timeout(Duration::from_secs(60), async { while value.fresh().await != 2 {} }).await.unwrap();
+    }
+}

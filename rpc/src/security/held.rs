@@ -1,0 +1,91 @@
+//! The token of a stream or a tunnel, which can outlast its line in the file.
+
+use super::{Security, TokenKind};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body::{Frame, SizeHint};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Bytes;
+use tonic::codegen::http::{HeaderMap, HeaderValue};
+
+type LastFrame = fn() -> Result<Frame<Bytes>, Status>;
+
+/// The tokens that admitted a request. One that is still valid is enough.
+#[derive(Clone, Default)]
+pub struct HeldTokens {
+    security: Security,
+    /// Empty: the request needed none.
+    tokens: Vec<(TokenKind, Box<[u8]>)>,
+}
+
+impl HeldTokens {
+    pub(crate) fn new(security: &Security, kinds: impl Iterator<Item = TokenKind>, headers: &HeaderMap) -> Self {
+        let tokens = kinds.filter_map(|kind| Some((kind, kind.find(headers)?.into()))).collect();
+        Self { security: security.clone(), tokens }
+    }
+
+    /// Resolves when they are all removed. Never, if the request needed none.
+    pub async fn removed(&self) {
+        if self.tokens.is_empty() {
+            return std::future::pending().await;
+        }
+        loop {
+            let reloaded = self.security.0.tokens_reloaded.notified();
+            if !self.tokens.iter().any(|(kind, token)| self.security.accepts(*kind, token)) {
+                return;
+            }
+            reloaded.await;
+        }
+    }
+
+    /// Makes an HTTP body fail when they are removed, so that nobody takes it for complete.
+    #[must_use]
+    pub fn guard(self, body: Body) -> Body {
+        self.until_removed(body, || Err(Status::unauthenticated("the token was removed")))
+    }
+
+    /// Makes a gRPC stream end when they are removed. There is no error, so a client with a newer token opens it again.
+    pub(crate) fn guard_grpc(self, body: Body) -> Body {
+        self.until_removed(body, || {
+            Ok(Frame::trailers(HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])))
+        })
+    }
+
+    fn until_removed(self, body: Body, last: LastFrame) -> Body {
+        if self.tokens.is_empty() {
+            return body;
+        }
+        Body::new(Guarded { body, removed: async move { self.removed().await }.fuse().boxed(), last })
+    }
+}
+
+struct Guarded {
+    body: Body,
+    /// Fused: it is ready once.
+    removed: BoxFuture<'static, ()>,
+    last: LastFrame,
+}
+
+impl http_body::Body for Guarded {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.removed.poll_unpin(cx).is_ready() {
+            self.body = Body::empty();
+            return Poll::Ready(Some((self.last)()));
+        }
+        Pin::new(&mut self.body).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
