@@ -31,6 +31,10 @@ pub(crate) fn without_members(tables: BoxStream<'static, Result<Arc<RoutingTable
     tables.map_ok(Routing::from).boxed()
 }
 
+pub(crate) fn no_departures() -> CallError {
+    Refusal::UnknownMethod { what: "forget and drain --until-exit; upgrade the managers".to_owned() }.into()
+}
+
 pub(crate) fn no_membership() -> CallError {
     Refusal::UnknownMethod { what: "gateway membership".to_owned() }.into()
 }
@@ -170,7 +174,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `UNKNOWN_EXECUTOR`, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn drain_life(&self, _: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
-        Err(Refusal::UnknownMethod { what: "draining one process".to_owned() }.into())
+        Err(no_departures())
     }
 
     /// `ForgetExecutor`: this name left on purpose, so it is no trouble and blocks no restart.
@@ -178,7 +182,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `INVALID_FIELD` for a name that is registered or unknown, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn forget_executor(&self, _: ExecutorName) -> Result<(), CallError> {
-        Err(Refusal::UnknownMethod { what: "forgetting an executor".to_owned() }.into())
+        Err(no_departures())
     }
 
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark.

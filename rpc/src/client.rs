@@ -74,6 +74,11 @@ fn no_membership(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_membership()) } else { status }
 }
 
+/// A manager without `DrainLife` and `ForgetExecutor` has refused the call, so a stop hook need not retry.
+fn no_departures(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_departures()) } else { status }
+}
+
 /// A manager, over the network.
 #[derive(Debug, Clone)]
 pub struct ManagerClient {
@@ -244,15 +249,23 @@ impl ManagerApi for ManagerClient {
     async fn drain_life(&self, id: ExecutorId, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::DrainLifeRequest { executor_id: id.as_bytes().to_vec() };
-        send(message, self.deadline, move |request| async move { client.drain_life(request).await }).await.map(drop)
+        send(
+            message,
+            self.deadline,
+            move |request| async move { client.drain_life(request).await.map_err(no_departures) },
+        )
+        .await
+        .map(drop)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::ForgetExecutorRequest { name: name.into() };
-        send(message, self.deadline, move |request| async move { client.forget_executor(request).await })
-            .await
-            .map(drop)
+        send(message, self.deadline, move |request| async move {
+            client.forget_executor(request).await.map_err(no_departures)
+        })
+        .await
+        .map(drop)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
