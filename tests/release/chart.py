@@ -5,7 +5,18 @@ import os
 import secrets
 from collections.abc import Callable
 
-from support import ROOT, VERSION, artifact, blocks, eventually, expect, main, refused, run, say
+from support import (
+    ROOT,
+    VERSION,
+    artifact,
+    blocks,
+    eventually,
+    expect,
+    main,
+    refused,
+    run,
+    say,
+)
 
 CHART = ROOT / "deploy/helm"
 # Turns on what the shipped values leave off.
