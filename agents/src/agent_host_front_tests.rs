@@ -63,6 +63,27 @@ fn the_front_waits_no_longer_than_the_caller_and_what_had_not_begun_never_begins
     });
 }
 
+#[test]
+fn a_stopping_executor_keeps_an_answer_that_comes_between_two_attempts_for_that_call_alone() {
+    paused(async {
+        let rig = Rig::limited(patient());
+        let (front, gate) = (front(&rig, Holder::default()), Gate::default());
+        rig.store.script(Call::Append, Fault::HoldBefore(gate.clone()));
+        let add = |amount, key| front.invoke(invocation("sum/a", "add", amount, Some(key)), SECOND);
+        assert_eq!(reason(&add(b"1", "k").await), "unknown");
+        front.draining.begin();
+        gate.release();
+        let may_leave = || tokio::time::timeout(SECOND / 4, front.draining.answers_collected());
+        assert!(may_leave().await.is_err());
+        for (amount, key, expected) in [(b"2", "k", "DRAINING"), (b"1", "other", "DRAINING"), (b"1", "k", "ok")] {
+            assert_eq!(reason(&add(amount, key).await), expected);
+        }
+        assert!(may_leave().await.is_ok());
+        tokio::time::sleep(SECOND).await;
+        assert_eq!(reason(&add(b"1", "k").await), "DRAINING", "the answer is not kept for long");
+    });
+}
+
 /// actix itself would keep every call, with its payload, also for callers that have gone.
 #[test]
 fn a_host_that_takes_nothing_up_keeps_1024_calls_and_the_others_are_refused() {

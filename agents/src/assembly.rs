@@ -120,7 +120,7 @@ impl ExecutorParts {
         quotas.register_metrics(registry);
         // Holder and host need each other's address. Messages wait in the host's mailbox until it runs.
         let context = Context::<AgentHost>::new();
-        let host = context.address();
+        let (host, draining) = (context.address(), Draining::default());
         let (holder, exit) = start_holder(HolderParts {
             settings,
             identity,
@@ -130,7 +130,7 @@ impl ExecutorParts {
             clock: Arc::clone(&clock),
             current: life.clone(),
             quotas: quotas.clone(),
-            host: wrap_host(Box::new(HostLink::new(&host, Arc::clone(&pulse)))),
+            host: wrap_host(Box::new(HostLink::new(&host, Arc::clone(&pulse), draining.clone()))),
             metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
         })?;
         let reserver = Reserver::new(quotas.clone(), Arc::clone(&clock));
@@ -147,7 +147,7 @@ impl ExecutorParts {
             renew: holder.clone().recipient(),
             assign: holder.clone().recipient(),
             inspect: holder.clone().recipient(),
-            draining: Draining::default(),
+            draining,
             metrics: metrics.clone(),
             reservations: Reservations::new(reserver.clone()),
         });

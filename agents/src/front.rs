@@ -1,6 +1,7 @@
 //! The executor as its callers see it: [`InvokeApi`] and [`ExecutorApi`] in front of the actors. It admits at the fence and
-//! hands on; it decides nothing else and holds no state of its own.
+//! hands on; it decides nothing else.
 
+mod late;
 mod reservations;
 
 use super::agent_host::{Delete, HostQueue, Invoke, ListAgents};
@@ -9,6 +10,8 @@ use super::metrics::ExecutorMetrics;
 use super::quotas::Reservations;
 use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
+use futures::FutureExt;
+use late::{CallId, LateAnswers};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
@@ -22,6 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 /// The longest payload of an invocation, in bytes.
 pub const MAX_PAYLOAD: usize = 1024 * 1024;
@@ -34,18 +38,28 @@ const HOLDER_WAIT: Duration = Duration::from_secs(5);
 
 /// Set when the executor begins to shut down: nothing new is admitted. Cheap to clone, shared.
 #[derive(Debug, Clone, Default)]
-pub struct Draining(Arc<AtomicBool>);
+pub struct Draining {
+    begun: Arc<AtomicBool>,
+    late: LateAnswers,
+}
 
 impl Draining {
     /// Admits nothing new from now on. Whether it had not begun before.
     pub fn begin(&self) -> bool {
-        !self.0.swap(true, Ordering::AcqRel)
+        !self.begun.swap(true, Ordering::AcqRel)
     }
 
     /// Whether it began.
     #[must_use]
     pub fn begun(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.begun.load(Ordering::Acquire)
+    }
+
+    /// If it began, waits a moment for the callers that are between two attempts to collect their answers.
+    pub(crate) async fn answers_collected(&self) {
+        if self.begun() {
+            self.late.collected().await;
+        }
     }
 }
 
@@ -167,15 +181,22 @@ impl InvokeApi for ExecutorFront {
             // Boxed, so that the futures of ordinary calls stay small.
             return Ok(Box::pin(self.reservation(&invocation, within)).await?);
         }
+        let (id, within) = (CallId::of(&invocation), within.min(MAX_WAIT));
+        let timed_out = |_| lost("agent", &MailboxError::Timeout, within);
+        if self.draining.begun()
+            && let Some(answer) = timeout(within, self.draining.late.collect(id)).await.map_err(timed_out)?
+        {
+            return answer;
+        }
         let admitted = self.admit(&invocation.agent)?;
         if !self.host.connected() {
             return Err(self.not_ready().into());
         }
         let place = self.enter()?;
-        let within = within.min(MAX_WAIT);
         let until = self.clock.now().plus(within);
-        let answer = self.host.send(Invoke { invocation, admitted, until, place }).timeout(within).await;
-        answer.unwrap_or_else(|error| Err(lost("agent", &error, within)))
+        let answer = self.host.send(Invoke { invocation, admitted, until, place });
+        let answer = answer.map(move |answer| answer.unwrap_or_else(|error| Err(lost("agent", &error, within))));
+        timeout(within, self.draining.late.wait(id, Box::pin(answer))).await.map_err(timed_out)?
     }
 
     async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, CallError> {

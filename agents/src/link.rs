@@ -1,5 +1,6 @@
 //! The `AgentHost` as a [`ShardHost`].
 
+use crate::front::Draining;
 use crate::message::Pulse;
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use futures::TryFutureExt;
@@ -14,16 +15,17 @@ pub struct HostLink {
     sweep: Recipient<Sweep>,
     recover: Recipient<Recover>,
     pulse: Arc<Pulse>,
+    draining: Draining,
 }
 
 impl HostLink {
     /// A link to `host`, which keeps `pulse` up to date.
     #[must_use]
-    pub fn new<A>(host: &Addr<A>, pulse: Arc<Pulse>) -> Self
+    pub fn new<A>(host: &Addr<A>, pulse: Arc<Pulse>, draining: Draining) -> Self
     where
         A: Actor<Context = Context<A>> + Handler<Sweep> + Handler<Recover>,
     {
-        Self { sweep: host.clone().recipient(), recover: host.clone().recipient(), pulse }
+        Self { sweep: host.clone().recipient(), recover: host.clone().recipient(), pulse, draining }
     }
 }
 
@@ -34,7 +36,13 @@ impl ShardHost for HostLink {
     }
 
     fn sweep(&self, closed: Sweep) -> HostWork {
-        Box::pin(self.sweep.clone().send(closed).map_err(|_| HostGone))
+        let (swept, draining) = (self.sweep.clone().send(closed), self.draining.clone());
+        Box::pin(async move {
+            swept.await.map_err(|_| HostGone)?;
+            // After its last sweep the executor deregisters, and routers stop asking it.
+            draining.answers_collected().await;
+            Ok(())
+        })
     }
 
     fn condition(&self, now: Tick) -> Condition {

@@ -352,7 +352,7 @@ impl Bench {
             keeper,
             clock: shared,
             current: current.clone(),
-            host: Box::new(HostLink::new(&host, Arc::clone(&pulse))),
+            host: Box::new(HostLink::new(&host, Arc::clone(&pulse), Default::default())),
             metrics: metrics.clone(),
         };
         let (holder, exit) = LeaseHolder::new(parts, Arc::new(manager.clone()));

@@ -84,7 +84,7 @@ impl Executor {
             keeper,
             clock: shared.clone(),
             current: current.clone(),
-            host: Box::new(HostLink::new(&host, pulse.clone())),
+            host: Box::new(HostLink::new(&host, pulse.clone(), Default::default())),
             metrics: LeaseMetrics::default(),
         };
         let (holder, _) = LeaseHolder::new(parts, Arc::new(manager.clone()));

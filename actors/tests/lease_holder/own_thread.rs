@@ -53,7 +53,7 @@ async fn renewals_go_out_while_the_works_runtime_is_blocked_for_two_leases() {
             keeper,
             clock: clock.clone(),
             current: CurrentLife::new(leasehold_model::ExecutorId::from_u128(1)),
-            host: Box::new(HostLink::new(&host, Arc::new(Pulse::default()))),
+            host: Box::new(HostLink::new(&host, Arc::new(Pulse::default()), Default::default())),
             metrics: LeaseMetrics::default(),
         };
         let client = manager.clone();
