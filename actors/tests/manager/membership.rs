@@ -349,3 +349,49 @@ fn r35_a_new_life_behind_the_same_gateway_leaves_its_predecessor_its_lease() {
         assert_eq!(w.presence("e1").await, "present at g1:1");
     });
 }
+
+/// Lets the gateway beat and the executors renew.
+async fn run_for(w: &World, gateway: &Member, executors: [&Scripted; 2], seconds: u32) {
+    for _ in 0..seconds {
+        for executor in executors {
+            executor.renew(&w.manager).await.unwrap();
+        }
+        w.beat_for(gateway, 1).await;
+    }
+}
+
+#[test]
+fn an_executor_that_is_gone_hands_its_shards_over_while_another_can_take_them() {
+    with_tunnel(async |w, g1, e1| {
+        let e2 = follower(2);
+        for executor in [&e1, &e2] {
+            let granted = w.manager.register_with(executor.registration(), extras(executor)).await.unwrap();
+            executor.hear(tokio::time::Instant::now(), &granted.grant);
+        }
+        for (notice, seconds, owned, why) in [
+            (clean_up(&e1, 1), 70, [4, 0], "nobody else has a tunnel"),
+            (claim(&e2, 1), 5, [0, 4], "e1 is gone"),
+            (claim(&e1, 2), 5, [2, 2], "e1 is back"),
+            (clean_up(&e1, 2), 59, [2, 2], "e1 is reconnecting"),
+            (clean_up(&e1, 2), 10, [0, 4], "e1 is gone again"),
+        ] {
+            w.beat(&g1, &[notice]).await.unwrap();
+            run_for(&w, &g1, [&e1, &e2], seconds).await;
+            assert_eq!([w.owned(&e1), w.owned(&e2)], owned, "{why}");
+        }
+    });
+}
+
+#[test]
+fn status_reports_two_running_gateways_with_one_address_and_not_a_restarted_one() {
+    with_tunnel(async |w, g1, _| {
+        sleep(SECOND).await;
+        let membership = w.manager.join_gateway(Join { address: address(1), ..join(2) }).await.unwrap().membership;
+        let twin = Member { gateway: join(2).gateway, membership, key: join(2).key };
+        for (beating, reported) in [(&twin, false), (&g1, true)] {
+            w.beat_for(beating, 1).await;
+            let troubles = w.manager.status().await.unwrap().troubles.concat();
+            assert_eq!(troubles.contains("tunnels.address g1:1"), reported, "{troubles}");
+        }
+    });
+}

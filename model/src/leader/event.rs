@@ -97,6 +97,8 @@ pub enum Event {
         /// Who answered there, if anybody did.
         answered_by: Option<ExecutorId>,
     },
+    /// These executors have had no tunnel for the reconnect grace.
+    Gone(std::collections::BTreeSet<ExecutorId>),
     /// An answer to [`Effect::Look`].
     Looked {
         /// For whom.

@@ -8,7 +8,7 @@ use crate::plan::refusals::{Placement, place};
 use crate::plan::{self, Limits, Plan};
 use crate::state::{ClusterState, ShardState};
 use crate::time::Tick;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How many shards, ranges of shards or reasons `status` lists in one place.
@@ -56,17 +56,33 @@ impl Leader {
         known.filter(|(_, report)| !report.is_clear())
     }
 
+    pub(super) fn on_gone(&mut self, now: Tick, gone: BTreeSet<ExecutorId>, out: &mut Vec<Effect>) {
+        if self.gone != gone {
+            self.gone = gone;
+            self.want_pass(now, out);
+        }
+    }
+
     /// Plans for `state`: by quotas if every host is known to take any shard, else by what the hosts have reported.
     pub(super) fn place(&mut self, now: Tick, state: &ClusterState, mut limits: Limits, out: &mut Vec<Effect>) -> Plan {
         self.note_unable(out);
-        let reports: BTreeMap<_, _> = self.reports().collect();
+        self.gone.retain(|id| state.lacks_tunnel(*id));
+        let mut reports: BTreeMap<_, _> = self.reports().collect();
         let unreported = self.standings.iter().filter(|(id, record)| id.is_follower() && record.report.is_none());
         let unreported: Vec<_> = unreported.map(|(id, _)| *id).collect();
-        if reports.is_empty() && unreported.is_empty() {
+        if reports.is_empty() && unreported.is_empty() && self.gone.is_empty() {
             self.refused.offers.clear();
             return plan::plan(state, &limits);
         }
         limits.keep_only.extend(unreported);
+        // An executor that is gone counts as unfit while another can take its shards.
+        let unfit = HostReport { unfit: Some("it has no tunnel".to_owned()), ..HostReport::default() };
+        if state
+            .executors()
+            .any(|(id, row)| row.takes_shards() && !limits.keep_only.contains(&id) && !self.is_unfit(id))
+        {
+            reports.extend(self.gone.iter().map(|id| (*id, &unfit)));
+        }
         let Placement { mut plan, refused } = place(state, &limits, &reports);
         let mut offers = std::mem::take(&mut self.refused.offers);
         offers.retain(|shard, _| !self.is_accepted(*shard));

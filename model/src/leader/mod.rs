@@ -118,6 +118,8 @@ pub struct Leader {
     next_batch: u64,
     pass: pass::Pass,
     refused: hosts::Refused,
+    /// As of the last [`Event::Gone`].
+    gone: BTreeSet<ExecutorId>,
     handovers: handovers::Handovers,
     quotas: Allocator,
     armed: Tick,
@@ -153,6 +155,7 @@ impl Leader {
             next_batch: 0,
             pass: pass::Pass::default(),
             refused: hosts::Refused::default(),
+            gone: BTreeSet::new(),
             handovers: handovers::Handovers::default(),
             armed: Tick::NEVER,
             sought_up_to: None,
@@ -183,6 +186,7 @@ impl Leader {
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
+            Event::Gone(executors) => self.on_gone(now, executors, out),
             Event::Renew { request, facts } => self.on_renew(now, request, facts, out),
             Event::Deregister { request, id, key_hash, quotas } => {
                 self.on_deregister(request, (id, key_hash), quotas, out)
@@ -226,6 +230,7 @@ impl Leader {
             }
             Event::Probed { .. }
             | Event::Looked { .. }
+            | Event::Gone(_)
             | Event::Confirmed(_)
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }

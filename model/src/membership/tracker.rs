@@ -2,17 +2,17 @@
 //!
 //! The tracker turns calls and the passing of time into [`Change`]s, which the leader commits.
 
-use super::Notice;
 use super::change::check_key;
 use super::{
     Beat, BeatAnswer, Change, Gateway, Join, Joined, Member, Members, MembershipId, Secret, SecretHash, Settings,
 };
-use crate::ids::GatewayId;
+use super::{Notice, Presence};
+use crate::ids::{ExecutorId, GatewayId};
 use crate::leader::millis;
 use crate::refusal::{Mismatch, Refusal};
 use crate::state::ClusterState;
 use crate::time::{Tick, Ttl};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Dates steady instants by one reading of the wall clock, so that stepping that clock changes no departure's age.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +33,8 @@ impl Calendar {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lease {
+    /// Its join or the take-over.
+    pub since: Tick,
     /// Its last beat; before the first, its join or the take-over.
     pub heard_at: Tick,
     pub deadline: Tick,
@@ -68,7 +70,12 @@ impl Tracker {
         self.leases.retain(|membership, _| members.member(*membership).is_ok());
         for (id, row) in members.gateways.iter() {
             let deadline = now.plus(row.liveness.as_duration().max(self.settings.liveness));
-            self.leases.entry((*id, row.membership)).or_insert(Lease { heard_at: now, deadline, fresh: true });
+            self.leases.entry((*id, row.membership)).or_insert(Lease {
+                since: now,
+                heard_at: now,
+                deadline,
+                fresh: true,
+            });
         }
         if self.next_sweep.is_none() {
             self.schedule(now, members);
@@ -112,7 +119,7 @@ impl Tracker {
     fn renew(&mut self, now: Tick, membership: MembershipId) {
         if let Some(lease) = self.leases.get_mut(&membership) {
             let deadline = lease.deadline.max(now.plus(self.settings.liveness));
-            *lease = Lease { heard_at: now, deadline, fresh: true };
+            *lease = Lease { heard_at: now, deadline, fresh: true, ..*lease };
         }
     }
 
@@ -166,6 +173,15 @@ impl Tracker {
         let until_ms = self.calendar.unix_ms(now).saturating_sub_unsigned(millis(self.settings.retention()));
         let ended = state.held_for_nobody().next().map(|_| Change::EndUnregistered(self.calendar.unix_ms(now)));
         reaped.chain(ended).chain(state.purgeable(until_ms).next().map(|_| Change::Purge(until_ms))).collect()
+    }
+
+    /// The registered executors that have had no tunnel for the reconnect grace.
+    #[must_use]
+    pub fn gone(&self, now: Tick, state: &ClusterState) -> BTreeSet<ExecutorId> {
+        let (now_ms, grace) = (self.calendar.unix_ms(now), self.settings.reconnect_grace);
+        let departed = state.members().tunnels.iter().filter(|(_, record)| record.holder().is_none());
+        let gone = departed.filter(|(_, record)| matches!(record.presence(now_ms, grace), Presence::Gone { .. }));
+        gone.map(|(id, _)| *id).filter(|id| state.executor(*id).is_some()).collect()
     }
 
     /// A sweep that is very late shows that the leader was paused. Gateways heard since its last pause get a full lease.

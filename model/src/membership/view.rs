@@ -1,5 +1,6 @@
 //! Gateways and presence in `status` and `explain`.
 
+use super::tracker::Lease;
 use super::{Members, Presence, PresenceReport, Tracker};
 use crate::ids::{Address, ExecutorId, GatewayId};
 use crate::leader::millis;
@@ -25,7 +26,7 @@ pub struct GatewayStatus {
 }
 
 impl Tracker {
-    /// Adds the gateways, the presence of each name, and a trouble for each silent gateway.
+    /// Adds the gateways, the presence of each name, and a trouble for each silent gateway and shared address.
     pub fn report(&self, now: Tick, members: &Members, report: &mut ClusterReport) {
         let mut held = BTreeMap::<GatewayId, u32>::new();
         for holder in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
@@ -48,6 +49,10 @@ impl Tracker {
                 leaving: row.leaving,
             });
         }
+        for address in self.shared_addresses(members) {
+            report
+                .add_trouble(format!("several gateways run with tunnels.address {address}: give each its own address"));
+        }
         report.gateways.sort_by(|a, b| a.address.cmp(&b.address));
         let mut lives: Vec<_> = members.tunnels.iter().collect();
         lives.sort_by_key(|&(id, record)| (&record.name, Reverse((record.relevance(), id))));
@@ -57,6 +62,19 @@ impl Tracker {
             executor: Some(*id),
             presence: record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace),
         }));
+    }
+
+    /// The addresses at which several gateways were heard after the last of them joined. A restart is not such a case.
+    fn shared_addresses<'m>(&self, members: &'m Members) -> Vec<&'m Address> {
+        let mut by_address = BTreeMap::<_, Vec<&Lease>>::new();
+        for (id, row) in members.gateways.iter().filter(|(_, row)| !row.leaving) {
+            by_address.entry(&row.address).or_default().extend(self.leases.get(&(*id, row.membership)));
+        }
+        by_address.retain(|_, leases| {
+            let newest = leases.iter().map(|lease| lease.since).max();
+            leases.iter().filter(|lease| Some(lease.heard_at) > newest).count() > 1
+        });
+        by_address.into_keys().collect()
     }
 
     /// A sentence on the tunnel of a shard's `owner`, if it uses one.

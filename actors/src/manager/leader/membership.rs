@@ -182,6 +182,7 @@ impl Leader {
         self.membership.timer = None;
         let changes = self.membership.tracker.sweep(self.clock.now(), self.core.state());
         self.arm_sweep(ctx);
+        self.step(Event::Gone(self.membership.tracker.gone(self.clock.now(), self.core.state())), ctx);
         if std::mem::replace(&mut self.membership.sweeping, true) {
             return;
         }
