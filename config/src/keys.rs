@@ -507,6 +507,7 @@ pub(crate) static EXECUTOR: &[&Key] = &[
     &EXECUTOR_MANAGERS,
     &crate::uplink::VIA,
     &crate::uplink::GATEWAYS,
+    &crate::uplink::PROXY_FROM_ENV,
     &ZONE,
     &WEIGHT,
     &HANDOFF_GRACE,

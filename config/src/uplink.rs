@@ -21,6 +21,13 @@ key!(
     unset "callers dial executor.address" e.g. "gateway.example.com:7492",
     "Like executor.via, for an executor that can dial executor.managers itself."
 );
+key!(
+    PROXY_FROM_ENV,
+    "executor.proxy_from_env",
+    Kind::OneOf(&["false", "true"]),
+    "false",
+    "Dial the gateways through the HTTP proxy in HTTPS_PROXY, except those in NO_PROXY."
+);
 
 /// How an executor that nobody can dial takes part.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +39,8 @@ pub struct Uplink {
     pub via: bool,
     /// Whether `executor.managers` was set. Then a gateway may lead to no other manager.
     pub managers_named: bool,
+    /// Whether `HTTPS_PROXY` and `NO_PROXY` apply to the gateways.
+    pub proxy_from_env: bool,
 }
 
 /// Whether either key is set.
@@ -53,7 +62,11 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
         reader.contradiction(&GATEWAYS, "executor.via names other gateways; set only one of the two".to_owned());
     }
     let managers_named = reader.is_set(&EXECUTOR_MANAGERS);
-    let uplink = Uplink { via: via.is_some(), gateways: via.or(gateways)?, managers_named };
+    let proxy_from_env: bool = reader.value(&PROXY_FROM_ENV, |text| text.parse().ok());
+    if proxy_from_env && !is_set(reader) {
+        reader.warnings.push("executor.proxy_from_env has no effect without executor.via or executor.gateways".into());
+    }
+    let uplink = Uplink { via: via.is_some(), gateways: via.or(gateways)?, managers_named, proxy_from_env };
     if reader.is_set(&EXECUTOR_ADDRESS) {
         reader.warnings.push("executor.address has no effect: callers reach this executor through its gateway".into());
     }

@@ -191,7 +191,7 @@ async fn register(manager: &ManagerProcess, number: usize) -> Result<watch::Send
     let executor = registration.executor.into_follower();
     (registration.executor, extras.tunnel_hash) = (executor, Some(key_hash(&secret)));
     manager.handle.register_with(registration, extras).await?;
-    Ok(watch::Sender::new(Some(TunnelLife { executor, secret })))
+    Ok(watch::Sender::new(Some(TunnelLife { executor, secret, manager_losses: 0 })))
 }
 
 /// `tunnel_idle_kib`: a gateway's growth for each of 5,000 executors with an idle TLS tunnel. The baseline is the part

@@ -1,11 +1,12 @@
 //! Errors over HTTP: `application/problem+json` (RFC 9457) with the fields of the error contract.
 
-use crate::router::{Attempts, RouterError};
+use crate::router::{Attempts, RouterError, gateway_refused};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use leasehold_model::message::Owner;
 use leasehold_model::{CallError, InvalidValue, Refusal, ShardEpoch, ShardId};
 use leasehold_rpc::status::{details, http_status, http_status_of, retry_after_secs};
+use leasehold_rpc::tunnel::headers;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -91,6 +92,10 @@ impl Problem {
     /// A call that failed without being routed.
     pub(super) fn failed(error: &CallError) -> Self {
         let why = match error {
+            CallError::Refused(refusal @ Refusal::InvalidField(invalid)) if invalid.field == headers::FIELD => {
+                return Self { status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, ..Self::refused(refusal) };
+            }
+            CallError::Refused(Refusal::BadCredential(_)) => return Self::failed(&gateway_refused()),
             CallError::Refused(refusal) => return Self::refused(refusal),
             CallError::Unreachable(why) | CallError::Unknown(why) => why,
         };
@@ -113,15 +118,16 @@ impl Problem {
 
     /// A routed call that failed; `whereabouts` is what the table says meanwhile.
     pub(super) fn routed(error: &RouterError, whereabouts: Option<Whereabouts>) -> Self {
+        let detail = error.to_string();
         let mut problem = match error {
-            RouterError::Refused { refusal, .. } => Self::refused(refusal),
-            RouterError::DeadlineExceeded { attempts, .. } => Self::late(error, attempts),
+            RouterError::Refused { refusal: Refusal::BadCredential(_), .. } => Self::failed(&gateway_refused()),
+            RouterError::Refused { refusal, .. } => Self { detail, ..Self::refused(refusal) },
+            RouterError::DeadlineExceeded { attempts, .. } => Self { detail, ..Self::late(error, attempts) },
         };
         if let Some(Whereabouts { shard, owner }) = whereabouts {
             let epoch = owner.as_ref().map(|(_, epoch)| *epoch);
             problem.locate(shard, owner.as_ref().map(|(owner, _)| owner), epoch);
         }
-        problem.detail = error.to_string();
         problem.details.insert("may_have_run".into(), error.attempts().may_have_run.into());
         problem.details.insert("tried".into(), json!(error.attempts().tried));
         problem

@@ -1,10 +1,12 @@
 //! Dialling. A channel connects when it is first used and again whenever its connection is gone.
 
+mod connecting;
+
 use crate::guard::guarded;
 use crate::security::Security;
 use crate::security::client::{Identity, Protocol};
 use crate::status;
-use crate::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW, Timing, Tunnel, Via};
+use crate::tunnel::{CONNECTION_WINDOW, Proxy, STREAM_WINDOW, Timing, Tunnel, Via, headers};
 use futures::future::{BoxFuture, Either, MapOk};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -65,6 +67,7 @@ pub struct Dialer {
     connector: Option<Connector>,
     identity: Identity,
     via: Option<Arc<Via>>,
+    proxy: Option<Arc<Proxy>>,
     bulk: bool,
 }
 
@@ -83,6 +86,7 @@ impl Dialer {
             connector: None,
             identity: Identity::default(),
             via: None,
+            proxy: None,
             bulk: false,
         }
     }
@@ -147,7 +151,14 @@ impl Dialer {
         self
     }
 
-    /// The same dialer with the flow-control windows of a tunnel, for channels that relay streamed bodies.
+    /// The same dialer with a proxy for its tunnels, and for the connections that gateways carry.
+    #[must_use]
+    pub fn proxy(mut self, proxy: Option<Proxy>) -> Self {
+        self.proxy = proxy.map(Arc::new);
+        self
+    }
+
+    /// The same dialer with the header limit and flow-control windows of a tunnel, for channels that relay streamed bodies.
     #[must_use]
     pub const fn bulk(mut self) -> Self {
         self.bulk = true;
@@ -171,21 +182,17 @@ impl Dialer {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .expect("an address is a host of letters, digits, '.', '-', '_' or brackets, and a port");
         let endpoint = endpoint
-            .connect_timeout(settings.connect_timeout)
-            .tcp_nodelay(true)
+            .http2_max_header_list_size(if self.bulk { headers::RECEIVED } else { headers::MAX_RELAYED })
             .initial_stream_window_size(self.bulk.then_some(STREAM_WINDOW))
             .initial_connection_window_size(self.bulk.then_some(CONNECTION_WINDOW))
             .http2_keep_alive_interval(settings.keepalive_interval)
             .keep_alive_timeout(settings.keepalive_timeout)
             .keep_alive_while_idle(true);
-        let channel = if self.connector.is_none() && self.via.is_none() && self.security().settings().ca_file.is_none()
-        {
-            endpoint.connect_lazy()
-        } else {
-            let (dialer, address) = (self.clone(), address.clone());
-            let connect = move |_: Uri| dialer.clone().connect(address.clone()).map_ok(TokioIo::new).boxed();
-            endpoint.connect_with_connector_lazy(tower::service_fn(connect))
-        };
+        let (dialer, address, attempts) = (self.clone(), address.clone(), connecting::Attempts::default());
+        let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+            let connect = dialer.clone().connect(address.clone()).map_ok(TokioIo::new).boxed();
+            attempts.clone().run(settings.connect_timeout, connect).boxed()
+        }));
         Channel { inner: Tracked::Dialled(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
     }
 
@@ -205,13 +212,18 @@ impl Dialer {
         }
     }
 
-    /// A direct connection for an upgrade request.
+    /// A connection to a gateway for an upgrade request.
     pub(crate) async fn connect_http1(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
         self.connect_for(Protocol::Http1, address, within).await
     }
 
     async fn connect_for(&self, protocol: Protocol, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
-        let connect = || self.connect_plain(address, within);
+        let proxy =
+            self.proxy.as_deref().filter(|proxy| matches!(protocol, Protocol::Http1) && proxy.applies_to(address));
+        let connect = || match proxy {
+            Some(proxy) => proxy.connect(self, address, within).boxed(),
+            None => self.connect_plain(address, within).boxed(),
+        };
         self.security().secure(address, protocol, connect().await?, connect()).await
     }
 
@@ -243,18 +255,16 @@ impl Channel {
     /// Sends any HTTP request and streams both bodies. It adds no token and has no deadline.
     ///
     /// # Errors
-    /// `Unreachable` if the request provably did not leave this process.
+    /// `Unreachable` if the request provably did not leave this process. `INVALID_FIELD` if its headers are too large.
     pub async fn send(&self, request: http::Request<Body>) -> Result<http::Response<Body>, CallError> {
         let channel = match &self.inner {
             Tracked::Dialled(channel, _) => channel.clone(),
             Tracked::Tunnel(tunnel) => return tunnel.send(request).await,
         };
+        headers::check_request(&request, headers::MAX_RELAYED)?;
         channel.oneshot(request).await.map_err(|error| {
-            // Only the connector's timeout is a bare I/O error. Those of an open connection come inside hyper's.
             let unsent = status::causes(&error).next().is_some_and(|cause| {
-                cause.is::<tonic::ConnectError>()
-                    || cause.is::<io::Error>()
-                    || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
+                cause.is::<tonic::ConnectError>() || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
             });
             let why = status::with_causes(error.to_string(), &error);
             if unsent { CallError::Unreachable(why) } else { CallError::Unknown(why) }

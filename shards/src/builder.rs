@@ -18,7 +18,7 @@ use leasehold_model::program::Program;
 use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ServiceName, ShardCount};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{Security, SecuritySettings};
-use leasehold_rpc::tunnel::{TunnelClient, TunnelService};
+use leasehold_rpc::tunnel::{Proxy, TunnelClient, TunnelService};
 use rand::seq::SliceRandom;
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -36,6 +36,7 @@ pub fn join(managers: impl Display) -> Builder {
         managers: Some(managers.to_string()),
         gateways: None,
         via: false,
+        proxy_from_env: false,
         address: None,
         name: None,
         cluster: "leasehold".to_owned(),
@@ -81,6 +82,7 @@ pub struct Builder {
     gateways: Option<String>,
     /// Whether the gateways carry the connections to the managers.
     via: bool,
+    proxy_from_env: bool,
     address: Option<String>,
     name: Option<String>,
     cluster: String,
@@ -114,6 +116,11 @@ impl Builder {
     /// can lead only to the managers given to [`join`].
     pub fn via(self, gateways: impl Display) -> Self {
         Self { via: true, ..self.gateways(gateways) }
+    }
+
+    /// Dials the gateways through the HTTP proxy in `HTTPS_PROXY`, except those in `NO_PROXY`. Default: false.
+    pub fn proxy_from_env(self, proxy_from_env: bool) -> Self {
+        Self { proxy_from_env, ..self }
     }
 
     /// A name that is unique in the cluster and survives restarts: 1 to 128 letters, digits, `.`, `_` or `-`.
@@ -210,7 +217,7 @@ impl Builder {
         if self.gateways.is_some() && !self.via {
             return Err(Error::InvalidOption("gateways is set, but only start_tunnelled opens a tunnel".to_owned()));
         }
-        let dialer = Dialer::tcp().secured(&self.load_security()?);
+        let dialer = self.dialer()?;
         self.register(handler, dialer, CurrentLife::default()).await
     }
 
@@ -242,7 +249,7 @@ impl Builder {
             let why = "start_tunnelled needs a name and no address: callers use the gateway's address";
             return Err(Error::InvalidOption(why.to_owned()));
         }
-        let (dialer, within) = (Dialer::tcp().secured(&self.load_security()?), self.join_timeout);
+        let (dialer, within) = (self.dialer()?, self.join_timeout);
         let (life, lives) = CurrentLife::tunnelled();
         let shards = self.address(&gateways[0]).register(handler, dialer.clone(), life).await?;
         let wrap = |request: Request<_>| request.map(RequestBody);
@@ -278,6 +285,11 @@ impl Builder {
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
+    }
+
+    fn dialer(&self) -> Result<Dialer, Error> {
+        let proxy = if self.proxy_from_env { Proxy::from_env().map_err(Error::invalid)? } else { None };
+        Ok(Dialer::tcp().secured(&self.load_security()?).proxy(proxy))
     }
 
     fn load_security(&self) -> Result<Security, Error> {

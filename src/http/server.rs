@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use leasehold_gateway::early_answer;
 use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW};
 use std::convert::Infallible;
 use std::io;
@@ -191,7 +192,8 @@ where
         move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
             had_request.store(true, Ordering::Relaxed);
-            exchange::answer(routes.clone(), request.map(Body::new), stop.clone())
+            let (routes, stop) = (routes.clone(), stop.clone());
+            early_answer::guard(request, move |request| exchange::answer(routes, request.map(Body::new), stop))
         }
     });
     let socket = Socket::new(stream, Arc::clone(&close_at_once));

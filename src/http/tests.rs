@@ -128,6 +128,25 @@ async fn an_early_answer_reaches_a_client_that_is_still_sending() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_that_is_reset_while_its_request_is_open_and_its_answer_waits_is_freed() {
+    let Client { stream, stop: _stop, server } = Client::sending("").await;
+    let (mut client, connection) =
+        h2::client::Builder::new().initial_window_size(1).handshake::<_, Bytes>(stream).await.unwrap();
+    tokio::spawn(connection);
+    // A connection has 200 streams.
+    for _ in 0..250 {
+        let (answer, mut upload) =
+            client.send_request(Request::get("http://a/livez").body(()).unwrap(), false).unwrap();
+        let unread = answer.await.unwrap();
+        assert_eq!(unread.headers()[header::CONTENT_LENGTH], "3");
+        sleep(Duration::from_millis(1)).await;
+        upload.send_reset(h2::Reason::CANCEL);
+    }
+    drop(client);
+    server.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_body_is_read_for_a_bounded_time() {
     let mut client = Client::sending(&post_head("/nowhere", 1000)).await;
     let began = Instant::now();

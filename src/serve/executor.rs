@@ -103,7 +103,7 @@ impl ExecutorProcess {
         };
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.oplog.url, None).certificate());
-        let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security));
+        let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security))?;
         let actors = start_actors(config, link, identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
         let mut servers = Servers::default();

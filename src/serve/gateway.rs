@@ -31,6 +31,7 @@ pub struct GatewayProcess {
     /// Where HTTP is served.
     pub http: SocketAddr,
     router: Router,
+    dialer: Dialer,
     servers: Servers,
     tunnels: Option<Tunnels>,
 }
@@ -78,7 +79,7 @@ impl GatewayProcess {
             None => None,
         };
         let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
-        let forwarder = Forwarder::new(router.clone(), dialer, access.clone(), deadline, config.limits.calls);
+        let forwarder = Forwarder::new(router.clone(), dialer.clone(), access.clone(), deadline, config.limits.calls);
         if let Some(tunnels) = &tunnels {
             tunnels.forward_with(Arc::clone(&forwarder));
         }
@@ -91,7 +92,7 @@ impl GatewayProcess {
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access).forwarding(forwarder);
         servers.serve("HTTP", crate::http::serve_with(http_listener, routes, connections, servers.shutdown(), closing));
-        Ok(Self { grpc, http, router, servers, tunnels })
+        Ok(Self { grpc, http, router, dialer, servers, tunnels })
     }
 
     /// Why nobody can call it any more, once that is so.
@@ -99,10 +100,12 @@ impl GatewayProcess {
         self.servers.failed().await.message
     }
 
-    /// Resolves when the managers keep refusing its credentials, or it cannot join the cluster.
+    /// Resolves when the managers keep refusing its credentials, it cannot join the cluster, or its address is another's.
     pub(crate) async fn rejected(&self) -> Failure {
         let not_joined = async { self.tunnels.as_ref()?.joined().await.err() };
+        let taken = async { Some(self.tunnels.as_ref()?.address_taken(&self.dialer).await) };
         let refusal = tokio::select! {
+            Some(why) = taken => return Failure::new(Exit::BadConfiguration, why),
             refusal = self.router.rejected() => refusal,
             error = self.router.certificate_refused() => return Failure::from(error).about("route.managers"),
             Some(error) = not_joined => {

@@ -1,6 +1,7 @@
 //! How an executor process reaches the managers, and how callers reach it: directly, or through gateways.
 
 use super::servers::Servers;
+use crate::cli::{Exit, Failure};
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::holder::tunnel::register_metrics;
 use leasehold_actors::lease_key::{fresh_follower, fresh_life};
@@ -8,7 +9,7 @@ use leasehold_config::{Identity, Uplink};
 use leasehold_model::holder::Life;
 use leasehold_model::{Address, ExecutorName, InvalidValue};
 use leasehold_rpc::channel::Dialer;
-use leasehold_rpc::tunnel::{TunnelClient, TunnelLife, TunnelService, TunnelStatus};
+use leasehold_rpc::tunnel::{Proxy, TunnelClient, TunnelLife, TunnelService, TunnelStatus};
 use prometheus_client::registry::Registry;
 use rand::seq::SliceRandom;
 use std::net::SocketAddr;
@@ -52,11 +53,13 @@ pub(super) fn prepare(
     identity: &Identity,
     uplink: Option<&Uplink>,
     dialer: Dialer,
-) -> (ManagerLink, Option<PendingTunnel>) {
+) -> Result<(ManagerLink, Option<PendingTunnel>), Failure> {
     let managers = identity.managers.clone();
     let Some(uplink) = uplink else {
-        return (ManagerLink { dialer, addresses: managers, life: CurrentLife::default(), mint: fresh_life }, None);
+        return Ok((ManagerLink { dialer, addresses: managers, life: CurrentLife::default(), mint: fresh_life }, None));
     };
+    let proxy = if uplink.proxy_from_env { Proxy::from_env() } else { Ok(None) };
+    let dialer = dialer.proxy(proxy.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?);
     let mut gateways = uplink.gateways.clone();
     // Executors with the same configuration spread over the gateways.
     gateways.shuffle(&mut rand::rng());
@@ -67,7 +70,7 @@ pub(super) fn prepare(
         (true, false) => (dialer.via(gateways.clone(), []), gateways),
     };
     let (life, lives) = CurrentLife::tunnelled();
-    (ManagerLink { dialer, addresses, life, mint: fresh_follower }, Some(PendingTunnel { client, lives }))
+    Ok((ManagerLink { dialer, addresses, life, mint: fresh_follower }, Some(PendingTunnel { client, lives })))
 }
 
 impl PendingTunnel {

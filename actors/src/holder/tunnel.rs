@@ -1,6 +1,7 @@
 //! What the lease has to do with a tunnel: each life's secret, and the tunnel's metrics beside the lease's.
 
 use crate::lease_key::key_hash;
+use leasehold_model::CallError;
 use leasehold_model::holder::Life;
 use leasehold_model::membership::{Secret, SecretHash};
 use leasehold_model::message::LeaseKey;
@@ -30,7 +31,18 @@ impl TunnelLives {
     /// Publishes the registered life, or that there is none.
     pub(super) fn publish(&self, life: Option<&Life>) {
         if let Some(lives) = &self.0 {
-            lives.send_replace(life.map(|life| TunnelLife { executor: life.executor, secret: secret(life) }));
+            lives.send_replace(life.map(|life| TunnelLife {
+                executor: life.executor,
+                secret: secret(life),
+                manager_losses: 0,
+            }));
+        }
+    }
+
+    /// Has the tunnel checked, unless `error` is a manager's answer.
+    pub(super) fn note_failure(&self, error: &CallError) {
+        if let (Some(lives), CallError::Unreachable(_) | CallError::Unknown(_)) = (&self.0, error) {
+            lives.send_modify(|life| life.iter_mut().for_each(|life| life.manager_losses += 1));
         }
     }
 }

@@ -390,7 +390,7 @@ fn status_reports_two_running_gateways_with_one_address_and_not_a_restarted_one(
         let twin = Member { gateway: join(2).gateway, membership, key: join(2).key };
         for (beating, reported) in [(&twin, false), (&g1, true)] {
             w.beat_for(beating, 1).await;
-            let troubles = w.manager.status().await.unwrap().troubles.concat();
+            let troubles = w.manager.report().await.unwrap().status.troubles.concat();
             assert_eq!(troubles.contains("tunnels.address g1:1"), reported, "{troubles}");
         }
     });

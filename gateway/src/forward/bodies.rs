@@ -4,7 +4,7 @@ use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use leasehold_rpc::tunnel::Body;
+use leasehold_rpc::tunnel::{Body, headers};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -78,6 +78,9 @@ impl HttpBody for Reader {
         match (&mut recording.kept, frame.as_ref().ok().and_then(Frame::data_ref)) {
             (Some(kept), Some(data)) if kept.len() + data.len() <= KEPT => kept.extend_from_slice(data),
             (kept, _) => *kept = None,
+        }
+        if let Some(trailers) = frame.as_ref().ok().and_then(Frame::trailers_ref) {
+            headers::check(trailers, headers::MAX_RELAYED)?;
         }
         Poll::Ready(Some(frame.map_err(Into::into)))
     }

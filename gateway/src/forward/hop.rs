@@ -1,14 +1,17 @@
 //! One attempt to reach an owner: down a local tunnel, or to the gateway that holds the tunnel.
 
+use crate::http::unauthorized;
 use crate::problem::{EXECUTOR, Problem};
-use crate::router::Router;
+use crate::router::{Router, gateway_refused};
 use crate::tunnels::registry::Link;
-use axum::http::{HeaderMap, HeaderValue, Request, Response, Version};
+use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use leasehold_model::message::Owner;
+use leasehold_model::refusal::Credential;
 use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{Address, CallError, ExecutorId, Refusal};
 use leasehold_rpc::channel::{Channel, Dialer};
+use leasehold_rpc::security::{Denied, TokenKind};
 use leasehold_rpc::tunnel::{Body, Serves};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -56,8 +59,19 @@ impl Hops {
         match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
             Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),
             Some(OUTCOME_UNKNOWN) => Err(CallError::Unknown(format!("gateway {address} got no answer from {name}"))),
+            Some(reason) if response.status() == StatusCode::UNAUTHORIZED && !self.is_callers_fault(reason) => {
+                // A member tries again, because the other's table may not show its membership yet.
+                let is_member = self.router.tunnels().is_some();
+                Err(if is_member { gateway_refused() } else { Refusal::BadCredential(Credential::JoinToken).into() })
+            }
             Some(_) | None => Ok(response),
         }
+    }
+
+    /// Whether another gateway has refused a caller token that only it checks.
+    fn is_callers_fault(&self, reason: &str) -> bool {
+        let vouched = self.router.tunnels().is_some() || self.dialer.security().has(TokenKind::Caller);
+        !vouched && reason == Denied::Token(TokenKind::Caller).reason()
     }
 
     /// Sends a request that another gateway has forwarded.
@@ -106,4 +120,9 @@ fn rename(headers: &mut HeaderMap, from: &'static str, to: &'static str) {
 /// The gateway's own answer to a request that no owner has answered.
 pub(super) fn failure(problem: Problem) -> Response<Body> {
     ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
+}
+
+/// The same for a request that lacks credentials.
+pub(super) fn denied(denied: Denied) -> Response<Body> {
+    ([(FAILURE, HeaderValue::from_static(denied.reason()))], unauthorized(denied)).into_response().map(Body::new)
 }

@@ -11,7 +11,7 @@
 mod bodies;
 mod hop;
 
-use crate::http::{text, unauthorized, within};
+use crate::http::{text, within};
 use crate::problem::{EXECUTOR, Problem, SHARD};
 use crate::router::Router;
 use axum::http::request::Parts;
@@ -40,6 +40,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 const KEY: &str = "leasehold-key";
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// No attempt begins so late that it could still be connecting at the deadline: its outcome would count as unknown. The
+/// margin is twice the slowest attempt that was not delivered, and at most this.
+const MAX_MARGIN: Duration = Duration::from_millis(1500);
 
 /// Forwards the requests of one gateway.
 pub struct Forwarder {
@@ -90,7 +93,7 @@ impl Forwarder {
         request: Request<Body>,
     ) -> Response<Body> {
         if let Err(denied) = self.access.check("a request with Leasehold-Key", rule, peer, request.headers()) {
-            return unauthorized(denied).map(Body::new);
+            return hop::denied(denied);
         }
         // The first gateway watches the caller's token. A new join token must not cut what it relays.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, request.headers()) };
@@ -127,9 +130,10 @@ impl Forwarder {
     async fn route(&self, key: &str, head: Parts, body: Replay, within: Duration) -> Result<Response<Body>, Problem> {
         let (deadline, mut tables) = (Instant::now() + within, self.router.subscribe());
         let (mut backoff, mut may_have_run) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), false);
-        let idempotent = is_idempotent(&head);
+        let (idempotent, mut margin) = (is_idempotent(&head), Duration::ZERO);
         loop {
             tables.mark_unchanged();
+            let began = Instant::now();
             let attempt = self.attempt(key, Request::from_parts(head.clone(), body.reader()), idempotent);
             let error = match timeout_at(deadline, attempt).await {
                 Ok(Ok(response)) => return Ok(response),
@@ -138,14 +142,17 @@ impl Forwarder {
             };
             may_have_run |= matches!(error, CallError::Unknown(_));
             let repeat = match &error {
-                CallError::Unreachable(_) => true,
+                CallError::Unreachable(_) => {
+                    margin = (2 * began.elapsed()).clamp(margin, MAX_MARGIN);
+                    true
+                }
                 CallError::Unknown(_) => idempotent,
                 CallError::Refused(why) => {
                     matches!(why, Refusal::HandoffInProgress { .. } | Refusal::ShardUnassigned { .. })
                 }
             };
             let again_at = Instant::now() + backoff.next(rand::random());
-            if !repeat || again_at >= deadline || !body.rewind() {
+            if !repeat || again_at + margin >= deadline || !body.rewind() {
                 return Err(Problem::failed(&error).may_have_run(may_have_run));
             }
             self.router.refresh();

@@ -177,6 +177,21 @@ impl RouterError {
     }
 }
 
+/// What a gateway's caller hears when the next hop refuses the gateway's own credentials. The caller's are in order.
+pub(crate) fn gateway_refused() -> CallError {
+    CallError::Unreachable(
+        "the next hop refuses this gateway: check its cluster.join_token_file and tls.cert_file. To reach an executor \
+         behind a tunnel, it also needs a tunnels.address or the other gateways' route.token_file"
+            .to_owned(),
+    )
+}
+
+/// The error as a gateway's caller gets it.
+pub(super) fn for_caller(error: RouterError) -> CallError {
+    let error = CallError::from(error);
+    if matches!(error, CallError::Refused(Refusal::BadCredential(_))) { gateway_refused() } else { error }
+}
+
 /// For services that speak [`CallError`]: what may have run is unknown, however the last attempt ended. A deadline under which nothing can have run becomes the last refusal, or says that
 /// the shard has no owner.
 impl From<RouterError> for CallError {

@@ -22,6 +22,7 @@ mod tests;
 
 pub use call::Doubt;
 pub use connections::ExecutorDialer;
+pub(crate) use error::gateway_refused;
 pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
@@ -309,10 +310,10 @@ fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
 #[async_trait]
 impl InvokeApi for Router {
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
-        self.call(invocation, within).await.map_err(CallError::from)
+        self.call(invocation, within).await.map_err(error::for_caller)
     }
 
     async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, CallError> {
-        Router::delete(self, agent, within).await.map_err(CallError::from)
+        Router::delete(self, agent, within).await.map_err(error::for_caller)
     }
 }

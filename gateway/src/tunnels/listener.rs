@@ -1,6 +1,7 @@
 //! The port behind `tunnels.address`. Executors upgrade HTTP/1.1 connections there, and routers send gRPC calls.
 
-use super::{Shared, Stage, session};
+use super::{Shared, Stage, address, session};
+use crate::early_answer;
 use crate::forward::Forwarder;
 use crate::problem::Problem;
 use axum::http::{HeaderMap, Request, Response, StatusCode, header};
@@ -32,16 +33,26 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// Calls under way on one router's connection.
 const STREAMS: u32 = 4096;
 
-/// Accepts connections until [`Stage::Draining`]. Beyond the limit they wait in the backlog.
+/// Accepts connections. Beyond the limit they wait in the backlog.
+///
+/// The port closes at [`Stage::Leaving`], so that a load balancer's TCP check fails while the executors move.
 pub(super) async fn accept<T>(shared: Arc<Shared>, incoming: impl Stream<Item = (T, Option<SocketAddr>)>)
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let mut incoming = pin!(incoming.take_until(shared.reached(Stage::Draining)));
-    while let Ok(slot) = Arc::clone(&shared.connections).acquire_owned().await
-        && let Some((io, from)) = incoming.next().await
-    {
-        shared.spawn(serve(Arc::clone(&shared), shared.access.accept(io, from), slot));
+    let mut incoming = pin!(incoming);
+    let accepting = async {
+        while let Ok(slot) = Arc::clone(&shared.connections).acquire_owned().await
+            && let Some((io, from)) = incoming.next().await
+        {
+            shared.spawn(serve(Arc::clone(&shared), shared.access.accept(io, from), slot));
+        }
+    };
+    tokio::select! {
+        // The backlog comes first: closing the port resets the connections in it.
+        biased;
+        () = accepting => {}
+        () = shared.reached(Stage::Leaving) => {}
     }
 }
 
@@ -63,7 +74,8 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
     let (peer, had_request) = (io.peer(), AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
         had_request.store(true, Ordering::Relaxed);
-        answer(Arc::clone(&shared), peer.clone(), request.map(Body::new))
+        let (shared, peer) = (Arc::clone(&shared), peer.clone());
+        early_answer::guard(request, move |request| answer(shared, peer, request.map(Body::new)))
     });
     let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(io), service));
     let silent = async {
@@ -105,7 +117,8 @@ async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Resu
         _ if is_grpc => Ok(relay(&shared, &peer, request).await),
         _ => {
             let detail = "add the header Leasehold-Key to reach a service behind a tunnel; call agents at listen.http";
-            Ok(Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail).into_response().map(Body::new))
+            let problem = Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail);
+            Ok(([(address::GATEWAY, shared.gateway.to_string())], problem).into_response().map(Body::new))
         }
     };
     Ok(answer.unwrap_or_else(|rejection| {

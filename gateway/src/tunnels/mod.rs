@@ -7,6 +7,7 @@
 //!
 //! The network and the random identity are arguments, and the only clock is tokio's, so a simulation can run all of it.
 
+mod address;
 mod driver;
 mod listener;
 mod member;
@@ -23,6 +24,7 @@ use futures::Stream;
 use leasehold_model::membership::{GatewayId, Join, MAX_NOTICES, Members, Notice, Secret};
 use leasehold_model::message::LeaseKey;
 use leasehold_model::{Address, CallError};
+use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::peer::PeerCredential;
 use leasehold_rpc::server::Access;
@@ -111,7 +113,7 @@ pub struct Parts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Serving,
-    /// No tunnel is accepted, and the executors are asked to move.
+    /// The port is closed, and the executors are asked to move.
     Leaving,
     /// No call is accepted. Each tunnel closes after its last call.
     Draining,
@@ -230,6 +232,14 @@ impl Tunnels {
         drop(timeout_at(self.started + self.shared.settings.join_deadline, joined).await);
         let Status::Joining(error) = status.borrow().clone() else { return Ok(()) };
         Err(error.unwrap_or_else(|| CallError::Unreachable("no manager has answered".to_owned())))
+    }
+
+    /// Resolves, with the reason, if the gateway's address leads `dialer` to another gateway. This one must then stop.
+    pub async fn address_taken(&self, dialer: &Dialer) -> String {
+        let (other, address) = (address::taken(&self.shared, dialer).await, &self.shared.registry.address);
+        format!(
+            "tunnels.address: {address} leads to another gateway ({other}); give each its own address, not a load balancer's"
+        )
     }
 
     /// A probe that says why the gateway is not ready, if it is not.

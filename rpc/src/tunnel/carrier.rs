@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 use tonic::codegen::http::{HeaderMap, Response};
 
 /// In the request, the manager that the executor wants. In the answer, the one that it got.
@@ -20,6 +21,9 @@ pub(super) const TURN: &str = "leasehold-manager-turn";
 /// Connections carried at once. An executor needs one, and a service that uses the library two.
 const MAX_CARRIED: usize = 20_000;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a manager may be silent before the next is tried. It leaves a renewal of the profile `lan` half its time.
+const RESPONSE_DEADLINE: Duration = Duration::from_secs(1);
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Executor and manager ping each other far more often, so a connection that is silent for this long is dead.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
 /// Bytes buffered in each direction.
@@ -56,14 +60,42 @@ impl Carrier {
         let turn = field(headers, TURN, "a whole number", |text| text.parse().ok())?;
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Rejection::Full)?;
         let first = self.managers.iter().position(|manager| *manager == wanted).unwrap_or(turn);
-        let connect = |index: usize| {
-            step("connection", CONNECT_DEADLINE, self.dialer.connect_plain(&self.managers[index], CONNECT_DEADLINE))
-        };
-        let (index, io) = race(&in_turn(first, self.managers.len()), connect).await.map_err(|error| {
+        let (index, io) = self.choose(in_turn(first, self.managers.len())).await.map_err(|error| {
             tracing::debug!(%error, "no manager took an executor's connection");
             Rejection::NoManager
         })?;
         Ok(Carried { manager: self.managers[index].clone(), io, _place: place })
+    }
+
+    /// Connects to the first manager that responds. If none does, to the first that took the connection: it may be slow.
+    async fn choose(&self, mut untried: Vec<usize>) -> io::Result<(usize, Box<dyn Io>)> {
+        let mut silent = None;
+        loop {
+            let (index, io) = match race(&untried, |index| self.dial(index)).await {
+                Ok(connected) => connected,
+                Err(error) => return silent.ok_or(error),
+            };
+            if self.managers.len() == 1 || self.responds(index).await {
+                return Ok((index, io));
+            }
+            untried.retain(|other| *other != index);
+            silent.get_or_insert((index, io));
+        }
+    }
+
+    async fn dial(&self, index: usize) -> io::Result<Box<dyn Io>> {
+        step("connection", CONNECT_DEADLINE, self.dialer.connect_plain(&self.managers[index], CONNECT_DEADLINE)).await
+    }
+
+    /// The kernel takes connections for a frozen process too. A running one answers a greeting or hangs up, with or
+    /// without TLS.
+    async fn responds(&self, index: usize) -> bool {
+        let greet = async {
+            let mut io = self.dial(index).await?;
+            io.write_all(HTTP2_PREFACE).await?;
+            io.read(&mut [0; 128]).await
+        };
+        timeout(RESPONSE_DEADLINE, greet).await.is_ok()
     }
 }
 

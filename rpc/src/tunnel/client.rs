@@ -30,6 +30,8 @@ pub struct TunnelLife {
     pub executor: ExecutorId,
     /// The secret whose hash it registered.
     pub secret: Secret,
+    /// How often it has lost its manager connection. The tunnel may share the cause, so each loss has it checked.
+    pub manager_losses: u64,
 }
 
 /// The state of a [`TunnelClient`], for readiness and metrics.
@@ -98,11 +100,11 @@ impl TunnelClient {
     /// the open calls have ended. Dropping the future cuts all tunnels.
     pub async fn run(mut self, mut lives: watch::Receiver<Option<TunnelLife>>, service: TunnelService) {
         while let Ok(Some(life)) = lives.wait_for(Option::is_some).await.map(|life| life.clone()) {
-            let stop = Arc::new(SetOnce::new());
+            let (stop, losses) = (Arc::new(SetOnce::new()), lives.clone());
             let executor_ended = tokio::select! {
                 biased;
-                changed = lives.wait_for(|current| current.as_ref() != Some(&life)) => changed.is_err(),
-                never = self.stay_connected(&life, &service, &stop) => match never {},
+                changed = lives.wait_for(|current| current.as_ref().is_none_or(|it| it.executor != life.executor)) => changed.is_err(),
+                never = self.stay_connected(&life, losses, &service, &stop) => match never {},
             };
             stop.set(()).ok();
             self.status.send_modify(|status| {
@@ -115,33 +117,38 @@ impl TunnelClient {
         while self.tunnels.join_next().await.is_some() {}
     }
 
-    /// G11: opens another tunnel whenever the newest ends or must move. Older ones serve until their gateways close them.
+    /// G11: opens another tunnel whenever the newest ends, must move or fails a check. Older ones serve until they end.
     async fn stay_connected(
         &mut self,
         life: &TunnelLife,
+        mut lives: watch::Receiver<Option<TunnelLife>>,
         service: &TunnelService,
         stop: &Arc<SetOnce<()>>,
     ) -> Infallible {
-        let TunnelLife { executor, secret } = life.clone();
+        let TunnelLife { executor, secret, .. } = life.clone();
         let mut hello = Hello { executor, number: TunnelNumber(0), secret, serves: service.serves };
         let mut backoff = Backoff::new(self.timing.first_pause, self.timing.longest_pause);
         let mut connection = self.open(&mut hello, &mut backoff, Duration::ZERO).await;
         loop {
             let (signals, opened_at, status) = (Arc::new(Signals::default()), Instant::now(), self.status.clone());
-            let pings = self.timing.ping_interval;
             while self.tunnels.try_join_next().is_some() {}
             self.tunnels.spawn(service::serve(
                 connection,
                 service.clone(),
                 Arc::clone(&signals),
                 Arc::clone(stop),
-                pings,
+                self.timing,
             ));
             let replace = async {
                 let moving = tokio::select! {
                     biased;
                     _ = signals.asked_to_move.wait() => true,
                     _ = signals.ended.wait() => false,
+                    _ = signals.check.failed.wait() => {
+                        tracing::warn!(%executor, "the gateway does not answer; opening another tunnel");
+                        false
+                    }
+                    never = request_checks(&mut lives, &signals) => match never {},
                 };
                 if opened_at.elapsed() >= self.timing.stable_after {
                     backoff.reset();
@@ -223,6 +230,17 @@ impl TunnelClient {
             status.failed += 1;
         });
     }
+}
+
+/// Has the tunnel checked after each loss of the manager connection.
+async fn request_checks(lives: &mut watch::Receiver<Option<TunnelLife>>, signals: &Signals) -> Infallible {
+    let losses = |life: &Option<TunnelLife>| life.as_ref().map(|life| life.manager_losses);
+    let mut seen = losses(&lives.borrow());
+    while let Ok(now) = lives.wait_for(|life| losses(life) != seen).await.map(|life| losses(&life)) {
+        seen = now;
+        signals.check.wanted.notify_one();
+    }
+    std::future::pending().await
 }
 
 /// Logs and publishes the end of the newest tunnel.

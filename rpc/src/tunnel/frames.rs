@@ -1,30 +1,16 @@
-//! What both ends of a tunnel do alike: bodies and pings in HTTP/2 frames.
+//! What both ends of a tunnel do alike: bodies in HTTP/2 frames.
 //!
 //! Tunnels use `h2` without `hyper` on top, which would add a queue and a task to each idle connection.
 
-use super::Body;
-use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
+use super::{Body, headers};
+use h2::{Reason, RecvStream, SendStream};
 use http_body::{Body as _, Frame};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
 use tonic::codegen::Bytes;
 use tonic::codegen::http::HeaderMap;
 use tonic::codegen::http::header::{CONNECTION, TE};
-
-/// Pings until the peer has not answered for two intervals. Returns why it stopped.
-pub(super) async fn keep_alive(mut pings: PingPong, interval: Duration) -> String {
-    loop {
-        sleep(interval).await;
-        match timeout(interval, pings.ping(Ping::opaque())).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => return error.to_string(),
-            Err(_) => return format!("no ping was answered for {:?}", interval * 2),
-        }
-    }
-}
 
 /// Removes the headers that concern one HTTP/1.1 connection. HTTP/2 forbids them.
 pub fn remove_connection_headers(headers: &mut HeaderMap) {
@@ -56,7 +42,11 @@ async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), towe
         match frame.map(Frame::into_data) {
             Some(Ok(data)) if body.is_end_stream() && !data.is_empty() => return send_data(stream, data, true).await,
             Some(Ok(data)) => send_data(stream, data, false).await?,
-            Some(Err(frame)) => return Ok(stream.send_trailers(frame.into_trailers().unwrap_or_default())?),
+            Some(Err(frame)) => {
+                let trailers = frame.into_trailers().unwrap_or_default();
+                headers::check(&trailers, headers::MAX)?;
+                return Ok(stream.send_trailers(trailers)?);
+            }
             None => return Ok(stream.send_data(Bytes::new(), true)?),
         }
     }

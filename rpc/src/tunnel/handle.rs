@@ -1,7 +1,8 @@
 //! The gateway's end of one tunnel.
 
-use super::frames::{keep_alive, receive_body, remove_connection_headers, send_body};
-use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MAX_HEADERS, MOVE, STREAM_WINDOW, Serves, Timing};
+use super::frames::{receive_body, remove_connection_headers, send_body};
+use super::pings::{Check, keep_alive};
+use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
 use crate::channel::Channel;
 use futures::FutureExt;
 use futures::future::{Either, select};
@@ -55,7 +56,7 @@ impl Tunnel {
         let handshake = h2::client::Builder::new()
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_header_list_size(MAX_HEADERS)
+            .max_header_list_size(headers::RECEIVED)
             .enable_push(false)
             // Late answers to cancelled calls count as such errors, and must not end the tunnel.
             .max_local_error_reset_streams(None)
@@ -66,10 +67,11 @@ impl Tunnel {
         let (calls, became_idle) = Default::default();
         let tunnel = Self(Arc::new(Shared { sender, serves, calls, became_idle, ended: Arc::clone(&ended) }));
         tokio::spawn(async move {
+            let never_wanted = Check::default();
             let why = tokio::select! {
                 biased;
                 end = &mut connection => end.map_or_else(|error| error.to_string(), |()| "the executor closed it".to_owned()),
-                why = keep_alive(pings, timing.ping_interval) => why,
+                why = keep_alive(pings, timing, &never_wanted) => why,
                 _ = ended.wait() => return,
             };
             ended.set(why).ok();
@@ -80,8 +82,10 @@ impl Tunnel {
     /// Sends one request and streams both bodies. It has no deadline: drop the future or the response to cancel.
     ///
     /// # Errors
-    /// `OVERLOADED` beyond [`MAX_CALLS`]; `Unreachable` if the executor provably did not get the request; else `Unknown`.
+    /// `OVERLOADED` beyond [`MAX_CALLS`]; `INVALID_FIELD` if the headers are too large;
+    /// `Unreachable` if the executor provably did not get the request; else `Unknown`.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, CallError> {
+        headers::check_request(&request, headers::MAX)?;
         let call = self.admit()?;
         let (mut head, body) = request.into_parts();
         head.headers.remove(MOVE);

@@ -17,6 +17,9 @@ mod dial;
 mod frames;
 mod handle;
 mod handshake;
+pub mod headers;
+mod pings;
+mod proxy;
 mod service;
 mod via;
 
@@ -25,6 +28,7 @@ pub use client::{TunnelClient, TunnelLife, TunnelStatus};
 pub use frames::remove_connection_headers;
 pub use handle::Tunnel;
 pub use handshake::{Hello, MANAGER_PATH, Rejection, Serves, TUNNEL_PATH, accepted};
+pub use proxy::Proxy;
 pub use service::TunnelService;
 pub use tonic::body::Body;
 pub(crate) use via::Via;
@@ -37,8 +41,6 @@ pub const MAX_CALLS: u32 = 256;
 pub const STREAM_WINDOW: u32 = 256 * 1024;
 /// The same for a whole tunnel. It has room for every call's window, so an unread body stops no other call.
 pub const CONNECTION_WINDOW: u32 = MAX_CALLS * STREAM_WINDOW;
-/// Bytes of the headers of one request or response.
-const MAX_HEADERS: u32 = 128 * 1024;
 /// Marks the gateway's own request that the executor open another tunnel. No caller can send it.
 const MOVE: &str = "leasehold-tunnel-move";
 
@@ -47,6 +49,8 @@ const MOVE: &str = "leasehold-tunnel-move";
 pub struct Timing {
     /// The time between pings: 15 s. Two intervals without an answer end the tunnel.
     pub ping_interval: Duration,
+    /// How long a ping may take after a manager connection was lost, before another tunnel is opened: 2 s.
+    pub check_deadline: Duration,
     /// The deadline of each step of dialling: 5 s. Name look-up, TCP and TLS are one step, and the upgrade another.
     pub step_deadline: Duration,
     /// The first pause before dialling again: 0.5 s. It doubles, and half of each pause is random.
@@ -61,6 +65,7 @@ impl Default for Timing {
     fn default() -> Self {
         Self {
             ping_interval: Duration::from_secs(15),
+            check_deadline: Duration::from_secs(2),
             step_deadline: Duration::from_secs(5),
             first_pause: Duration::from_millis(500),
             longest_pause: Duration::from_secs(30),

@@ -1,7 +1,8 @@
 //! The executor's end of one tunnel: an HTTP/2 server on a connection that it opened itself.
 
-use super::frames::{keep_alive, receive_body, remove_connection_headers, send_body};
-use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MAX_HEADERS, MOVE, STREAM_WINDOW, Serves};
+use super::frames::{receive_body, remove_connection_headers, send_body};
+use super::pings::{Check, keep_alive};
+use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
 use crate::channel::Io;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
 
 /// How long open calls may go on after the executor's life has ended.
@@ -58,6 +59,8 @@ impl TunnelService {
 pub(super) struct Signals {
     /// The gateway is leaving.
     pub(super) asked_to_move: SetOnce<()>,
+    /// Whether the gateway still answers.
+    pub(super) check: Check,
     /// A newer tunnel is open.
     pub(super) replaced: SetOnce<()>,
     /// Why the tunnel ended.
@@ -69,7 +72,7 @@ pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
     let handshake = h2::server::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(MAX_HEADERS)
+        .max_header_list_size(headers::RECEIVED)
         // One more for the request to move.
         .max_concurrent_streams(MAX_CALLS + 1)
         .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
@@ -85,13 +88,13 @@ pub(super) async fn serve(
     service: TunnelService,
     signals: Arc<Signals>,
     stop: Arc<SetOnce<()>>,
-    ping_interval: Duration,
+    timing: Timing,
 ) {
     let pings = connection.ping_pong().expect("it is taken once");
     let why = tokio::select! {
         biased;
         why = accept(&mut connection, &service, &signals, &stop) => why,
-        why = keep_alive(pings, ping_interval) => why,
+        why = keep_alive(pings, timing, &signals.check) => why,
         () = stop.wait().then(|()| sleep(GRACE)) => "calls outlasted the grace".to_owned(),
     };
     signals.ended.set(why).ok();
@@ -135,12 +138,17 @@ async fn moved(signals: Arc<Signals>) -> Response<Body> {
 
 /// Sends the answer. Drops the work if the gateway cancels the call or the tunnel ends.
 async fn respond(answer: Answer, mut reply: SendResponse<Bytes>) {
-    let (mut head, body) = tokio::select! {
+    let (mut head, mut body) = tokio::select! {
         biased;
         _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
         response = answer => response.into_parts(),
     };
     remove_connection_headers(&mut head.headers);
+    if let Err(error) = headers::check(&head.headers, headers::MAX) {
+        tracing::warn!(%error, "an answer is too large for the tunnel; the caller gets 500");
+        (head, body) = Response::new(Body::new(format!("the service's answer was not sent: {error}\n"))).into_parts();
+        head.status = StatusCode::INTERNAL_SERVER_ERROR;
+    }
     match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
         Ok(_) if body.is_end_stream() => {}
         Ok(stream) => send_body(body, stream).await,

@@ -121,3 +121,19 @@ async fn a_bad_upgrade_header_is_named_and_a_secret_is_never_quoted() {
         assert!(error.contains(name) && !error.contains("7777"), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_manager_connection_replaces_a_silent_tunnel_and_keeps_one_that_answers() {
+    // After 12 s of silence, a regular ping is under way.
+    for silence in [0, 12] {
+        let (network, executor, old) = Network::connected(&["g:1", "g:2"]).await;
+        let lose = || executor.lives.send_modify(|life| life.as_mut().unwrap().manager_losses += 1);
+        lose();
+        sleep(SECOND * 5).await;
+        assert_eq!(executor.status.borrow().opened, 1);
+        network.cut(&[old.gateway]);
+        sleep(SECOND * silence).await;
+        lose();
+        assert_ne!(within(3, network.next_tunnel()).await.gateway, old.gateway);
+    }
+}

@@ -30,7 +30,7 @@ pub fn addresses(list: &[&str]) -> Vec<Address> {
 }
 
 pub fn life(number: u8) -> TunnelLife {
-    TunnelLife { executor: ExecutorId::from_u128(number.into()), secret: LeaseKey([number; 32]) }
+    TunnelLife { executor: ExecutorId::from_u128(number.into()), secret: LeaseKey([number; 32]), manager_losses: 0 }
 }
 
 pub async fn within<T>(seconds: u32, work: impl Future<Output = T>) -> T {

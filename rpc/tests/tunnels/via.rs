@@ -107,3 +107,20 @@ async fn g12_calls_of_agents_pass_a_tunnel_and_sets_do_not() {
     tunnel.close();
     assert!(matches!(executor.invoke(invocation(), SECOND).await, Err(CallError::Unreachable(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn g12_a_frozen_manager_is_passed_over_although_it_takes_connections() {
+    for dialled in [&GATEWAYS[..], &MANAGERS] {
+        let (network, _fakes) = cluster();
+        let _frozen = network.listen("m:1");
+        // A standby with a closed port.
+        drop(network.listen("m:3"));
+        let dialer = network.dialer().via(addresses(&GATEWAYS), []);
+        // The deadline of a renewal in the profile `lan`.
+        let managers = Managers::dial(dialer, &addresses(dialled)).deadline(2 * SECOND);
+        for _ in 0..6 {
+            assert_eq!(managers.renew(renewal()).await, Ok(grant()));
+            managers.pass_over();
+        }
+    }
+}

@@ -21,6 +21,9 @@ impl LeaseHolder {
     /// Keeps the stream in step with the `answer` to a registration or renewal. A failed call closes the stream, because its
     /// connection may be dead too, or its life over.
     pub(super) fn follow(&mut self, answer: &Result<Grant, CallError>, within: Duration, ctx: &mut Context<Self>) {
+        if let Err(error) = answer {
+            self.tunnel.note_failure(error);
+        }
         let granter = answer.as_ref().ok().map(|grant| grant.set.manager);
         if let Some(stale) = self.stream.take_if(|stream| Some(stream.manager) != granter) {
             ctx.cancel_future(stale.task);
@@ -37,6 +40,7 @@ impl LeaseHolder {
         let ended = opened.try_flatten_stream().into_actor(self).fold(false, move |worked, item, holder, ctx| {
             let worked = worked || item.is_ok();
             if let Err(error) = item.and_then(|push| holder.receive(push, ctx)) {
+                holder.tunnel.note_failure(&error);
                 tracing::warn!(%executor, %error, "the stream of shard sets failed; until it is back, renewals bring them");
             }
             actix::fut::ready(worked)

@@ -3,15 +3,18 @@
 use super::manager::address;
 use super::world::{Fault, SECOND, World, life, settle};
 use crate::forward::Forwarder;
+use crate::router::Router;
 use crate::tunnels::Tunnels;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, Request, Response, StatusCode, Uri, request};
 use axum::response::IntoResponse;
 use axum::routing::any;
-use futures::SinkExt;
 use futures::channel::mpsc;
 use futures::future::join_all;
+use futures::{FutureExt, SinkExt};
 use http_body_util::BodyExt;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::security::{Security, SecuritySettings};
 use leasehold_rpc::server::{Access, Peer};
 use leasehold_rpc::tunnel::{Body, TunnelClient, TunnelService};
 use std::sync::Arc;
@@ -21,6 +24,10 @@ use tokio::time::{sleep, timeout};
 
 const KIB: usize = 1024;
 
+fn forwarder(world: &World, host: &str, router: Router) -> Arc<Forwarder> {
+    Forwarder::new(router, world.dialer(host), Access::new(Role::Gateway, &world.security), 30 * SECOND, 64)
+}
+
 struct Gateway {
     tunnels: Tunnels,
     forwarder: Arc<Forwarder>,
@@ -29,8 +36,7 @@ struct Gateway {
 impl Gateway {
     async fn start(world: &World, host: &'static str) -> Self {
         let tunnels = world.gateway(host).await;
-        let forwarder =
-            Forwarder::new(tunnels.router().clone(), world.dialer(host), Access::default(), 30 * SECOND, 64);
+        let forwarder = forwarder(world, host, tunnels.router().clone());
         tunnels.forward_with(Arc::clone(&forwarder));
         Self { tunnels, forwarder }
     }
@@ -60,6 +66,8 @@ async fn start(world: &World) -> ([Gateway; 2], Arc<AtomicUsize>) {
             ("/broken", _) => {
                 (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-gateway-error", "UNREACHABLE")]).into_response()
             }
+            ("/header", _) => [("large", "x".repeat(uri.query().unwrap().parse().unwrap()))].into_response(),
+            ("/slow", _) => sleep(SECOND).map(IntoResponse::into_response).await,
             ("/hangs-once", 0) | ("/hangs", _) => std::future::pending().await,
             _ => body.into_response(),
         }
@@ -89,7 +97,11 @@ async fn a_request_arrives_as_it_was_sent_and_both_bodies_are_streamed() {
         assert_eq!(headers, ["host shop.test", "leasehold-key caf%C3%A9", "uri /echo?a=%20", "user-agent curl"]);
         for part in ["one", "two"] {
             upload.send(Ok(part)).await.unwrap();
-            assert_eq!(timeout(SECOND, body.frame()).await.unwrap().unwrap().unwrap().into_data().unwrap(), part);
+            let mut echoed = Vec::new();
+            while echoed.len() < part.len() {
+                echoed.extend(timeout(SECOND, body.frame()).await.unwrap().unwrap().unwrap().into_data().unwrap());
+            }
+            assert_eq!(echoed, part.as_bytes());
         }
     }
 }
@@ -178,5 +190,76 @@ async fn bad_requests_are_named_and_none_reaches_an_executor_of_agents() {
     ] {
         let answer = gateway.ask(request, "").await;
         assert!(answer.starts_with('4') && answer.contains(named), "{answer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_wait_for_a_vanished_gateway_are_known_not_to_have_run() {
+    let world = World::default();
+    let ([_g1, g2], _) = start(&world).await;
+    world.fault("g2", "g1", Fault::Drop);
+    for answer in join_all((0..60).map(|_| g2.ask(Request::post("/"), ""))).await {
+        assert!(answer.starts_with("503") && answer.contains("\"may_have_run\":false"), "{answer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_headers_pass_or_are_refused_and_cut_no_other_request() {
+    let ([g1, g2], _) = start(&World::default()).await;
+    let sending = |byte, kib| Request::post("/").header("large", vec![byte; kib * KIB]);
+    let getting = |kib| Request::post(format!("/header?{}", kib * KIB));
+    let rows = [
+        (&g2, sending(b'x', 70), 431),
+        (&g2, sending(b'x', 16), 431),
+        (&g2, Request::post(format!("/{}", "x".repeat(60 * KIB))), 431),
+        (&g1, sending(b'x', 300), 431),
+        // Compression makes this byte more than three times as long.
+        (&g2, sending(0xf9, 15), 200),
+        (&g1, sending(0xf9, 127), 200),
+        (&g2, getting(127), 200),
+        (&g2, getting(3000), 500),
+    ];
+    for (row, (gateway, request, status)) in rows.into_iter().enumerate() {
+        let (other, large) = tokio::join!(g2.ask(Request::post("/slow"), ""), async {
+            settle().await;
+            gateway.send(request, ()).await.status()
+        });
+        assert_eq!((&*other, large.as_u16()), ("200 ", status), "row {row}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_is_not_blamed_when_one_gateway_refuses_another() {
+    let folder = tempfile::tempdir().unwrap();
+    let secured = |token: &str| {
+        let mut settings = SecuritySettings::default();
+        std::fs::write(settings.caller_token_file.insert(folder.path().join(token)), token).unwrap();
+        Security::load(&settings).unwrap()
+    };
+    let mut world = World::default();
+    world.security = secured("shared");
+    let _gateways = start(&world).await;
+    for (token, status) in [("shared", 200), ("other", 503)] {
+        world.security = secured(token);
+        let front = forwarder(&world, "front", world.router("front").await);
+        let request = Request::get("/").header("leasehold-key", "a").header("authorization", format!("Bearer {token}"));
+        assert_eq!(front.answer(&Peer::default(), request.body(Body::empty()).unwrap()).await.status(), status);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_tunnel_port_frees_a_stream_that_is_reset_while_both_its_bodies_wait() {
+    let world = World::default();
+    let _gateways = start(&world).await;
+    let io = world.connect("caller", address("g1")).unwrap();
+    let (mut client, connection) =
+        h2::client::Builder::new().initial_window_size(1).handshake::<_, Bytes>(io).await.unwrap();
+    tokio::spawn(connection);
+    settle().await;
+    for _ in 0..=client.current_max_send_streams() {
+        let (answer, mut upload) = client.send_request(Request::post("http://g1/").body(()).unwrap(), false).unwrap();
+        let _unread = answer.await.unwrap();
+        settle().await;
+        upload.send_reset(h2::Reason::CANCEL);
     }
 }

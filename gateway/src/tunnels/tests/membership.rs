@@ -142,3 +142,16 @@ async fn a_stop_cuts_a_call_that_outlasts_the_grace() {
     assert!(endless.await.unwrap_err().attempts().may_have_run);
     assert!((15 * SECOND..=20 * SECOND).contains(&began.elapsed()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leaving_gateway_refuses_new_connections_at_once_and_serves_the_open_ones() {
+    let world = World::default();
+    let (mut g1, g2) = (world.gateway("g1").await, world.gateway("g2").await);
+    world.executor(0, &["g1"]).await;
+    call(g2.router(), 0, 0).await.unwrap();
+    tokio::join!(g1.stop(sleep(10 * SECOND)), async {
+        settle().await;
+        assert!(world.connect("balancer", address("g1")).is_err());
+        call(g2.router(), 0, 0).await.unwrap();
+    });
+}

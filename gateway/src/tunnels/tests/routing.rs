@@ -62,3 +62,17 @@ async fn a_full_gateway_takes_the_next_tunnel_when_one_has_ended() {
     sleep(SECOND).await;
     assert_eq!([world.holder(0), world.holder(1)], [None, Some(address("g1"))]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_for_a_vanished_gateway_all_follow_the_executor() {
+    let world = World::default();
+    let (_g1, g2) = (world.gateway("g1").await, world.gateway("g2").await);
+    let e0 = world.executor(0, &["g1", "g2"]).await;
+    world.fault("g2", "g1", Fault::Drop);
+    let calls: Vec<_> = (0..200).map(|_| call(g2.router(), 0, 0)).collect();
+    sleep(5 * SECOND).await;
+    world.fault("e0", "g1", Fault::Reset);
+    sleep(2 * SECOND).await;
+    assert_eq!(e0.calls(), 200);
+    futures::future::try_join_all(calls).await.unwrap();
+}

@@ -79,7 +79,12 @@ impl World {
 
     pub fn dialer(&self, from: &str) -> Dialer {
         let (world, from) = (self.clone(), from.to_owned());
-        Dialer::with_connector(move |to| future::ready(world.connect(&from, to))).secured(&self.security)
+        let connect = move |to: Address| {
+            let dropped = world.faults.borrow().get(&(from.clone(), to.clone())) == Some(&Fault::Drop);
+            let connected = world.connect(&from, to);
+            async move { if dropped { future::pending().await } else { connected } }
+        };
+        Dialer::with_connector(connect).secured(&self.security)
     }
 
     fn managers(&self, host: &'static str) -> Managers {
@@ -141,7 +146,11 @@ impl World {
 }
 
 pub fn life(number: u8) -> TunnelLife {
-    TunnelLife { executor: ExecutorId::from_u128(number.into()).into_follower(), secret: LeaseKey([number; 32]) }
+    TunnelLife {
+        executor: ExecutorId::from_u128(number.into()).into_follower(),
+        secret: LeaseKey([number; 32]),
+        manager_losses: 0,
+    }
 }
 
 /// The record of an executor that has just registered.

@@ -30,6 +30,7 @@ pub const MEMBERSHIP: membership::Settings = membership::Settings {
 
 const TIMING: Timing = Timing {
     ping_interval: HALF,
+    check_deadline: Duration::from_millis(250),
     step_deadline: HALF,
     first_pause: Duration::from_millis(100),
     longest_pause: Duration::from_secs(1),

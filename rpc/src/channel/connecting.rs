@@ -1,0 +1,53 @@
+//! One failed connection attempt fails every call that waited for it.
+//!
+//! A channel queues its calls, and would make one attempt for each in turn. At a host that drops packets, the hundredth
+//! call would wait for a hundred timeouts. So a failure is repeated for a moment, which empties the queue.
+
+use std::error::Error;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::time::{Instant, timeout};
+
+/// A failure is repeated for a tenth of the time that it took, and at most for this long.
+const MAX_REPEAT: Duration = Duration::from_millis(100);
+
+/// The connection attempts of one channel: the last failure, and until when it is repeated.
+#[derive(Clone, Default)]
+pub(super) struct Attempts(Arc<Mutex<Option<(Failure, Instant)>>>);
+
+impl Attempts {
+    /// Runs `connect` under its deadline, unless an attempt has just failed.
+    pub(super) async fn run<T>(
+        self,
+        within: Duration,
+        connect: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, Failure> {
+        let (began, last) = (Instant::now(), || self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        if let Some((failure, _)) = last().clone().filter(|(_, until)| began < *until) {
+            return Err(failure);
+        }
+        let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {within:?}")));
+        timeout(within, connect).await.unwrap_or_else(late).map_err(|error| {
+            let failure = Failure(Arc::new(error));
+            *last() = Some((failure.clone(), Instant::now() + (began.elapsed() / 10).min(MAX_REPEAT)));
+            failure
+        })
+    }
+}
+
+/// A shared error. Its source is the original, whose type tells refused credentials from other failures.
+#[derive(Debug, Clone)]
+pub(super) struct Failure(Arc<io::Error>);
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Error for Failure {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&*self.0)
+    }
+}

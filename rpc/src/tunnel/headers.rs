@@ -1,0 +1,42 @@
+//! Limits on headers. The sender checks them, because a receiver ends the whole connection over very large ones.
+
+use leasehold_model::{InvalidValue, Refusal};
+use tonic::codegen::http::{HeaderMap, Request};
+
+/// The field that a refusal names.
+pub const FIELD: &str = "headers";
+/// Bytes of the headers of a request from one gateway to another.
+pub const MAX_RELAYED: u32 = 16 * 1024;
+/// Bytes of the headers of a request or an answer in a tunnel.
+pub(super) const MAX: u32 = 128 * 1024;
+/// What a receiver allows for [`MAX`]: header compression makes rare bytes almost four times as long.
+pub(crate) const RECEIVED: u32 = 4 * MAX;
+/// Bytes that HTTP/2 counts for each header beside its name and value.
+const PER_HEADER: usize = 32;
+/// Room for what the transport adds: pseudo-headers and a user agent.
+const ADDED: usize = 512;
+
+/// Checks a request's method, path and headers.
+pub(crate) fn check_request<B>(request: &Request<B>, limit: u32) -> Result<(), Refusal> {
+    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    check_size(request.method().as_str().len() + path + size(request.headers()), limit)
+}
+
+/// Checks an answer's headers, or trailers.
+///
+/// # Errors
+/// `INVALID_FIELD` with the size and the limit.
+pub fn check(headers: &HeaderMap, limit: u32) -> Result<(), Refusal> {
+    check_size(size(headers), limit)
+}
+
+fn size(headers: &HeaderMap) -> usize {
+    ADDED + headers.iter().map(|(name, value)| name.as_str().len() + value.len() + PER_HEADER).sum::<usize>()
+}
+
+fn check_size(size: usize, limit: u32) -> Result<(), Refusal> {
+    if size <= limit as usize {
+        return Ok(());
+    }
+    Err(Refusal::InvalidField(InvalidValue::new(FIELD, format!("{size} bytes"), format!("at most {limit} bytes"))))
+}
