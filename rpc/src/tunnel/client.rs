@@ -246,6 +246,10 @@ async fn request_checks(lives: &mut watch::Receiver<Option<TunnelLife>>, signals
 /// Logs and publishes the end of the newest tunnel.
 async fn report_loss(executor: ExecutorId, signals: &Signals, status: &watch::Sender<TunnelStatus>) -> Infallible {
     let why = signals.ended.wait().await;
+    if signals.asked_to_move.initialized() {
+        // A gateway that accepts the next tunnel closes this one at once, and that news can arrive first.
+        sleep(MOVE_PAUSE).await;
+    }
     status.send_modify(|status| {
         let gateway = status.gateway.take().map(String::from);
         tracing::warn!(%executor, gateway, why, "not connected: the tunnel has ended; dialling again");
