@@ -76,11 +76,15 @@ verify: lint build-tests ## formatting, clippy, doc tests and all tests; writes 
 	$(CARGO) test --locked --workspace --doc --quiet
 	$(CARGO) nextest run --locked --workspace --tests
 
-.PHONY: build-tests lint licenses doc
+.PHONY: test-compat build-tests lint licenses doc
+test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
+	$(CARGO) nextest run --locked --workspace --test process compat::
+
 build-tests: protoc
 	$(CARGO) test --locked --workspace --tests --no-run
 
-lint: protoc ## formatting and clippy
+lint: protoc ## formatting, clippy, ruff and mypy
+	scripts/lint-python.sh
 	$(CARGO) fmt --all --check
 	@missing=$$(grep -vxFf model/clippy.toml clippy.toml); [ -z "$$missing" ] || \
 	  { echo "model/clippy.toml must repeat the root's: $$missing" >&2; exit 1; }

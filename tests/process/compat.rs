@@ -1,4 +1,4 @@
-//! What release 43c2e39 stored opens whole, and its program runs. The data is in `tests/compat`.
+//! What each release stored opens whole, and its program runs. The data is in `tests/compat`.
 
 use crate::processes::{Place, Process, text, wait_for};
 use leasehold_harness::{Etcd, Postgres, Redis, free_port};
@@ -10,14 +10,18 @@ use std::process::{Command, Output};
 
 #[rustfmt::skip]
 #[path = "../compat/43c2e39/program.rs"]
-mod program;
+mod agents_program;
+mod records;
+#[rustfmt::skip]
+#[path = "../compat/b796a97/program.rs"]
+mod shards_program;
 
-fn released(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/43c2e39").join(name)
+fn released(release: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(release).join(name)
 }
 
-fn released_json(name: &str) -> Value {
-    serde_json::from_slice(&fs::read(released(name)).unwrap()).unwrap()
+fn released_json(release: &str, name: &str) -> Value {
+    serde_json::from_slice(&fs::read(released(release, name)).unwrap()).unwrap()
 }
 
 #[track_caller]
@@ -26,14 +30,15 @@ fn succeeded(output: Output) -> Vec<u8> {
     output.stdout
 }
 
-fn unpack(name: &str, folder: &Path) {
+fn unpack(release: &str, name: &str, folder: &Path) {
     fs::create_dir_all(folder).unwrap();
-    let archive = released(&format!("{name}.tar.gz"));
+    let archive = released(release, &format!("{name}.tar.gz"));
     succeeded(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(folder).output().unwrap());
 }
 
-fn decompress(name: &str, place: &Place) -> PathBuf {
-    let bytes = succeeded(Command::new("gzip").arg("-dc").arg(released(&format!("{name}.gz"))).output().unwrap());
+fn decompress(release: &str, name: &str, place: &Place) -> PathBuf {
+    let bytes =
+        succeeded(Command::new("gzip").arg("-dc").arg(released(release, &format!("{name}.gz"))).output().unwrap());
     let path = place.path().join(name);
     fs::write(&path, bytes).unwrap();
     path
@@ -101,7 +106,9 @@ impl Restored<'_> {
             ];
             self.place.executor(&self.manager, name, &[set(&self.stores), set(&self.archive), set(&own)].concat())
         };
-        self.expected["manager"]["executors"].as_object().unwrap().iter().map(start).collect()
+        // Those behind tunnels hold no shards.
+        let executors = self.expected["manager"]["executors"].as_object().unwrap().iter();
+        executors.filter(|(name, _)| self.expected["presence"][name].is_null()).map(start).collect()
     }
 
     fn check_agents(&self) {
@@ -121,83 +128,90 @@ impl Restored<'_> {
         }
     }
 
-    fn check_load_resumes(&self, world: &str) {
-        fs::copy(released(&format!("{world}-load.progress")), self.place.path().join("progress")).unwrap();
-        let words = released("words.txt");
+    fn check_load_resumes(&self, release: &str, world: &str) {
+        fs::copy(released(release, &format!("{world}-load.progress")), self.place.path().join("progress")).unwrap();
+        let words = released(release, "words.txt");
         self.ask(&["load", words.to_str().unwrap(), "--run-id", "frozen", "--progress", "progress"]);
         let count = fs::read_to_string(words).unwrap().split_whitespace().filter(|word| *word == "to").count();
         assert_eq!(self.ask(&["invoke", "counter/to", "get"])["payload"]["value"], count);
     }
 }
 
-fn opens_whole(place: &Place, world: &str, archive: &str, store: &str, oplogs: &str) {
+fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &str) {
     // The executors' loopback addresses are part of the data, so two runs take turns.
     let lock = File::create(std::env::temp_dir().join(format!("leasehold-compat-{world}.lock"))).unwrap();
     wait_for("another run of this test to end", || lock.try_lock().ok());
-    let expected = released_json("expected.json")["worlds"][world].take();
+    let expected = released_json(release, "expected.json")["worlds"][world].take();
     let cluster = format!("cluster.name={}", string(&expected["cluster"]));
-    let mut manager = place.manager_with(&set(&[
+    let mut settings = vec![
         cluster.clone(),
         format!("cluster.shard_count={}", expected["shard_count"]),
         format!("store.url={store}"),
         "lease.profile=wan".to_owned(),
-    ]));
+        "membership.liveness=120s".to_owned(),
+    ];
+    let quotas = expected["quotas"]["configured"].as_object().into_iter().flatten();
+    settings.extend(quotas.map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"'))));
+    let mut manager = place.manager_with(&set(&settings));
     let blobs = place.path().join("archive");
-    unpack(archive, &blobs);
+    unpack(release, &format!("{}-archive", world.trim_start_matches("etcd-")), &blobs);
     let stores = vec![cluster, format!("oplog.url={oplogs}")];
     let archive = vec!["oplog.archive.to=blobs".to_owned(), format!("oplog.archive.url=file://{}", blobs.display())];
     let restored = Restored { place, expected, manager: manager.address(), stores, archive };
     restored.check_stores();
+    let has_records = release != "43c2e39";
+    if has_records {
+        restored.check_records(&manager.logged("serving", "http"));
+    }
 
     let port = free_port().to_string();
     let mut python = Command::new("python3");
-    python.arg("-B").arg(released("../application.py")).arg(&port);
+    python.arg("-B").arg(released(release, "../application.py")).arg(&port);
     let _application = leasehold_harness::Process::start("the application", &mut python);
     let application = format!("127.0.0.1:{port}");
     wait_for("the application", || TcpStream::connect(&application).ok());
     let executors = restored.start_executors(&application);
     restored.check_agents();
-    restored.check_load_resumes(world);
+    restored.check_load_resumes(release, world);
+    if has_records {
+        restored.check_records_in_use();
+    }
     drop(executors);
     restored.oplog("check", &restored.archive);
 }
 
-#[test]
-fn released_sqlite_stores_open_whole() {
+fn sqlite_stores_open_whole(release: &str) {
     let place = Place::new();
-    unpack("sqlite-manager", place.path());
-    unpack("sqlite-oplogs", &place.path().join("oplogs"));
-    opens_whole(&place, "sqlite", "sqlite-archive", "sqlite:manager.db", "sqlite:oplogs");
+    unpack(release, "sqlite-manager", place.path());
+    unpack(release, "sqlite-oplogs", &place.path().join("oplogs"));
+    opens_whole(release, &place, "sqlite", "sqlite:manager.db", "sqlite:oplogs");
 }
 
-#[test]
-fn released_postgres_stores_open_whole() {
+fn postgres_stores_open_whole(release: &str) {
     let (place, postgres) = (Place::new(), Postgres::start());
     for dump in ["postgres-manager.sql", "postgres-oplogs.sql"] {
-        postgres.sql(&format!("\\i {}", decompress(dump, &place).display()));
+        postgres.sql(&format!("\\i {}", decompress(release, dump, &place).display()));
     }
-    opens_whole(&place, "postgres", "postgres-archive", &postgres.url(), &postgres.url());
+    opens_whole(release, &place, "postgres", &postgres.url(), &postgres.url());
 }
 
-#[test]
-fn released_etcd_and_redis_stores_open_whole() {
+fn etcd_and_redis_stores_open_whole(release: &str) {
     let (place, mut etcd, mut redis) = (Place::new(), Etcd::start(), Redis::start());
-    etcd.restore(&decompress("etcd-manager.snapshot", &place));
+    etcd.restore(&decompress(release, "etcd-manager.snapshot", &place));
     redis.kill();
-    unpack("redis-oplogs", redis.folder());
+    unpack(release, "redis-oplogs", redis.folder());
     redis.start_again();
-    opens_whole(&place, "etcd-redis", "redis-archive", &format!("etcd:{}", etcd.endpoint()), &redis.url());
+    opens_whole(release, &place, "etcd-redis", &format!("etcd:{}", etcd.endpoint()), &redis.url());
 }
 
-#[test]
-fn released_oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev() {
+fn oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev(release: &str) {
     for (name, folder, shards, counters) in [
-        ("generations-oplogs", "oplogs", 8, released_json("generations.json")),
+        ("generations-oplogs", "oplogs", 8, released_json(release, "generations.json")),
         ("cleared-oplogs", "oplogs", 8, json!({"counter/a": 4})),
         ("dev-kept", ".", 16, json!({"counter/hello": 3})),
     ] {
         let place = Place::new();
-        unpack(name, &place.path().join(folder));
+        unpack(release, name, &place.path().join(folder));
         let cluster = fs::read_to_string(place.path().join("oplogs/cluster")).unwrap();
         let cluster = format!("cluster.name={}", cluster.trim());
         let mut manager = place.manager_with(&set(&[cluster.clone(), format!("cluster.shard_count={shards}")]));
@@ -209,10 +223,9 @@ fn released_oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_de
     }
 }
 
-#[test]
-fn released_sample_configurations_are_accepted() {
+fn sample_configurations_are_accepted(release: &str) {
     let place = Place::new();
-    let sample = |name: &str| released("samples").join(name).display().to_string();
+    let sample = |name: &str| released(release, "samples").join(name).display().to_string();
     succeeded(place.manager(&["--config", &sample("shard-manager.toml"), "config", "check"]));
     succeeded(place.executor_command(&["--config", &sample("shard-executor.toml"), "config", "check"]));
     succeeded(place.executor_command(&[
@@ -224,7 +237,26 @@ fn released_sample_configurations_are_accepted() {
     ]));
 }
 
-#[test]
-fn a_program_written_against_the_release_builds_and_runs() {
-    program::main();
+macro_rules! release {
+    ($module:ident, $commit:literal, $program:ident) => {
+        mod $module {
+            release!($commit: sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
+            release!($commit: oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
+            release!($commit: sample_configurations_are_accepted);
+
+            #[test]
+            fn its_program_builds_and_runs() {
+                super::$program::main();
+            }
+        }
+    };
+    ($commit:literal: $($test:ident),+) => {$(
+        #[test]
+        fn $test() {
+            super::$test($commit);
+        }
+    )+};
 }
+
+release!(release_43c2e39, "43c2e39", agents_program);
+release!(release_b796a97, "b796a97", shards_program);

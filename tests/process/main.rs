@@ -5,6 +5,7 @@ mod archive;
 mod bad_input;
 mod cluster;
 mod compat;
+mod curl;
 mod dev;
 mod distributed;
 mod distributed_refusals;
