@@ -32,6 +32,10 @@ demo-edge: tools ## executors behind tunnels while gateways are killed, cut off 
 demo-quota: protoc ## four executors share a web server's limits through kills and a freeze; SHORT=1 takes 25 s
 	scripts/demo.sh demo_quota $(if $(SHORT),--short)
 
+.PHONY: test-quota-examples
+test-quota-examples: tools ## the three examples of docs/quotas.md through a rolling restart of every process; part of `make test`
+	$(CARGO) nextest run --locked --workspace --test process quota_examples::
+
 .PHONY: demo-secure
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
 	scripts/demo.sh demo_secure

@@ -4,8 +4,8 @@ use super::*;
 use crate::agent_type::{Admission, Decider, Question, Undecided};
 use crate::bridge::{Bridge, BridgeSettings};
 use leasehold_actors::quotas::Reservation;
+use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::quota::{Definition, Limit, WhenExhausted};
-use leasehold_model::reservation::{ReservationRequest, ReservationState};
 use std::rc::Rc;
 use tokio::time::{Instant, sleep};
 

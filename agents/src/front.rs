@@ -15,9 +15,9 @@ use late::{CallId, LateAnswers};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::compat::reservation;
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
-use leasehold_model::reservation;
 use leasehold_model::routing::shard_of;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, InvalidValue, Refusal, ShardId};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi};
@@ -93,7 +93,7 @@ pub struct ExecutorFront {
     pub draining: Draining,
     /// What is counted.
     pub metrics: ExecutorMetrics,
-    /// Quota reservations made through gateways.
+    /// Quota reservations that gateways make as version 0.1.0 does.
     pub reservations: Reservations,
 }
 

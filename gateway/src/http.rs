@@ -10,6 +10,7 @@
 //! segments are percent-decoded, so an id may contain `/` as `%2F`. Errors: see docs/errors.md.
 
 use super::problem::{EPOCH, EXECUTOR, Problem, REPLAYED, SHARD, Whereabouts};
+use crate::reservations::ReservationClient;
 use crate::router::{Router, RouterError, WITHIN_MOST};
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
@@ -21,6 +22,7 @@ use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, InvalidValue};
 use leasehold_rpc::security::Denied;
 use serde::de::IgnoredAny;
+use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -30,17 +32,23 @@ pub(super) const BODY_MOST: usize = 1024 * 1024;
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(crate) router: Router,
+    pub(crate) reservations: Arc<ReservationClient>,
     pub(crate) call_deadline: Duration,
 }
 
 /// All routes of the gateway, with the health and metrics routes in `operations`. A call whose caller gives no time gets `call_deadline`.
-pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router) -> axum::Router {
+pub fn routes(
+    router: Router,
+    reservations: ReservationClient,
+    call_deadline: Duration,
+    operations: axum::Router,
+) -> axum::Router {
     axum::Router::new()
         .route("/v1/agents/{type}/{id}/{method}", post(invoke))
         .route("/v1/agents/{type}/{id}", delete(remove))
-.merge(crate::reservations::routes())
+        .merge(crate::reservations::routes())
         .layer(DefaultBodyLimit::max(BODY_MOST))
-        .with_state(Gateway { router: router.clone(), call_deadline })
+        .with_state(Gateway { router: router.clone(), reservations: Arc::new(reservations), call_deadline })
         .merge(crate::presence::at_gateway(router.clone()))
         .merge(crate::lookup::at_gateway(router))
         .merge(operations)
@@ -54,7 +62,7 @@ pub fn routes(router: Router, call_deadline: Duration, operations: axum::Router)
         })
         .method_not_allowed_fallback(|uri: Uri| async move {
             let detail = format!(
-                "{} does not take this HTTP method; invocations and reservations are POST, deletions DELETE, the rest GET",
+                "{} does not take this HTTP method; invocations and reservations are POST, extensions PATCH, deletions DELETE, the rest GET",
                 uri.path()
             );
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", detail)

@@ -6,7 +6,7 @@ pub mod http;
 pub mod lookup;
 mod presence;
 pub mod problem;
-mod reservations;
+pub mod reservations;
 pub mod router;
 #[cfg(test)]
 mod tests;

@@ -82,6 +82,8 @@ impl Problem {
         if let Some(kind) = problem.details.remove("type") {
             problem.details.insert("agent_type".into(), kind);
         }
+        // It comes back as a number if waiting helps.
+        problem.details.remove("retry_after_ms");
         problem.retry_after = refusal.retry_after();
         if let Refusal::WrongOwner { shard, owner, .. } = refusal {
             problem.locate(*shard, owner.as_ref(), None);
@@ -142,11 +144,19 @@ impl Problem {
             (_, true, None) => "Repeat the deletion: it also succeeds if the agent is gone".to_owned(),
         };
         self.detail = format!("{}. {next}", self.detail);
-        if let Some(key) = key {
-            self.details.insert("idempotency_key".into(), key.into());
-            self.headers
-                .insert("idempotency-key", HeaderValue::from_str(key).expect("a key is a header's value or a UUID"));
-        }
+        if let Some(key) = key { self.with_key(key) } else { self }
+    }
+
+    /// Says how to repeat a request that was not routed and may have been carried out.
+    pub(super) fn repeatable_with(mut self, key: &str) -> Self {
+        self.detail = format!("{}. Repeat it with `Idempotency-Key: {key}`: then it counts once", self.detail);
+        self.with_key(key)
+    }
+
+    fn with_key(mut self, key: &str) -> Self {
+        self.details.insert("idempotency_key".into(), key.into());
+        self.headers
+            .insert("idempotency-key", HeaderValue::from_str(key).expect("a key is a header's value or a UUID"));
         self
     }
 
@@ -162,7 +172,10 @@ impl Problem {
         if let Some(refusal) = cause {
             problem = Self::refused(refusal);
         }
-        problem.retry_after = problem.retry_after.max(Some(Duration::from_secs(1)));
+        // A quota says itself whether waiting helps.
+        if problem.retry_after.is_some() || cause.is_none_or(|refusal| refusal.quota_exhausted().is_none()) {
+            problem.retry_after = problem.retry_after.max(Some(Duration::from_secs(1)));
+        }
         let last = attempts.last_refusal.as_ref().map(Refusal::reason);
         problem.details.insert("last_refusal".into(), last.into());
         problem

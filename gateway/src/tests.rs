@@ -3,6 +3,7 @@
 mod quotas;
 
 use super::http::{BODY_MOST, routes};
+use crate::reservations::ReservationClient;
 use crate::router::{Router, RouterSettings};
 use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
@@ -14,7 +15,7 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Invocation, InvocationAnswer, Owner, Registration, Renewal, Route, RoutingTable,
     ShardExplanation,
 };
-use leasehold_model::reservation::ReservationState;
+use leasehold_model::quota::{ReservationAction, ReservationRequest, ReservationState};
 use leasehold_model::{
     Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, Grant, ManagerId, Refusal, Revision,
     ShardEpoch, ShardId,
@@ -30,8 +31,12 @@ use std::time::Duration;
 use tower::ServiceExt;
 
 /// One shard and one owner, or silence.
+#[derive(Default)]
 struct Manager {
     answers: bool,
+    /// The answers to reservations. The last one is repeated. Without any, it is of version 0.1.0.
+    reserves: Mutex<Vec<Result<ReservationState, CallError>>>,
+    asked: Mutex<Vec<ReservationRequest>>,
 }
 
 fn owner() -> Owner {
@@ -72,6 +77,20 @@ impl ManagerApi for Manager {
     }
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         Err(CallError::Unreachable("not scripted".into()))
+    }
+    async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
+        self.asked.lock().unwrap().push(request.clone());
+        let answer = {
+            let mut script = self.reserves.lock().unwrap();
+            if script.len() > 1 { Some(script.remove(0)) } else { script.first().cloned() }
+        };
+        if let (ReservationAction::Open { patience, .. }, Some(Err(CallError::Refused(refusal)))) =
+            (request.action, &answer)
+            && refusal.quota_exhausted().is_some_and(|it| it.waited)
+        {
+            tokio::time::sleep(patience).await;
+        }
+        answer.unwrap_or_else(|| Err(Refusal::UnknownMethod { what: "reservations".into() }.into()))
     }
     async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
         Err(CallError::Unreachable("not scripted".into()))
@@ -121,6 +140,7 @@ struct Scene {
     routes: axum::Router,
     router: Router,
     executor: Arc<Executor>,
+    manager: Arc<Manager>,
 }
 
 #[derive(Debug)]
@@ -151,10 +171,16 @@ impl Scene {
         let executor = Arc::new(Executor::default());
         let dialled = Arc::clone(&executor);
         let dial = move |_: &Address| Ok(Arc::clone(&dialled) as Arc<dyn InvokeApi>);
-        let manager = Arc::new(Manager { answers: true });
-        let router = Router::new(only(manager), Arc::new(dial), RouterSettings::default());
+        let manager = Arc::new(Manager { answers: true, ..Manager::default() });
+        let router = Router::new(only(Arc::clone(&manager)), Arc::new(dial), RouterSettings::default());
         router.subscribe().wait_for(Option::is_some).await.unwrap();
-        Self { routes: routes(router.clone(), Duration::from_secs(30), axum::Router::new()), router, executor }
+        Self::of(router, manager, executor)
+    }
+
+    fn of(router: Router, manager: Arc<Manager>, executor: Arc<Executor>) -> Self {
+        let reservations = ReservationClient::new(|| only(Arc::clone(&manager)), 16);
+        let routes = routes(router.clone(), reservations, Duration::from_secs(30), axum::Router::new());
+        Self { routes, router, executor, manager }
     }
 
     async fn send(&self, request: Request<Body>) -> Answer {
@@ -452,13 +478,9 @@ async fn a_gateway_is_ready_once_it_has_a_table_and_metrics_count_calls() {
     assert!(metrics.contains("leasehold_router_calls_total{outcome=\"replayed\"} 1"), "{metrics}");
 
     let dial = |_: &Address| Err(CallError::Unreachable("nobody".into()));
-    let manager = Arc::new(Manager { answers: false });
-    let router = Router::new(only(manager), Arc::new(dial), RouterSettings::default());
-    let alone = Scene {
-        routes: routes(router.clone(), Duration::from_secs(30), axum::Router::new()),
-        router,
-        executor: Arc::default(),
-    };
+    let manager = Arc::new(Manager::default());
+    let router = Router::new(only(Arc::clone(&manager)), Arc::new(dial), RouterSettings::default());
+    let alone = Scene::of(router, manager, Arc::default());
     assert!(alone.router.not_ready().unwrap().contains("routing table"));
     let answer = alone.post(ADD, &[("Leasehold-Timeout", "1s")], "1").await;
     assert_eq!(answer.problem()["tried"][0]["answers"], json!({ "NO_TABLE": answer.problem()["tried"][0]["times"] }));

@@ -33,13 +33,16 @@
 //! | [`oplog_store`] | which oplog store a cluster uses |
 //! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard |
-//! | [`uses`], [`reservation`] | what methods and outside programs reserve of quotas |
+//! | [`uses`] | what methods reserve of quotas |
+//! | [`compat`] | formats of earlier releases |
 //! | [`planted`] | bugs for the checker to find; none without the feature |
 
 pub mod agents;
 pub mod archive;
 pub mod command;
 pub mod commits;
+pub mod compat;
+mod deadlines;
 mod departures;
 pub mod election;
 pub mod extras;
@@ -62,7 +65,6 @@ pub mod quota;
 pub mod records;
 pub mod refusal;
 pub mod report;
-pub mod reservation;
 pub mod routing;
 pub mod rows;
 pub mod secret;

@@ -289,7 +289,7 @@ impl Refusal {
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         if let Some(wait) = self.quota_retry_after() {
-            return Some(wait);
+            return if wait.is_zero() { None } else { Some(wait) };
         }
         match self {
             Self::ShardingNotReady { .. } | Self::HandoffInProgress { .. } | Self::ShardUnassigned { .. } => {

@@ -233,13 +233,61 @@ fn q9_more_than_the_limit_is_refused_at_once_also_while_it_waits() {
 }
 
 #[test]
-fn q9_reservations_cost_double_until_the_debt_is_paid() {
-    let mut executor = Executor::new(CAPACITY, total(100));
+fn q9_a_rates_reservations_cost_double_until_the_debt_is_paid() {
+    let mut executor = Executor::new(Limit::Rate { rate: "1/s".parse().unwrap(), burst: 100 }, share(1, 100));
+    executor.renew(Allotment { tokens: 100, ..share(1, 100) });
     executor.spend(10, 15);
     for left in [84, 79, 76] {
         executor.spend(3, 3);
         assert_eq!(executor.available(), left);
     }
+}
+
+#[test]
+fn q9_a_rates_reservations_wait_while_its_debt_is_above_one_burst() {
+    let mut executor = Executor::new(RATE, Allotment { tokens: 10, ..share(10, 10) });
+    executor.spend(10, 50);
+    assert_eq!(executor.take(1).unwrap_err().retry_after(), Some(3 * SECOND));
+    let id = executor.wait(1);
+    for decided in [vec![], vec![], vec![], vec![(id, "served")]] {
+        executor.pass(SECOND);
+        assert_eq!(executor.decided(), decided);
+    }
+}
+
+#[test]
+fn q9_an_overrun_of_a_capacity_is_spent_at_once_and_reported_early() {
+    let mut executor = Executor::new(CAPACITY, total(20));
+    executor.spend(10, 70);
+    assert!(executor.available() == 0 && executor.renews_after(SECOND / 100));
+    assert_eq!(executor.report(), Usage { number: 1, granted: 70, spent: 70, ..Usage::default() });
+}
+
+#[test]
+fn q9_an_overrun_that_the_leader_never_heard_of_is_charged_to_the_next_registration() {
+    for (answered, charged) in [(false, 50), (true, 0)] {
+        let mut executor = Executor::new(CAPACITY, total(20));
+        executor.spend(10, 70);
+        if answered {
+            executor.renew(total(20));
+        }
+        executor.accounts.begin_life(executor.now);
+        executor.renew(Allotment::default());
+        assert_eq!(executor.renews_after(SECOND), !answered, "it asks for an allotment");
+        executor.renew(Allotment { number: 2, ..total(1) });
+        assert_eq!(executor.report().spent, charged);
+    }
+}
+
+#[test]
+fn a_limit_of_zero_is_exhausted_and_its_waiters_are_served_when_it_is_raised() {
+    let mut executor = Executor::new(Limit::Concurrency { slots: 0, linger_ms: 0 }, Allotment::default());
+    assert_eq!(executor.take(1).unwrap_err().code(), "QUOTA_EXHAUSTED");
+    let id = executor.wait(1);
+    assert_eq!(executor.report().demand.first, 1);
+    executor.definition.limit = SLOTS;
+    executor.renew(total(1));
+    assert_eq!(executor.decided(), [(id, "served")]);
 }
 
 #[test]

@@ -15,7 +15,9 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::quota::{
+    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
+};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
@@ -206,6 +208,14 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn change_quota(&self, _: QuotaChange) -> Result<(), CallError> {
+        Err(no_quotas())
+    }
+
+    /// `Reserve`: committed before it is answered, and safe to repeat. Dropping the call gives up its place in line.
+    ///
+    /// # Errors
+    /// A refusal with its reason, or an unknown outcome; `UNKNOWN_METHOD` while a manager cannot store reservations.
+    async fn reserve(&self, _: ReservationRequest) -> Result<ReservationState, CallError> {
         Err(no_quotas())
     }
 

@@ -25,7 +25,9 @@ use leasehold_model::message::{
     ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
     RoutingTable, ShardExplanation,
 };
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::quota::{
+    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
+};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
@@ -293,6 +295,13 @@ impl ManagerApi for ManagerClient {
         let mut client = (*self.quotas).clone();
         let call = move |request| async move { client.change_quota(request).await.map_err(no_quotas) };
         send(encode::quota::change(change), self.deadline, call).await.map(drop)
+    }
+
+    async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
+        let mut client = (*self.quotas).clone();
+        let call = move |request| async move { client.reserve(request).await.map_err(no_quotas) };
+        let answer = send(encode::quota::reservation_request(request), self.deadline, call).await?;
+        decode::quota::reservation_state(answer).map_err(unusable)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -28,7 +28,9 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::quota::{
+    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
+};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
@@ -105,6 +107,8 @@ pub struct Managers {
     configured: Vec<Address>,
     dial: Box<dyn Fn(&Address) -> Link + Send + Sync>,
     deadline: Duration,
+    /// Whether a call that is dropped says nothing about its manager.
+    cancellable: bool,
     state: Mutex<State>,
 }
 
@@ -135,7 +139,13 @@ impl Managers {
 
     fn new(addresses: &[Address], dial: Box<dyn Fn(&Address) -> Link + Send + Sync>) -> Self {
         assert!(!addresses.is_empty(), "at least one manager");
-        Self { configured: addresses.to_vec(), dial, deadline: Duration::from_secs(10), state: Mutex::default() }
+        Self {
+            configured: addresses.to_vec(),
+            dial,
+            deadline: Duration::from_secs(10),
+            cancellable: false,
+            state: Mutex::default(),
+        }
     }
 
     /// The same with another deadline for each call, however many managers it asks: 10 s by default.
@@ -149,6 +159,13 @@ impl Managers {
     #[must_use]
     pub const fn without_deadline(self) -> Self {
         self.deadline(Duration::MAX)
+    }
+
+    /// The same for calls that wait at the manager and whose callers may leave. A dropped call is not held against the manager.
+    #[must_use]
+    pub const fn cancellable(mut self) -> Self {
+        self.cancellable = true;
+        self
     }
 
     /// How many are configured.
@@ -267,7 +284,7 @@ impl Managers {
         loop {
             trail.asked.push(manager.address.clone());
             let within = share.saturating_sub(began.elapsed());
-            let waiting = Waiting { managers: self, asked: Some(&manager) };
+            let waiting = Waiting { managers: self, asked: Some(&manager).filter(|_| !self.cancellable) };
             let answer = manager.link.ask(within, call).await;
             waiting.over();
             match &answer {
@@ -507,6 +524,11 @@ impl ManagerApi for Managers {
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
         let change = &change;
         self.of_all(|manager| async move { manager.change_quota(change.clone()).await }).await
+    }
+
+    async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
+        let request = &request;
+        self.once(|manager| async move { manager.reserve(request.clone()).await }).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

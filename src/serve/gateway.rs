@@ -10,6 +10,7 @@ use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
 use leasehold_gateway::forward::Forwarder;
 use leasehold_gateway::http;
+use leasehold_gateway::reservations::ReservationClient;
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
@@ -83,8 +84,14 @@ impl GatewayProcess {
         if let Some(tunnels) = &tunnels {
             tunnels.forward_with(Arc::clone(&forwarder));
         }
-        let routes =
-            http::routes(router.clone(), deadline, operations(&router, &forwarder, tunnels.as_ref(), security));
+        let managers = || Managers::dial(dialer.clone(), &config.route.managers);
+        let reservations = ReservationClient::new(managers, config.limits.calls);
+        let routes = http::routes(
+            router.clone(),
+            reservations,
+            deadline,
+            operations(&router, &forwarder, tunnels.as_ref(), security),
+        );
         let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);

@@ -24,6 +24,13 @@ fn message(first_line: &str, body: &str) -> String {
     format!("{first_line}\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
+/// Sends a request and returns the answer's status and body. `None` if nobody listens or answers.
+pub fn exchange(address: &str, head: &str, body: &str) -> Option<(u16, Value)> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.write_all(message(head, body).as_bytes()).ok()?;
+    read_message(&stream).map(|(line, body)| (line[9..12].parse().unwrap(), body))
+}
+
 /// A request that has reached the application.
 pub struct AppRequest {
     pub line: String,
@@ -44,7 +51,7 @@ pub struct QuotaCluster {
     /// `e0` and `e1`.
     pub executors: [Process; 2],
     _gateway: Process,
-    gateway_http: String,
+    pub gateway_http: String,
     app: TcpListener,
     pub place: Place,
 }

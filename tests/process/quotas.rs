@@ -7,11 +7,10 @@ use serde_json::json;
 
 const BUDGET: &str = "capacity = 100\nwhen_exhausted = 'reject'";
 
-/// The free slots, and those that executors hold.
+/// The free slots, and those that executors and callers hold.
 fn slots(cluster: &QuotaCluster) -> (u64, u64) {
     let shown = cluster.explain();
-    let held = shown["holders"].as_array().unwrap().iter().map(|holder| holder["held"].as_u64().unwrap());
-    (shown["free"].as_u64().unwrap(), held.sum())
+    (shown["free"].as_u64().unwrap(), shown["held"].as_u64().unwrap())
 }
 
 /// Case 49
@@ -117,17 +116,39 @@ fn an_application_is_told_what_is_reserved_and_charged_what_it_used() {
 }
 
 #[test]
-fn a_reservation_can_be_closed_after_its_shard_has_moved() {
-    let cluster = QuotaCluster::start("30s", BUDGET, 1);
-    let reservation = cluster.send("POST", RESERVATIONS, r#"{"amount": 100, "ttl": "1h"}"#).1;
-    let path = format!("{RESERVATIONS}/{}", reservation["id"].as_str().unwrap());
-    let owner = cluster.owner_of("leasehold.quota/api");
-    assert!(cluster.place.manager(&["drain", &owner, "--manager", &cluster.address]).status.success());
-    wait_for("the shard to move", || (cluster.owner_of("leasehold.quota/api") != owner).then_some(()));
-    assert_eq!(cluster.send("POST", RESERVATIONS, "").0, 429);
-    assert_eq!(cluster.send("POST", &path, r#"{"used": 40}"#).0, 204);
-    assert_eq!(cluster.send("DELETE", &path, "").0, 409);
-    wait_for("the rest to come back", || {
-        (cluster.send("POST", RESERVATIONS, r#"{"amount": 60}"#).0 == 201).then_some(())
+fn q9_calls_that_use_ten_times_what_they_reserve_stop_at_the_budget_also_over_restarts() {
+    let mut cluster = QuotaCluster::start("3s", "capacity = 5000\nwhen_exhausted = 'reject'", 100);
+    for number in 1..=5 {
+        let call = cluster.run(&format!("job/{number}"));
+        cluster.request().answer(r#"{"answer": 1, "used": {"api": 1000}}"#);
+        assert_eq!(call.join().unwrap().0, 200);
+        wait_for("the use to be shown", || (cluster.explain()["spent"] == number * 1000).then_some(()));
+        if number == 3 {
+            cluster.restart_all(Process::kill);
+        }
+    }
+    let (requests, answers) = cluster.serve((6..16).map(|number| cluster.run(&format!("job/{number}"))).collect());
+    assert_eq!(requests, 0);
+    assert!(
+        answers.iter().all(|(status, problem)| *status == 429 && problem.get("retry_after_ms").is_none()),
+        "{answers:?}"
+    );
+}
+
+#[test]
+fn q12_a_call_is_told_to_try_soon_while_a_monthly_budget_is_only_reserved() {
+    let cluster = QuotaCluster::start("30s", &format!("{BUDGET}\nrenews = 'monthly'"), 60);
+    let (running, request) = (cluster.run("job/a"), cluster.request());
+    assert_eq!(cluster.run("job/b").join().unwrap().1["retry_after_ms"], 1000);
+    request.answer(r#"{"answer": 1}"#);
+    assert_eq!(running.join().unwrap().0, 200);
+    wait_for("the month's end to be named", || {
+        (cluster.run("job/b").join().unwrap().1["retry_after_ms"] != 1000).then_some(())
     });
+}
+
+#[test]
+fn a_call_above_the_default_burst_is_told_to_set_burst() {
+    let (status, problem) = QuotaCluster::start("30s", "rate = '600/min'", 11).run("job/a").join().unwrap();
+    assert!(status == 400 && problem["detail"].as_str().unwrap().contains("`burst`"), "{problem}");
 }

@@ -3,6 +3,7 @@
 
 use super::gate::Gate;
 use super::handle::ManagerHandle;
+use super::older_managers::OlderManagers;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -12,7 +13,10 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::quota::{
+    Granted, QuotaChange, QuotaReport, ReservationAction, ReservationRequest, ReservationState, ResourceName,
+    ResourceStatus,
+};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
@@ -63,13 +67,14 @@ impl LeaderStatus {
 pub struct ManagerFront {
     standing: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
+    older: Arc<OlderManagers>,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
-    pub const fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        Self { standing, roster: None }
+    pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
+        Self { standing, roster: None, older: Arc::default() }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
@@ -91,7 +96,7 @@ impl ManagerFront {
 
 impl Leadership {
     /// A grant leaves only while the leadership lasts, however long it took to come about.
-    fn still(&self, answer: Result<Granted, CallError>) -> Result<Granted, CallError> {
+    fn still<T>(&self, answer: Result<T, CallError>) -> Result<T, CallError> {
         match answer {
             Ok(_) if !self.gate.is_open() => {
                 Err(CallError::Unknown("the leadership ended before it answered".to_owned()))
@@ -224,6 +229,14 @@ impl ManagerApi for ManagerFront {
 
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
         self.leadership()?.handle.change_quota(change).await
+    }
+
+    async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
+        let leadership = self.leadership()?;
+        if let (ReservationAction::Open { .. }, Some(roster)) = (request.action, &self.roster) {
+            self.older.check(roster.as_ref()).await?;
+        }
+        leadership.still(leadership.handle.reserve(request).await)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -3,7 +3,7 @@
 use super::history::SharedHistory;
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
-use super::leader::quotas::{AskQuotas, ChangeQuota};
+use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
     Abandon, AreYouThere, AskOverview, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Stop,
@@ -19,7 +19,9 @@ use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::leader::{Overview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::quota::{
+    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
+};
 use leasehold_model::report::ClusterReport;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
@@ -257,6 +259,10 @@ impl ManagerApi for ManagerHandle {
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
         let _room = self.room()?;
         self.ask(|reply| ChangeQuota(change, reply)).await
+    }
+
+    async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
+        self.ask(|reply| Reserve(request, reply)).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

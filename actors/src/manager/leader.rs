@@ -15,7 +15,7 @@ use super::followers::Followers;
 use super::handle::ExecutorLinks;
 use super::history::{LOADING, SharedHistory};
 use super::metrics::ManagerMetrics;
-use super::persistence::{Commit, CommitEnded, Compact, ConfirmLeadership, Confirmed, Persistence, Quiesce};
+use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce};
 use super::{Settings, roomy};
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
@@ -133,6 +133,7 @@ enum ReplyTo {
     Renew(GrantReply),
     Done(DoneReply),
     Member(membership::Waiter),
+    Reservation(oneshot::Sender<Reply>),
 }
 
 /// The actor; see the module.
@@ -229,7 +230,6 @@ impl Leader {
                     self.persistence.do_send(Commit { batch, commands, to: ctx.address().recipient() });
                 }
                 Effect::Confirm => self.persistence.do_send(ConfirmLeadership { to: ctx.address().recipient() }),
-                Effect::Compact(upto) => self.persistence.do_send(Compact(upto)),
                 Effect::Reply(request, reply) => self.reply(request, reply),
                 Effect::Probe { request, address } => {
                     self.inspect(&address, ctx, move |answered_by| Event::Probed { request, answered_by });
@@ -286,6 +286,7 @@ impl Leader {
             }
             (Some(ReplyTo::Done(to)), reply) => drop(to.send(done(reply))),
             (Some(ReplyTo::Member(waiter)), reply) => self.answer_member(waiter, done(reply)),
+            (Some(ReplyTo::Reservation(to)), reply) => drop(to.send(reply)),
             (None, _) => {}
         }
     }
@@ -362,7 +363,9 @@ fn granted(reply: Reply) -> Result<Granted, CallError> {
         Reply::Granted(grant, quotas) => Ok(Granted::new(grant, quotas)),
         Reply::Refused(refusal) => Err(refusal.into()),
         Reply::Unknown(why) => Err(CallError::Unknown(why)),
-        Reply::Done => unreachable!("the core answers a registration or a renewal with a grant or a refusal"),
+        Reply::Done | Reply::Reservation(_) => {
+            unreachable!("the core answers a registration or a renewal with a grant or a refusal")
+        }
     }
 }
 
@@ -375,7 +378,7 @@ fn outcome(answer: &Result<Granted, CallError>) -> &'static str {
 
 fn done(reply: Reply) -> Result<(), CallError> {
     match reply {
-        Reply::Done | Reply::Granted(..) => Ok(()),
+        Reply::Done | Reply::Granted(..) | Reply::Reservation(_) => Ok(()),
         Reply::Refused(refusal) => Err(refusal.into()),
         Reply::Unknown(why) => Err(CallError::Unknown(why)),
     }

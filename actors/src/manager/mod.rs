@@ -19,6 +19,7 @@ mod member_metrics;
 mod metrics;
 mod move_log;
 mod not_served;
+mod older_managers;
 mod persistence;
 mod quota_metrics;
 mod stage;

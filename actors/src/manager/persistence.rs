@@ -20,7 +20,7 @@ use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::{Class, Error, Write, WriteExtras};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Write these as one unit; answered by [`CommitEnded`].
 #[derive(Message)]
@@ -57,11 +57,6 @@ pub struct ConfirmLeadership {
 #[rtype(result = "()")]
 pub struct Confirmed(pub Confirmation);
 
-/// Forget history up to here; a failure is logged and delays nothing.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Compact(pub leasehold_model::Revision);
-
 /// Answered when no write is in flight or waiting: the process may exit without leaving an outcome unknown.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -82,6 +77,9 @@ pub struct Persistence {
     clock: SharedClock,
     /// Of refused writes: the passes try every half second for as long as a disk is full.
     refusals: Throttle,
+    /// Whether a compaction is under way.
+    compacting: bool,
+    failed_compactions: Throttle,
     pub(super) history: SharedHistory,
 }
 
@@ -104,6 +102,8 @@ impl Persistence {
             metrics,
             clock,
             refusals: Throttle::default(),
+            compacting: false,
+            failed_compactions: Throttle::default(),
             history: SharedHistory::default(),
         }
     }
@@ -135,14 +135,35 @@ impl Persistence {
                 let end = write_and_learn(Arc::clone(&self.store), write, extras, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);
+                    let ended = actor.commits.end(&end);
                     if end == WriteEnd::Applied {
                         actor.history.lock().commit(prepared);
+                        actor.compact(ctx);
                     }
-                    let ended = actor.commits.end(&end);
                     actor.answer(ended, ctx);
                 }));
             }
         }
+    }
+
+    /// Lets the store forget old revisions, after a write of any kind. A failure is logged and delays nothing.
+    fn compact(&mut self, ctx: &mut Context<Self>) {
+        if std::mem::replace(&mut self.compacting, true) {
+            return;
+        }
+        let (store, upto, patience) = (Arc::clone(&self.store), self.commits.committed().revision, self.patience);
+        let compacted = async move {
+            let late = |_| Err(Error::Unavailable(format!("no answer within {patience:?}")));
+            timeout(patience, store.compact(upto)).await.unwrap_or_else(late)
+        };
+        ctx.spawn(compacted.into_actor(self).map(move |result, actor, _| {
+            actor.compacting = false;
+            if let Err(error) = result
+                && let Some(suppressed) = actor.failed_compactions.admit(actor.clock.now())
+            {
+                tracing::warn!(%error, upto = upto.0, suppressed, "compaction failed");
+            }
+        }));
     }
 
     fn measure(&mut self, end: &WriteEnd, commands: usize, began: Instant) {
@@ -304,19 +325,6 @@ impl Handler<ConfirmLeadership> for Persistence {
                 Err(why) => Confirmation::Lost(format!("leadership could not be confirmed: {why}")),
             };
             tell(&to, Confirmed(confirmation));
-        }));
-    }
-}
-
-impl Handler<Compact> for Persistence {
-    type Result = ();
-    fn handle(&mut self, Compact(upto): Compact, ctx: &mut Self::Context) {
-        let store = Arc::clone(&self.store);
-        let compacted = async move { store.compact(upto).await };
-        ctx.spawn(compacted.into_actor(self).map(move |result, _, _| {
-            if let Err(error) = result {
-                tracing::warn!(%error, upto = upto.0, "compaction failed");
-            }
         }));
     }
 }

@@ -106,6 +106,14 @@ impl Quotas {
         state.accounts.find(now, name).map_or_else(|error| error, |account| account.exhausted(now, amount))
     }
 
+    /// Whether `amount` can never be reserved, because the capacity `name` is spent and does not renew.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_spent(&self, name: &str, amount: u64) -> bool {
+        let (state, now) = self.shared.lock();
+        state.accounts.get(name).is_some_and(|account| account.retry_after(now, amount).is_none())
+    }
+
     async fn reserve_in_line(&self, name: &str, amount: u64, until: Tick) -> Result<Reservation, QuotaError> {
         loop {
             let (lane, served) = self.under_lock(name, amount, |account, users, now| {

@@ -23,8 +23,10 @@ impl Reservation {
         Self { lane: Arc::clone(lane), ticket, used: ticket.amount }
     }
 
-    /// Ends the reservation with `amount` spent, and returns the rest. More than was reserved is a debt: later
-    /// reservations in this process cost double until it is paid. Slots are freed whatever `amount` is.
+    /// Ends the reservation with `amount` spent, and returns the rest. Slots are freed whatever `amount` is.
+    ///
+    /// More than was reserved counts too. Of a capacity it is spent. Of a rate it is a debt: up to one burst of it, later
+    /// reservations in this process cost double, and beyond that they wait.
     #[inline]
     pub fn used(mut self, amount: u64) {
         self.used = amount;

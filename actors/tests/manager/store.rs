@@ -216,9 +216,9 @@ async fn a_leadership_that_cannot_be_confirmed_is_over_after_a_few_attempts() {
     .await;
 }
 
-/// After each pass that wrote, so that the store's history does not grow with the age of the cluster.
+/// After each write, so that the store's history does not grow with the age of the cluster.
 #[tokio::test(start_paused = true)]
-async fn a_pass_that_has_moved_shards_has_the_store_forget_what_was_before() {
+async fn a_write_has_the_store_forget_what_was_before() {
     local(async {
         let w = World::new(8).await;
         let asked = Arc::new(AtomicU32::new(0));

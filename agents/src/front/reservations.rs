@@ -2,9 +2,9 @@
 
 use super::{ExecutorFront, MAX_WAIT};
 use crate::quotas::Opening;
+use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::fence::Admitted;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::uses::Cost;
 use leasehold_model::{InvalidValue, Refusal, ShardEpoch};
 use std::time::Duration;

@@ -1,8 +1,10 @@
-//! The reservations that this executor holds for programs that call a gateway. They are in memory only.
+//! The reservations that this executor holds for callers while the cluster has a gateway or a manager of version 0.1.0.
+//! They are in memory only.
 
 use super::reserver::lock;
 use super::{Held, Reserver};
-use leasehold_model::reservation::{MAX_TTL, ReservationId, ReservationState};
+use leasehold_model::compat::reservation::{ReservationId, ReservationState};
+use leasehold_model::quota::MAX_TTL;
 use leasehold_model::uses::Cost;
 use leasehold_model::{ExecutorId, ExecutorName, InvalidValue, Refusal, Tick};
 use std::collections::{HashMap, VecDeque};

@@ -12,7 +12,7 @@ use leasehold_actors::quotas::{QuotaError, Quotas};
 use leasehold_model::quota::{Kind, Limit};
 use leasehold_model::refusal::QuotaExhausted;
 use leasehold_model::uses::Cost;
-use leasehold_model::{ExecutorName, InvalidValue, Refusal, Tick};
+use leasehold_model::{ExecutorName, Refusal, Tick};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,25 +31,23 @@ pub(crate) struct NotReserved {
     pub(super) error: QuotaError,
     /// The deadline ended the wait.
     waited: bool,
+    kind: Option<Kind>,
+    /// The budget is spent and does not renew.
+    spent: bool,
 }
 
 impl NotReserved {
     /// What the caller is told.
     pub(crate) fn refusal(self, executor: &ExecutorName) -> Refusal {
         if let QuotaError::Exhausted { resource, used, limit, retry_after, .. } = self.error {
-            let retry_after_ms = u64::try_from(retry_after.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-            QuotaExhausted { resource, used, limit, retry_after_ms, waited: self.waited }.into()
+            QuotaExhausted::new(resource, (used, limit), (!self.spent).then_some(retry_after), self.waited).into()
         } else if let QuotaError::NoLease { .. } = self.error {
             Refusal::ShardingNotReady { executor: executor.to_string() }
         } else if let QuotaError::QueueFull { resource, waiting, .. } = self.error {
             let limit = waiting as u64;
             Refusal::Overloaded { resource: format!("calls waiting for quota {resource}"), used: limit, limit }
-        } else if let QuotaError::TooLarge { resource, amount, limit, .. } = self.error {
-            let accepted = format!("at most {limit}, which is all that quota {resource} allows at once");
-            Refusal::InvalidField(InvalidValue::new("amount", amount, accepted))
         } else {
-            let accepted = format!("a defined quota ({})", self.error);
-            Refusal::InvalidField(InvalidValue::new("quota", self.error.resource(), accepted))
+            Refusal::InvalidField(self.error.invalid_field(self.kind))
         }
     }
 }
@@ -99,21 +97,25 @@ impl Reserver {
         let key = (who, costs);
         let place = lock(&self.places).remove(&key);
         let mut waiter = place.and_then(|place| lock(&place).take()).unwrap_or_else(|| self.waiter(&key.1));
-        let may_return = loop {
+        let (error, waited, may_return) = loop {
             let left = deadline.borrow_and_update().since(self.clock.now());
             tokio::select! {
                 biased;
-                reserved = &mut waiter.reserving => return reserved.map_err(|error| NotReserved { error, waited: false }),
-                changed = deadline.changed() => if changed.is_err() { break false },
-                () = sleep(left - TIME_TO_ANSWER.min(left / 2)) => break true,
+                reserved = &mut waiter.reserving => match reserved {
+                    Ok(held) => return Ok(held),
+                    Err(error) => break (Some(error), false, false),
+                },
+                changed = deadline.changed() => if changed.is_err() { break (None, true, false) },
+                () = sleep(left - TIME_TO_ANSWER.min(left / 2)) => break (None, true, true),
             }
         };
         let Cost { resource, amount } = &key.1[waiter.waits_for.load(Ordering::Relaxed)];
-        let error = self.quotas.exhausted(resource, *amount);
+        let error = error.unwrap_or_else(|| self.quotas.exhausted(resource, *amount));
+        let (kind, spent) = (self.quotas.limit(resource).map(Limit::kind), self.quotas.is_spent(resource, *amount));
         if may_return {
             self.keep_place(key, waiter);
         }
-        Err(NotReserved { error, waited: true })
+        Err(NotReserved { error, waited, kind, spent })
     }
 
     /// Everybody reserves in one order, so no two calls wait for each other. Capacity comes first, so that no slot

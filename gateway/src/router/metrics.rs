@@ -84,7 +84,7 @@ impl RouterMetrics {
         *self.by_reason.lock().unwrap_or_else(PoisonError::into_inner).entry(reason).or_default() += 1;
     }
 
-    pub(super) fn ended(&self, outcome: &'static str, seconds: f64) {
+    pub(crate) fn ended(&self, outcome: &'static str, seconds: f64) {
         self.calls.get_or_create(&Ended { outcome }).inc();
         self.seconds.observe(seconds);
     }

@@ -1,14 +1,28 @@
 //! Exhausted quotas and reservations, as a caller sees them.
 
 use super::*;
+use leasehold_model::quota::{ReservationId, ReservationKey};
 use leasehold_model::refusal::QuotaExhausted;
 use tokio::time::Instant;
 
-/// The answer to `DELETE` of a reservation that the executor has in `state`.
-pub(super) async fn cancel_in_state(state: ReservationState) -> Answer {
+const RESERVATIONS: &str = "/v1/quotas/api/reservations";
+const ID: ReservationId = ReservationId { key: ReservationKey(1), opened: 2 };
+const OPEN: ReservationState = ReservationState::Open { id: ID, amount: 1200, ttl: Duration::from_secs(600) };
+
+async fn with_leader(answers: Vec<Result<ReservationState, CallError>>) -> Scene {
     let scene = Scene::new().await;
-    *scene.executor.answers.lock().unwrap() = Some(serde_json::to_vec(&state).unwrap());
-    scene.send(Request::delete("/v1/quotas/api/reservations/1-2-3").body(Body::empty()).unwrap()).await
+    *scene.manager.reserves.lock().unwrap() = answers;
+    scene
+}
+
+fn exhausted(retry_after_ms: u64, waited: bool) -> Refusal {
+    QuotaExhausted { resource: "api".into(), used: 9, limit: 10, retry_after_ms, waited }.into()
+}
+
+/// The answer to `DELETE` of a reservation that the leader has in `state`.
+pub(super) async fn cancel_in_state(state: ReservationState) -> Answer {
+    let request = Request::delete(format!("{RESERVATIONS}/{ID}")).body(Body::empty()).unwrap();
+    with_leader(vec![Ok(state)]).await.send(request).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -16,9 +30,7 @@ async fn an_exhausted_quota_is_429_at_once_or_after_waiting_until_the_deadline()
     for (waited, attempts) in [(false, 1), (true, 10)] {
         let (scene, began, attempt) = (Scene::new().await, Instant::now(), Duration::from_millis(995));
         *scene.executor.takes.lock().unwrap() = attempt;
-        let exhausted =
-            QuotaExhausted { resource: "api".into(), used: 9, limit: 10, retry_after_ms: 7_200_001, waited };
-        scene.fail(Refusal::from(exhausted));
+        scene.fail(exhausted(7_200_001, waited));
         let answer = scene.post(ADD, &[("Leasehold-Timeout", "10s")], "1").await;
         assert_eq!(began.elapsed(), attempt * attempts, "no pause between attempts");
         assert_eq!((answer.status.as_u16(), answer.header("retry-after")), (429, Some("7201")));
@@ -33,6 +45,8 @@ async fn a_bad_reservation_is_refused_by_field_before_it_is_routed() {
     let scene = Scene::new().await;
     for (path, body, field) in [
         ("", "[1]", "body"),
+        ("?amount=500", "", "query"),
+        ("", r#"{"amount": 1e16}"#, "amount"),
         ("", r#"{"amout": 3}"#, "body"),
         ("", r#"{"amount": 0}"#, "amount"),
         ("", r#"{"amount": 1.5}"#, "amount"),
@@ -44,15 +58,57 @@ async fn a_bad_reservation_is_refused_by_field_before_it_is_routed() {
         let answer = scene.post(&format!("/v1/quotas/api/reservations{path}"), &[], body).await;
         assert_eq!((answer.status.as_u16(), answer.problem()["field"].as_str()), (400, Some(field)), "{body}");
     }
-    assert!(scene.executor.last.lock().unwrap().is_none());
+    assert!(scene.executor.last.lock().unwrap().is_none() && scene.manager.asked.lock().unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reservation_with_an_unknown_outcome_names_the_key_to_repeat_it_with() {
+async fn a_reservation_with_an_unknown_outcome_at_an_executor_names_the_key_to_repeat_it_with() {
     let scene = Scene::new().await;
     scene.fail(CallError::Unknown("reset".into()));
     let answer = scene.post("/v1/quotas/api/reservations", &[], "").await;
     assert_eq!((answer.status.as_u16(), answer.problem()["may_have_run"].as_bool()), (504, Some(true)));
     let sent = scene.executor.last.lock().unwrap().take().unwrap().idempotency_key.unwrap();
     assert_eq!(answer.header("idempotency-key"), Some(sent.as_str()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_budget_that_is_spent_for_good_has_no_retry_after() {
+    for (path, body, waited) in
+        [(ADD, "1", false), (ADD, "1", true), (RESERVATIONS, "", false), (RESERVATIONS, "", true)]
+    {
+        let scene = with_leader(vec![Err(exhausted(0, waited).into())]).await;
+        *scene.executor.takes.lock().unwrap() = Duration::from_millis(995);
+        scene.fail(exhausted(0, waited));
+        let answer = scene.post(path, &[("Leasehold-Timeout", "10s")], body).await;
+        assert_eq!((answer.status.as_u16(), answer.header("retry-after")), (429, None), "{answer:?}");
+        assert!(answer.body.contains("does not renew") && answer.problem().get("retry_after_ms").is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_keeps_its_key_and_its_place_through_waits_and_a_failover() {
+    let failures =
+        [exhausted(1000, true).into(), CallError::Unknown("reset".into()), CallError::Unreachable("away".into())];
+    let scene = with_leader(failures.into_iter().map(Err).chain([Ok(OPEN)]).collect()).await;
+    let answer = scene.post(RESERVATIONS, &[], "\u{feff}{\"amount\": 1200.0, \"ttl\": \"10m\"}\r\n").await;
+    assert_eq!((answer.status.as_u16(), answer.header("location")), (201, Some(&*format!("{RESERVATIONS}/{ID}"))));
+    let asked: Vec<_> = scene.manager.asked.lock().unwrap().iter().map(|request| request.action).collect();
+    let [ReservationAction::Open { wanted: first, .. }, _, _, ReservationAction::Open { wanted, waited, .. }] =
+        asked[..]
+    else {
+        panic!("{asked:?}");
+    };
+    assert!(wanted == first && wanted.amount == 1200 && waited >= Duration::from_secs(2), "{asked:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reservation_that_no_leader_answers_says_whether_it_may_be_held() {
+    for (first, status, held) in
+        [(CallError::Unknown("reset".into()), 504, true), (CallError::Unreachable("away".into()), 503, false)]
+    {
+        let scene = with_leader(vec![Err(first), Err(CallError::Unreachable("away".into()))]).await;
+        let answer = scene.post(RESERVATIONS, &[], "").await;
+        assert_eq!((answer.status.as_u16(), answer.problem()["may_have_run"].as_bool()), (status, Some(held)));
+        assert_eq!(answer.header("idempotency-key").is_some(), held);
+    }
 }

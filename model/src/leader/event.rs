@@ -7,7 +7,9 @@ use crate::host_report::HostReport;
 use crate::ids::{Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, Revision, ShardEpoch, ShardId, StoreMark};
 use crate::message::{Condition, Push, Registration};
 use crate::program::Program;
-use crate::quota::{Definitions, QuotaChange, QuotaGrant, QuotaReport};
+use crate::quota::{
+    Definitions, QuotaChange, QuotaGrant, QuotaReport, ReservationRequest, ReservationState, ResourceName,
+};
 use crate::refusal::Refusal;
 use crate::set::{Claim, Grant};
 use crate::state::ClusterState;
@@ -126,6 +128,10 @@ pub enum Event {
     },
     /// An operator changes a quota.
     Quota(RequestId, QuotaChange),
+    /// A caller opens, extends or closes a reservation.
+    Reserve(RequestId, ReservationRequest),
+    /// The caller of that request has gone. It gets no answer if it was still in line.
+    Withdraw(RequestId, ResourceName),
     /// The manager's configuration has these quotas. Sent once, after the first [`Event::Utc`].
     ConfigureQuotas(Definitions),
     /// The leadership is being given up, after the writes that this causes.
@@ -174,6 +180,8 @@ pub enum Event {
 pub enum Reply {
     /// To `Register` and `RenewShardLease`.
     Granted(Grant, Option<QuotaGrant>),
+    /// To [`Event::Reserve`].
+    Reservation(ReservationState),
     /// To the others.
     Done,
     /// Nothing was done.
@@ -219,8 +227,6 @@ pub enum Effect {
     Arm(Tick),
     /// A new committed state, with what changed: publish and log it.
     Publish(Arc<ClusterState>, Arc<Changes>),
-    /// Forget history up to here; failure is harmless.
-    Compact(Revision),
     /// A fact for logs and metrics.
     Note(Note),
     /// This leadership is over.

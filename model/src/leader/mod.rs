@@ -30,7 +30,7 @@ use crate::extras::RegistrationExtras;
 use crate::ids::{ExecutorId, ExecutorName, LeaseKeyHash, ManagerId};
 use crate::program::Program;
 use crate::quota::allocator::Allocator;
-use crate::quota::{QuotaReport, ResourceName};
+use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::refusal::Refusal;
 use crate::set::ShardSet;
 use crate::state::{ClusterState, Executor};
@@ -91,6 +91,7 @@ enum Purpose {
     Answer(RequestId),
     Reap(Vec<ExecutorId>),
     Quota(ResourceName),
+    Reservation(RequestId, ResourceName, ReservationId),
     Pass { released: usize, granted: usize },
 }
 
@@ -122,6 +123,9 @@ pub struct Leader {
     gone: BTreeSet<ExecutorId>,
     handovers: handovers::Handovers,
     quotas: Allocator,
+    /// When leases and passes need the timer.
+    due: Tick,
+    /// When the timer fires: at `due`, or earlier for quotas.
     armed: Tick,
     /// Where looking for executors goes on, if there were too many to look for at once.
     sought_up_to: Option<ExecutorId>,
@@ -157,6 +161,7 @@ impl Leader {
             refused: hosts::Refused::default(),
             gone: BTreeSet::new(),
             handovers: handovers::Handovers::default(),
+            due: Tick::NEVER,
             armed: Tick::NEVER,
             sought_up_to: None,
             over: false,
@@ -192,8 +197,10 @@ impl Leader {
                 self.on_deregister(request, (id, key_hash), quotas, out)
             }
             Event::Quota(request, change) => self.change_quota(now, request, change, out),
+            Event::Reserve(request, asked) => self.on_reserve(now, request, asked, out),
+            Event::Withdraw(request, name) => self.quotas.withdraw(name, request),
             Event::ConfigureQuotas(definitions) => self.quotas.configure(&self.state, definitions),
-            Event::Stopping => self.save_tokens(now, out),
+            Event::Stopping => self.hand_over_quotas(now, out),
             Event::Utc(at_ms) => self.quotas.set_utc(now, at_ms),
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
@@ -221,6 +228,7 @@ impl Leader {
             | Event::ChangeMembers(request, _)
             | Event::Renew { request, .. }
             | Event::Quota(request, _)
+            | Event::Reserve(request, _)
             | Event::Deregister { request, .. }
             | Event::DrainLife(request, _)
             | Event::Forget(request, _)
@@ -234,6 +242,7 @@ impl Leader {
             | Event::Confirmed(_)
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }
+            | Event::Withdraw(..)
             | Event::ConfigureQuotas(_)
             | Event::Stopping
             | Event::Utc(_)
@@ -273,6 +282,11 @@ impl Leader {
 
     fn on_timer(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.armed = Tick::NEVER;
+        // Callers that wait for a quota need the timer often. That must not cost a pass each time.
+        if self.quotas.next_wake() <= now && now < self.due {
+            return self.set_timer(self.due, out);
+        }
+        self.due = Tick::NEVER;
         // Also while nobody renews: a leadership that is over must not be noticed by chance.
         self.confirm_now(out);
         self.look_around(now, out);
@@ -283,6 +297,11 @@ impl Leader {
     }
 
     fn arm(&mut self, at: Tick, out: &mut Vec<Effect>) {
+        self.due = self.due.min(at);
+        self.set_timer(at, out);
+    }
+
+    fn set_timer(&mut self, at: Tick, out: &mut Vec<Effect>) {
         let earliest = at.min(self.armed);
         if earliest != self.armed {
             self.armed = earliest;
@@ -328,7 +347,10 @@ impl Leader {
     ) {
         let refusal = results.iter().find_map(|result| result.clone().err());
         match (purpose, refusal) {
-            (Purpose::Register(request, ..) | Purpose::Answer(request), Some(refusal)) => {
+            (
+                Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..),
+                Some(refusal),
+            ) => {
                 Self::refuse(request, refusal, out);
             }
             (Purpose::Register(request, id, _, extras), None) => {
@@ -350,7 +372,11 @@ impl Leader {
             }
             (Purpose::Quota(name), refusal) => {
                 out.extend(refusal.map(|refusal| Effect::Note(Note::QuotaRefused(name.clone(), refusal))));
-                self.quotas.written(now, name, true);
+                self.quota_written(now, name, None, out);
+            }
+            (Purpose::Reservation(request, name, id), None) => {
+                let state = self.quotas.reservation(now, &self.state, &name, id);
+                out.push(Effect::Reply(request, Reply::Reservation(state)));
             }
             (Purpose::Reap(_), _) => self.plan(now, out),
             (Purpose::Pass { released, granted }, _) => self.passed(now, released, granted, out),
@@ -359,14 +385,14 @@ impl Leader {
 
     fn after_failure(&mut self, now: Tick, purpose: Purpose, why: String, out: &mut Vec<Effect>) {
         match purpose {
-            Purpose::Register(request, ..) | Purpose::Answer(request) => {
+            Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..) => {
                 // Who asked was told that it was not done, and repeats it; the manager must not.
                 self.pass.refused = Some((now, why.clone()));
                 Self::refuse(request, Refusal::StoreUnavailable { why }, out);
             }
             Purpose::Quota(name) => {
+                self.quota_written(now, name, Some(&why), out);
                 self.pass.refused = Some((now, why));
-                self.quotas.written(now, name, false);
             }
             Purpose::Reap(ids) => {
                 self.unpark(&ids, out);
@@ -410,10 +436,14 @@ impl Leader {
         let writing: Vec<RequestId> = std::mem::take(&mut self.batches)
             .into_values()
             .filter_map(|purpose| match purpose {
-                Purpose::Register(request, ..) | Purpose::Answer(request) => Some(request),
+                Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..) => {
+                    Some(request)
+                }
                 Purpose::Quota(_) | Purpose::Reap(_) | Purpose::Pass { .. } => None,
             })
+            .chain(self.quotas.abandon_opening())
             .collect();
+        quotas::reply_to_all(self.quotas.dismiss_waiting(), out);
         out.extend(writing.into_iter().map(|request| Effect::Reply(request, unknown.clone())));
         let waiting = std::mem::take(&mut self.waiting).into_iter().chain(self.confirming.take().into_iter().flatten());
         let knocking = std::mem::take(&mut self.knocking).into_keys();

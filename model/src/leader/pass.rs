@@ -1,4 +1,4 @@
-//! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed; compact.
+//! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed.
 
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Command, Draft};
@@ -205,7 +205,6 @@ impl Leader {
     pub(super) fn passed(&mut self, now: Tick, released: usize, granted: usize, out: &mut Vec<Effect>) {
         self.pass.running = false;
         out.push(Effect::Note(Note::Passed { released, granted }));
-        out.push(Effect::Compact(self.state.revision));
         self.pass_over(now, out);
     }
 

@@ -1,11 +1,12 @@
 //! Connects the leader to the quota allocator.
 
-use super::{Effect, Leader, Purpose, RenewalFacts, RequestId};
+use super::{Effect, Leader, Purpose, RenewalFacts, Reply, RequestId};
 use crate::command::Command;
 use crate::ids::{ExecutorId, InvalidValue};
 use crate::message::Push;
 use crate::planted::{self, Bug};
-use crate::quota::{QuotaChange, QuotaCommand, ResourceName, ResourceStatus};
+use crate::quota::allocator::Handling;
+use crate::quota::{QuotaChange, QuotaCommand, ReservationRequest, ResourceName, ResourceStatus};
 use crate::time::Tick;
 
 impl Leader {
@@ -28,6 +29,33 @@ impl Leader {
         self.commit(Purpose::Answer(request), vec![Command::Quota(command)], out);
     }
 
+    pub(super) fn on_reserve(
+        &mut self,
+        now: Tick,
+        request: RequestId,
+        asked: ReservationRequest,
+        out: &mut Vec<Effect>,
+    ) {
+        let name = asked.resource.clone();
+        match self.quotas.ask(now, &self.state, request, asked) {
+            Handling::Waits => {}
+            Handling::Reply(reply) => out.push(Effect::Reply(request, reply)),
+            Handling::Commit(id, command) => {
+                self.commit(Purpose::Reservation(request, name, id), vec![Command::Quota(command)], out);
+            }
+        }
+    }
+
+    pub(super) fn quota_written(
+        &mut self,
+        now: Tick,
+        name: ResourceName,
+        failure: Option<&str>,
+        out: &mut Vec<Effect>,
+    ) {
+        reply_to_all(self.quotas.written(now, &self.state, name, failure), out);
+    }
+
     /// Returns the version of the executor's catalog, if it supports quotas.
     pub(super) fn hear_quotas(&mut self, now: Tick, facts: &RenewalFacts) -> Option<u64> {
         let report = facts.quotas.as_ref()?;
@@ -41,7 +69,9 @@ impl Leader {
         self.quotas.last_totals(executors).into_iter().map(Command::Quota).chain([removal]).collect()
     }
 
-    pub(super) fn save_tokens(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    /// Leaves the buckets and those who wait to the next leader.
+    pub(super) fn hand_over_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        reply_to_all(self.quotas.dismiss_waiting(), out);
         for (name, command) in self.quotas.stop(now) {
             self.commit(Purpose::Quota(name), vec![Command::Quota(command)], out);
         }
@@ -49,7 +79,11 @@ impl Leader {
 
     /// Last in every step.
     pub(super) fn plan_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let Some(actions) = self.quotas.plan(now, &self.state).filter(|_| !self.over) else { return };
+        if self.over {
+            return;
+        }
+        let actions = self.quotas.plan(now, &self.state);
+        reply_to_all(actions.replies, out);
         for (name, commands) in actions.writes {
             self.commit(Purpose::Quota(name), commands.into_iter().map(Command::Quota).collect(), out);
         }
@@ -58,8 +92,10 @@ impl Leader {
                 out.push(Effect::Hint(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
             }
         }
-        if let Some(at) = actions.wake {
-            self.arm(at, out);
-        }
+        self.set_timer(self.quotas.next_wake(), out);
     }
+}
+
+pub(super) fn reply_to_all(replies: Vec<(RequestId, Reply)>, out: &mut Vec<Effect>) {
+    out.extend(replies.into_iter().map(|(request, reply)| Effect::Reply(request, reply)));
 }

@@ -103,6 +103,7 @@ impl Leader {
             Purpose::Register(..)
             | Purpose::Answer(_)
             | Purpose::Quota(_)
+            | Purpose::Reservation(..)
             | Purpose::Reap(_)
             | Purpose::Pass { .. } => None,
         });

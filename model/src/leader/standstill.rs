@@ -41,6 +41,7 @@ impl Leader {
                 in_full += 1;
             }
         }
+        self.quotas.restart_ttls(now, &self.state);
         self.woke = now;
         out.push(Effect::Note(Note::StoodStill { span, in_full }));
     }

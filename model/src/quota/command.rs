@@ -2,10 +2,10 @@
 //! that was made on an older state does no harm.
 
 use super::{
-    Definition, Holding, Kind, Ledger, Lingering, MAX_RESOURCES, Options, QuotaReport, Resource, ResourceName, Share,
-    Usage, sum,
+    Definition, Holding, Kind, Ledger, Lingering, MAX_RESOURCES, Options, QuotaReport, ReservationCommand, Resource,
+    ResourceName, Share, Usage, sum,
 };
-use crate::ids::{ExecutorId, InvalidValue, Revision};
+use crate::ids::{ExecutorId, ExecutorName, InvalidValue, Revision};
 use crate::leader::millis;
 use crate::planted::{self, Bug};
 use crate::state::{ClusterState, Executor};
@@ -26,6 +26,8 @@ pub enum QuotaChange {
     Remove(ResourceName),
     /// Gives back this much of the capacity that was written off.
     Credit(ResourceName, u64, CreditId),
+    /// Frees the lingering slots of this executor, or of all.
+    Free(ResourceName, Option<ExecutorName>),
 }
 
 impl fmt::Display for QuotaChange {
@@ -34,6 +36,8 @@ impl fmt::Display for QuotaChange {
             Self::Set(name, to) => write!(f, "{name}: {}, {} when exhausted", to.limit, to.when_exhausted),
             Self::Remove(name) => write!(f, "{name}"),
             Self::Credit(name, amount, id) => write!(f, "{name}: {amount} ({id})"),
+            Self::Free(name, None) => write!(f, "{name}"),
+            Self::Free(name, Some(executor)) => write!(f, "{name}: {executor}"),
         }
     }
 }
@@ -60,13 +64,20 @@ pub enum QuotaCommand {
     Allot(ResourceName, Vec<HoldingUpdate>),
     /// Stores shares. A share is raised only as far as the rate is free.
     SetShares(ResourceName, Vec<(ExecutorId, Share)>),
-    /// Leaves the tokens of a stopping leader's bucket to the next leader.
-    SaveTokens(ResourceName, u64),
-    /// Takes those tokens out of the store.
-    TakeTokens(ResourceName),
+    /// Stores what the next leader's bucket begins with.
+    SaveBucket {
+        /// The rate.
+        resource: ResourceName,
+        /// See [`Resource::saved_tokens`].
+        tokens: u64,
+        /// See [`Resource::debt`].
+        debt: u64,
+    },
+    /// Changes the reservations of callers.
+    Reservations(ResourceName, ReservationCommand),
     /// Returns all that a stopping executor has not spent. Its removal follows in the same batch.
     Close(ExecutorId, QuotaReport),
-    /// Begins the next period, if the stored one is over at this time.
+    /// Begins the period that contains this time, unless that is the stored one.
     NextPeriod(ResourceName, i64),
     /// Frees slots that have lingered long enough.
     EndLinger(ResourceName, Lingering),
@@ -80,6 +91,9 @@ impl QuotaCommand {
             Self::Change(QuotaChange::Set(name, definition), at_ms) => ledger.define(name, *definition, *at_ms)?,
             Self::Change(QuotaChange::Remove(name), _) => ledger.row(name)?.removed = true,
             Self::Change(QuotaChange::Credit(name, amount, id), _) => ledger.row(name)?.credit(*amount, *id)?,
+            Self::Change(QuotaChange::Free(name, executor), _) => {
+                ledger.row(name)?.lingering.retain(|it| executor.as_ref().is_some_and(|freed| *freed != it.name));
+            }
             Self::Configure(name, definition, at_ms) => {
                 if !ledger.is_configured(name, *definition) {
                     ledger.define(name, *definition, *at_ms).map_err(|it| it.within(&format!("quota.{name}")))?;
@@ -92,8 +106,11 @@ impl QuotaCommand {
             Self::SetShares(name, shares) => {
                 ledger.set_shares(name, shares.iter().filter(|(id, _)| executors.contains_key(id)));
             }
-            Self::SaveTokens(name, tokens) => ledger.row(name)?.saved_tokens = *tokens,
-            Self::TakeTokens(name) => ledger.row(name)?.saved_tokens = 0,
+            Self::SaveBucket { resource, tokens, debt } => {
+                let row = ledger.row(resource)?;
+                (row.saved_tokens, row.debt) = ((*tokens).min(row.limit()), *debt);
+            }
+            Self::Reservations(name, command) => ledger.change_reservations(name, command, next),
             Self::Close(executor, report) => ledger.close(*executor, report),
             Self::NextPeriod(name, at_ms) => ledger.next_period(name, *at_ms),
             Self::EndLinger(name, over) => ledger.row(name)?.lingering.retain(|it| it != over),
@@ -109,7 +126,8 @@ impl Holding {
         if matches && self.number != 0 { *usage } else { Usage { demand: usage.demand, ..Usage::default() } }
     }
 
-    /// Q2: of each total the greater counts. An executor has heard more than is stored only after a restore from a backup.
+    /// Q2: of each total the greater counts. An executor reports a greater total granted than is stored after it has
+    /// used more than it held (Q9), and after a restore from a backup.
     pub(super) fn with_totals(mut self, usage: &Usage) -> Self {
         let usage = self.own(usage);
         self.granted = self.granted.max(usage.granted);
@@ -132,6 +150,7 @@ impl Resource {
             written_off: 0,
             lingering: Vec::new(),
             saved_tokens: 0,
+            debt: 0,
             credits: Vec::new(),
         }
     }
@@ -206,6 +225,7 @@ impl Ledger {
         if planted::is(Bug::QuotaRedefinitionRefills) {
             (row.spent, row.written_off) = (0, 0);
         }
+        row.saved_tokens = row.saved_tokens.min(row.limit()).min(limit.most_at_once());
         (row.definition, row.removed) = (definition, false);
         for key in self.keys(name) {
             let holding = self.holdings.get_mut(&key).expect("the key was just listed");
@@ -219,7 +239,10 @@ impl Ledger {
         if self.resources.len() < MAX_RESOURCES {
             return Ok(());
         }
-        let unused = |name| self.holdings(name).all(|(_, row)| row.unspent() == 0 && row.share == Share::default());
+        let unused = |name| {
+            self.holdings(name).all(|(_, row)| row.unspent() == 0 && row.share == Share::default())
+                && self.reservations.of(name).next().is_none()
+        };
         let forgotten = self.resources().find(|(name, row)| row.removed && row.lingering.is_empty() && unused(name));
         let full =
             || InvalidValue::new("resource", name, format!("at most {MAX_RESOURCES} resources; remove one first"));
@@ -236,11 +259,13 @@ impl Ledger {
     }
 
     fn next_period(&mut self, name: &ResourceName, at_ms: i64) {
-        let is_over = |row: &&mut Resource| row.period_ends_ms.is_some_and(|end| end <= at_ms);
-        let Some(row) = self.resources.get_mut(name).filter(is_over) else { return };
-        row.period_ends_ms = row.definition.limit.renews().map(|renews| renews.period_end(at_ms));
-        (row.period, row.spent, row.written_off) = (row.period + 1, 0, 0);
-        self.drop_holdings(name);
+        let Some(row) = self.resources.get_mut(name) else { return };
+        let end = row.definition.limit.renews().map(|renews| renews.period_end(at_ms));
+        if std::mem::replace(&mut row.period_ends_ms, end) != end {
+            (row.period, row.spent, row.written_off) = (row.period + 1, 0, 0);
+            self.drop_holdings(name);
+            self.reservations.begin_period(name);
+        }
     }
 
     fn allot<'a>(

@@ -253,6 +253,12 @@ impl Limit {
         }
     }
 
+    /// Larger reservations are refused at once. A limit of 0 is a pause: any reservation finds it exhausted.
+    #[must_use]
+    pub const fn largest_reservation(self) -> u64 {
+        if self.most_at_once() == 0 { u64::MAX } else { self.most_at_once() }
+    }
+
     /// Zero unless it is a concurrency with `linger`.
     #[must_use]
     pub const fn linger(self) -> Duration {

@@ -1,4 +1,10 @@
-//! What the store keeps of quotas: the resources, and what each executor holds of them (Q6).
+//! What the store keeps of quotas: the resources, and what executors and callers hold of them (Q6).
+
+mod reservations;
+
+pub use reservations::ReservationCommand;
+use reservations::Reservations;
+pub(super) use reservations::{End, Reservation};
 
 use super::{Catalog, CreditId, Definition, Limit, Options, ResourceName, Share, sum};
 use crate::ids::{ExecutorId, ExecutorName, InvalidValue, Revision};
@@ -20,14 +26,17 @@ pub struct Resource {
     pub period: u64,
     /// When that period ends, in Unix milliseconds.
     pub period_ends_ms: Option<i64>,
-    /// Capacity that former executors are known to have spent.
+    /// Capacity that callers and former executors are known to have spent.
     pub spent: u64,
     /// Capacity that former executors may have spent.
     pub written_off: u64,
     /// Slots of former executors whose work may still run.
     pub lingering: Vec<Lingering>,
-    /// The tokens of a rate that a stopping leader left. The next one takes them out before it uses them.
+    /// The leader's bucket of a rate has at least these tokens. A leader lowers this before it uses them.
     pub saved_tokens: u64,
+    /// What that bucket owes for use above reservations.
+    #[serde(default)]
+    pub debt: u64,
     /// The latest credits with their amounts, oldest first. A repeated one changes nothing.
     pub credits: Vec<(CreditId, u64)>,
 }
@@ -94,7 +103,7 @@ impl Resource {
         }
     }
 
-    /// What former executors still take of the limit.
+    /// What former executors and ended reservations still take of the limit.
     #[must_use]
     pub fn closed(&self) -> u64 {
         sum(self.lingering.iter().map(|it| it.slots).chain([self.spent, self.written_off]))
@@ -151,6 +160,7 @@ impl Record for Holding {
 pub struct Ledger {
     pub(super) resources: Table<Resource>,
     pub(super) holdings: Table<Holding>,
+    pub(super) reservations: Reservations,
 }
 
 impl ClusterState {
@@ -188,7 +198,8 @@ impl Ledger {
     /// The slots or capacity that count against a resource's limit.
     #[must_use]
     pub fn out(&self, name: &ResourceName) -> u64 {
-        sum(self.holdings(name).map(|(_, row)| row.out()).chain(self.resource(name).map(Resource::closed)))
+        let allotted = sum(self.holdings(name).map(|(_, row)| row.out()));
+        sum([allotted, self.reservations.amount(name), self.resource(name).map_or(0, Resource::closed)])
     }
 
     /// The sum of the stored shares of a rate.
@@ -213,7 +224,9 @@ impl Ledger {
     }
 
     pub(crate) fn load(stored: &mut BTreeMap<String, String>, state: &ClusterState) -> Result<Self, DamagedRecord> {
-        let ledger = Self { resources: Table::load(stored)?, holdings: Table::load(stored)? };
+        let reservations = Reservations::load(stored)?;
+        let mut ledger = Self { resources: Table::load(stored)?, holdings: Table::load(stored)?, reservations };
+        ledger.reservations.count(&ledger.resources)?;
         for (name, row) in ledger.resources() {
             let checked = Options::from(row.definition).definition();
             checked.map_err(|invalid| DamagedRecord::at::<Resource>(name, invalid.to_string()))?;
@@ -234,5 +247,6 @@ impl Ledger {
     pub(crate) fn add_changes(&self, before: &Self, changes: &mut RecordChanges) {
         changes.add(&before.resources, &self.resources);
         changes.add(&before.holdings, &self.holdings);
+        self.reservations.add_changes(&before.reservations, changes);
     }
 }

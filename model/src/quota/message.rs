@@ -7,6 +7,7 @@
 //! A renewal never waits for a write. If more must be stored or taken back first, the answer is [`Supply::Pending`], and a
 //! hint to renew at once follows.
 
+use super::account::QuotaError;
 use super::{Definition, ResourceName};
 use crate::set::Grant;
 use serde::{Deserialize, Serialize};
@@ -33,7 +34,7 @@ pub struct QuotaReport {
 pub struct Usage {
     /// The [`Allotment::number`] that was heard last; 0 for none.
     pub number: u64,
-    /// The greatest [`Allotment::granted`] that was heard.
+    /// The greatest [`Allotment::granted`] that was heard, raised by what was used beyond it (Q9).
     pub granted: u64,
     /// Total given back for good. Rates: whole tokens that did not fit a lowered burst or came with a grant and did not fit;
     /// in `Deregister` also those left in the bucket.
@@ -44,6 +45,8 @@ pub struct Usage {
     pub in_use: u64,
     /// Rates: total of units refused, or given up on, for lack of tokens.
     pub refused: u64,
+    /// Rates: use above reservations that is not paid yet. The leader takes it over when the executor leaves.
+    pub debt: u64,
     /// What waits now. In reject mode a reservation waits too, until the leader says [`Supply::Exhausted`].
     pub demand: Demand,
 }
@@ -107,6 +110,14 @@ pub struct Catalog {
     pub removed: BTreeSet<ResourceName>,
 }
 
+impl Catalog {
+    /// Q8: the error for a name that is not defined, with the most similar one that is.
+    pub(super) fn unknown(&self, name: &str) -> QuotaError {
+        let nearest = self.resources.keys().min_by_key(|known| strsim::osa_distance(known.as_str(), name));
+        QuotaError::Unknown { resource: name.to_owned(), nearest: nearest.map(ResourceName::to_string) }
+    }
+}
+
 /// An executor's part of one resource.
 ///
 /// It is applied in this order: take `granted` or `tokens`; serve waiting reservations with them; then obey `keep`,
@@ -139,6 +150,8 @@ pub struct Allotment {
     /// How much of [`Limit::most_at_once`](super::Limit::most_at_once) is used in the cluster, as far as the leader knows.
     /// Only set with [`Supply::Exhausted`].
     pub used: u64,
+    /// Capacity: how much of `used` is reserved and not spent, so that it may come back.
+    pub returnable: u64,
 }
 
 /// A part of a rate.

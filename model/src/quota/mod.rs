@@ -4,7 +4,8 @@
 //! and its answer a [`QuotaGrant`].
 //!
 //! The [`Ledger`] is what the store keeps, and a [`QuotaCommand`] never takes it above a limit. The leader's allocator
-//! decides who gets what. The executor's side is in [`account`].
+//! decides who gets what. The executor's side is in [`account`]. Callers without a lease send the leader a
+//! [`ReservationRequest`].
 
 pub mod account;
 pub(crate) mod allocator;
@@ -14,6 +15,8 @@ mod ledger;
 mod message;
 mod options;
 mod period;
+mod reservation;
+mod shortage;
 mod status;
 
 pub use command::{CreditId, HoldingUpdate, QuotaChange, QuotaCommand};
@@ -21,10 +24,15 @@ pub use definition::{
     Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, MAX_RESOURCES, NANO, Rate, Renews, ResourceName, TimeUnit,
     WhenExhausted,
 };
-pub use ledger::{Holding, Ledger, Lingering, Resource};
+pub use ledger::{Holding, Ledger, Lingering, ReservationCommand, Resource};
 pub use message::{Allotment, Catalog, Demand, Granted, QuotaGrant, QuotaReport, Share, Supply, Usage};
 pub use options::{Definitions, Options};
-pub use status::{HolderStatus, ResourceStatus};
+pub use reservation::{
+    MAX_PATIENCE, MAX_TTL, NewReservation, ReservationAction, ReservationId, ReservationKey, ReservationRequest,
+    ReservationState,
+};
+use shortage::Shortage;
+pub use status::{HolderStatus, MAX_LISTED_RESERVATIONS, ReservationStatus, ResourceStatus};
 
 /// Adds amounts without overflow. Many of them come from executors.
 fn sum(amounts: impl IntoIterator<Item = u64>) -> u64 {

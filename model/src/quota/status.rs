@@ -1,8 +1,11 @@
 //! What operators see of a resource. Use and waiting are as each executor reported them last.
 
-use super::{Definition, ResourceName};
+use super::{Definition, ReservationId, ResourceName};
 use crate::ids::{ExecutorId, ExecutorName};
 use serde::Serialize;
+
+/// The most reservations that the status of one resource lists.
+pub const MAX_LISTED_RESERVATIONS: usize = 100;
 
 /// One resource. For a rate, amounts are tokens of its burst.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -15,15 +18,17 @@ pub struct ResourceStatus {
     pub removed: bool,
     /// What the leader can hand out now.
     pub free: u64,
-    /// What executors hold, idle or in use. Lingering slots are included.
+    /// What executors and callers hold, idle or in use. Lingering slots are included.
     pub held: u64,
     /// What open reservations use of `held`.
     pub in_use: u64,
+    /// What callers over HTTP hold of `in_use`.
+    pub reserved: u64,
     /// Capacity that is known to be spent in this period.
     pub spent: u64,
     /// Capacity that lapsed executors may have spent. An operator can credit it.
     pub written_off: u64,
-    /// How much more is out than a lowered limit allows.
+    /// How much more is out than the limit allows. For a rate this includes what was used above reservations.
     pub deficit: u64,
     /// The sum of the reservations that wait.
     pub waiting: u64,
@@ -31,6 +36,19 @@ pub struct ResourceStatus {
     pub renews_in_ms: Option<u64>,
     /// Who holds or waits, by name. Empty in a list of all resources.
     pub holders: Vec<HolderStatus>,
+    /// The open reservations of callers that expire next. Empty in a list of all resources.
+    pub reservations: Vec<ReservationStatus>,
+}
+
+/// One open reservation of a caller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ReservationStatus {
+    /// Its id.
+    pub id: ReservationId,
+    /// What it holds.
+    pub amount: u64,
+    /// Milliseconds until it expires.
+    pub ttl_ms: u64,
 }
 
 /// One executor's part of a resource.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A quota has too little left (Q12). Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("quota {resource} is exhausted: {used} of {limit} used; try again in {} s", retry_after_ms.div_ceil(1000).max(1))]
+#[error("quota {resource} is exhausted: {used} of {limit} used; {}", advice(*retry_after_ms))]
 pub struct QuotaExhausted {
     /// The quota's name.
     pub resource: String,
@@ -15,10 +15,26 @@ pub struct QuotaExhausted {
     pub used: u64,
     /// Its limit.
     pub limit: u64,
-    /// When to try again.
+    /// When to try again. 0 if waiting does not help: the budget is spent and does not renew.
     pub retry_after_ms: u64,
     /// The call waited until its deadline. A caller with more time keeps its place by repeating the call at once.
     pub waited: bool,
+}
+
+fn advice(retry_after_ms: u64) -> String {
+    match retry_after_ms {
+        0 => "it does not renew, so an operator must raise it".to_owned(),
+        ms => format!("try again in {} s", ms.div_ceil(1000)),
+    }
+}
+
+impl QuotaExhausted {
+    /// `retry_after` is `None` if waiting does not help.
+    #[must_use]
+    pub fn new(resource: String, (used, limit): (u64, u64), retry_after: Option<Duration>, waited: bool) -> Self {
+        let millis = |wait: Duration| u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX).max(1);
+        Self { resource, used, limit, retry_after_ms: retry_after.map_or(0, millis), waited }
+    }
 }
 
 impl From<QuotaExhausted> for Refusal {

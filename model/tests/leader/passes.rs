@@ -204,19 +204,6 @@ fn an_unassigned_shard_always_has_a_reason() {
     assert_eq!(w.core.explain(w.now, leasehold_model::ShardId(4)), None);
 }
 
-/// Compaction follows a pass that wrote, and names what is stored.
-#[test]
-fn history_is_forgotten_after_a_pass_that_wrote() {
-    let mut w = World::new(8);
-    w.other.clear();
-    w.register(1);
-    let upto = w.other.iter().find_map(|effect| match effect {
-        Effect::Compact(upto) => Some(*upto),
-        _ => None,
-    });
-    assert_eq!(upto, Some(w.stored.revision));
-}
-
 /// R30: exactly a third of a lease while no lease ends earlier, and exactly then when one does.
 #[test]
 fn the_timer_is_armed_for_the_next_pass_or_the_earliest_end_of_a_lease() {

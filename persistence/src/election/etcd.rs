@@ -2,7 +2,7 @@
 //! keys' creation revisions, as in etcd's own election service. They are kept by plain calls, each bounded and each repeatable: a campaign
 //! of that service that timed out at its client would stay queued unseen.
 //!
-//! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with `{"address":"HOST:PORT"}`.
+//! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with `{"address":"HOST:PORT","format":3}`.
 
 mod roster;
 
@@ -23,6 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// The store format that has reservations of callers.
+const FORMAT: u32 = 3;
 /// What etcd says of a lease that is gone, to a put and to a revocation. Its own clients tell errors of one code apart by this text.
 const LEASE_GONE: &str = "requested lease not found";
 /// What etcd says to a user who may read the queue and not stand in it.
@@ -44,6 +46,16 @@ pub struct EtcdElections {
 #[derive(Serialize, Deserialize)]
 struct Place {
     address: Address,
+    /// The newest store format that this manager reads. Version 0.1.0 names none.
+    #[serde(default)]
+    format: u32,
+}
+
+impl Place {
+    fn read(pair: &KeyValue) -> Result<Self, Error> {
+        let place = String::from_utf8_lossy(pair.key()).into_owned();
+        serde_json::from_slice(pair.value()).map_err(|error| Error::Corrupt { place, what: error.to_string() })
+    }
 }
 
 /// A failed call, for somebody who will repeat it.
@@ -126,10 +138,11 @@ impl EtcdElections {
 }
 
 fn leading(pair: &KeyValue) -> Result<Leading, Error> {
-    let key = String::from_utf8_lossy(pair.key());
-    let corrupt = |what: String| Error::Corrupt { place: key.to_string(), what };
-    let place: Place = serde_json::from_slice(pair.value()).map_err(|error| corrupt(error.to_string()))?;
-    Ok(Leading { candidacy: CandidacyId(pair.lease()), since: pair.create_revision(), address: place.address })
+    Ok(Leading {
+        candidacy: CandidacyId(pair.lease()),
+        since: pair.create_revision(),
+        address: Place::read(pair)?.address,
+    })
 }
 
 #[async_trait]
@@ -149,7 +162,8 @@ impl Elections for EtcdElections {
 
     async fn enlist(&self, id: CandidacyId, address: &Address) -> Result<Kept<()>, Error> {
         let key = self.place(id);
-        let value = serde_json::to_vec(&Place { address: address.clone() }).expect("an address is text");
+        let value =
+            serde_json::to_vec(&Place { address: address.clone(), format: FORMAT }).expect("an address is text");
         let put = self.connection.call(|mut client| {
             let absent = Compare::create_revision(key.clone(), CompareOp::Equal, 0);
             let put = TxnOp::put(key.clone(), value.clone(), Some(PutOptions::new().with_lease(id.0)));

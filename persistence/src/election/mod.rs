@@ -64,7 +64,7 @@ pub trait Elections: Send + Sync + 'static {
     async fn leave(&self, id: CandidacyId) -> Result<(), Error>;
 }
 
-/// Who takes part in an election, and how its store is doing. For people: no decision depends on it. Every call ends within a second.
+/// Who takes part in an election, and how its store is doing. No lease depends on it. Every call ends within a second.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
     /// The managers: the leader, the standbys in the order of the queue, then those that vanished lately.
@@ -72,6 +72,12 @@ pub trait Roster: Send + Sync + 'static {
     /// # Errors
     /// [`Error::Unavailable`] when the store did not answer; [`Error::Corrupt`] naming a key that cannot be read.
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error>;
+
+    /// Whether a manager in the queue is too old to lead a store that has reservations of callers.
+    ///
+    /// # Errors
+    /// As [`Roster::managers`].
+    async fn has_older_manager(&self) -> Result<bool, Error>;
 
     /// The members of the store, each with how it answers now.
     async fn members(&self) -> Vec<StoreMember>;

@@ -2,12 +2,13 @@
 
 use super::{Decoded, Path, at_most, executor_id, required};
 use crate::bounds::MAX_LIST;
-use crate::wire::{self, change_quota_request::Change, quota_allotment};
+use crate::wire::{self, change_quota_request::Change, quota_allotment, reserve_request, reserve_response};
 use leasehold_model::quota::{
-    Allotment, Catalog, CreditId, Definition, Demand, Granted, HolderStatus, MAX_AMOUNT, MAX_RESOURCES, NANO, Options,
-    QuotaChange, QuotaGrant, QuotaReport, ResourceName, ResourceStatus, Share, Supply, Usage,
+    Allotment, Catalog, CreditId, Definition, Demand, Granted, HolderStatus, MAX_AMOUNT, MAX_LISTED_RESERVATIONS,
+    MAX_RESOURCES, NANO, NewReservation, Options, QuotaChange, QuotaGrant, QuotaReport, ReservationAction,
+    ReservationRequest, ReservationState, ReservationStatus, ResourceName, ResourceStatus, Share, Supply, Usage,
 };
-use leasehold_model::{ExecutorName, InvalidValue};
+use leasehold_model::{ExecutorName, InvalidValue, Ttl};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,11 @@ fn up_to(field: &str, value: u64, most: u64) -> Decoded<u64> {
 
 fn amount(field: &str, value: u64) -> Decoded<u64> {
     up_to(field, value, i64::MAX.unsigned_abs())
+}
+
+fn at_least_one(field: &str, value: u64) -> Decoded<u64> {
+    let invalid = || InvalidValue::new(field, value, format!("1 to {MAX_AMOUNT}"));
+    Some(value).filter(|value| (1..=MAX_AMOUNT).contains(value)).ok_or_else(invalid)
 }
 
 fn span(field: &str, ms: u64) -> Decoded<Duration> {
@@ -75,6 +81,7 @@ fn usage(wire: wire::QuotaUsage) -> Decoded<(ResourceName, Usage)> {
         spent: amount("spent", wire.spent)?,
         in_use: amount("in_use", wire.in_use)?,
         refused: amount("refused", wire.refused)?,
+        debt: amount("debt", wire.debt)?,
         demand: demand(wire.demand.unwrap_or_default()).within("demand")?,
     };
     Ok((ResourceName::new(wire.resource)?, usage))
@@ -123,6 +130,7 @@ fn allotment(wire: wire::QuotaAllotment) -> Decoded<(ResourceName, Allotment)> {
         confirm: wire.confirm,
         supply,
         used: amount("used", wire.used)?,
+        returnable: amount("returnable", wire.returnable)?,
     };
     Ok((ResourceName::new(wire.resource)?, allotment))
 }
@@ -147,12 +155,11 @@ pub(crate) fn change(wire: wire::ChangeQuotaRequest) -> Decoded<QuotaChange> {
         Change::Set(to) => QuotaChange::Set(name, definition(to).within("set")?),
         Change::Remove(_) => QuotaChange::Remove(name),
         Change::Credit(wire::QuotaCredit { amount, id }) => {
-            if !(1..=MAX_AMOUNT).contains(&amount) {
-                return Err(InvalidValue::new("credit.amount", amount, format!("1 to {MAX_AMOUNT}")));
-            }
+            let amount = at_least_one("credit.amount", amount)?;
             let invalid = |_| InvalidValue::new("credit.id", format!("{} bytes", id.len()), "16 bytes");
             QuotaChange::Credit(name, amount, CreditId::from_slice(&id).map_err(invalid)?)
         }
+        Change::Free(it) => QuotaChange::Free(name, it.executor.map(ExecutorName::new).transpose().within("free")?),
     })
 }
 
@@ -171,12 +178,49 @@ pub(crate) fn statuses(wire: wire::GetQuotasResponse) -> Decoded<Vec<ResourceSta
             free: it.free,
             held: it.held,
             in_use: it.in_use,
+            reserved: it.reserved,
             spent: it.spent,
             written_off: it.written_off,
             deficit: it.deficit,
             waiting: it.waiting,
             renews_in_ms: it.renews_in_ms,
             holders: list("holders", it.holders, MAX_LIST, holder)?,
+            reservations: list("reservations", it.reservations, MAX_LISTED_RESERVATIONS, reservation)?,
         })
+    })
+}
+
+fn reservation(wire: wire::OpenReservation) -> Decoded<ReservationStatus> {
+    Ok(ReservationStatus { id: wire.id.parse()?, amount: wire.amount, ttl_ms: super::millis("ttl_ms", wire.ttl_ms)? })
+}
+
+pub(crate) fn reservation_request(wire: wire::ReserveRequest) -> Decoded<ReservationRequest> {
+    let ttl = |ms| Ttl::from_ms(ms).map(Ttl::as_duration);
+    let action = match required("action", wire.action)? {
+        reserve_request::Action::Open(it) => ReservationAction::Open {
+            wanted: NewReservation {
+                key: it.key.parse()?,
+                amount: at_least_one("amount", it.amount)?,
+                ttl: ttl(it.ttl_ms)?,
+            },
+            waited: span("waited_ms", it.waited_ms)?,
+            patience: span("patience_ms", it.patience_ms)?,
+        },
+        reserve_request::Action::Extend(it) => ReservationAction::Extend(it.id.parse()?, ttl(it.ttl_ms)?),
+        reserve_request::Action::Close(it) => {
+            ReservationAction::Close(it.id.parse()?, up_to("used", it.used, MAX_AMOUNT)?)
+        }
+    };
+    Ok(ReservationRequest { resource: ResourceName::new(wire.resource)?, action })
+}
+
+pub(crate) fn reservation_state(wire: wire::ReserveResponse) -> Decoded<ReservationState> {
+    Ok(match wire.state {
+        Some(reserve_response::State::Open(open)) => {
+            let ReservationStatus { id, amount, ttl_ms } = reservation(open).within("open")?;
+            ReservationState::Open { id, amount, ttl: Duration::from_millis(ttl_ms) }
+        }
+        Some(reserve_response::State::Closed(used)) => ReservationState::Closed { used },
+        None => ReservationState::Gone,
     })
 }

@@ -1,9 +1,10 @@
 //! Quotas.
 
-use crate::wire::{self, change_quota_request::Change, quota_allotment};
+use crate::wire::{self, change_quota_request::Change, quota_allotment, reserve_request, reserve_response};
 use leasehold_model::quota::{
     Allotment, Catalog, Definition, Demand, Granted, HolderStatus, Options, QuotaChange, QuotaGrant, QuotaReport,
-    ResourceName, ResourceStatus, Supply, Usage,
+    ReservationAction, ReservationRequest, ReservationState, ReservationStatus, ResourceName, ResourceStatus, Supply,
+    Usage,
 };
 use std::time::Duration;
 
@@ -26,11 +27,11 @@ fn definition(definition: Definition) -> wire::QuotaDefinition {
 }
 
 fn usage((name, usage): (&ResourceName, &Usage)) -> wire::QuotaUsage {
-    let Usage { number, granted, returned, spent, in_use, refused, demand } = *usage;
+    let Usage { number, granted, returned, spent, in_use, refused, debt, demand } = *usage;
     let Demand { total, first, smallest, waited_ms, tokens } = demand;
     let demand =
         (demand != Demand::default()).then_some(wire::QuotaDemand { total, first, smallest, waited_ms, tokens });
-    wire::QuotaUsage { resource: name.to_string(), number, granted, returned, spent, in_use, refused, demand }
+    wire::QuotaUsage { resource: name.to_string(), number, granted, returned, spent, in_use, refused, debt, demand }
 }
 
 pub(crate) fn report(report: &QuotaReport) -> wire::QuotaReport {
@@ -67,6 +68,7 @@ fn allotment((name, it): (&ResourceName, &Allotment)) -> wire::QuotaAllotment {
         confirm: it.confirm,
         supply,
         used: it.used,
+        returnable: it.returnable,
     }
 }
 
@@ -90,6 +92,9 @@ pub(crate) fn change(change: QuotaChange) -> wire::ChangeQuotaRequest {
         QuotaChange::Credit(name, amount, id) => {
             (name, Change::Credit(wire::QuotaCredit { amount, id: id.as_bytes().to_vec() }))
         }
+        QuotaChange::Free(name, executor) => {
+            (name, Change::Free(wire::QuotaFreeing { executor: executor.map(Into::into) }))
+        }
     };
     wire::ChangeQuotaRequest { resource: name.into(), change: Some(change) }
 }
@@ -108,12 +113,50 @@ pub(crate) fn statuses(resources: Vec<ResourceStatus>) -> wire::GetQuotasRespons
         free: it.free,
         held: it.held,
         in_use: it.in_use,
+        reserved: it.reserved,
         spent: it.spent,
         written_off: it.written_off,
         deficit: it.deficit,
         waiting: it.waiting,
         renews_in_ms: it.renews_in_ms,
         holders: it.holders.into_iter().map(holder).collect(),
+        reservations: it.reservations.into_iter().map(reservation).collect(),
     };
     wire::GetQuotasResponse { resources: resources.into_iter().map(status).collect() }
+}
+
+fn reservation(ReservationStatus { id, amount, ttl_ms }: ReservationStatus) -> wire::OpenReservation {
+    wire::OpenReservation { id: id.to_string(), amount, ttl_ms }
+}
+
+pub(crate) fn reservation_request(request: ReservationRequest) -> wire::ReserveRequest {
+    let action = match request.action {
+        ReservationAction::Open { wanted, waited, patience } => {
+            reserve_request::Action::Open(wire::ReservationOpening {
+                key: wanted.key.to_string(),
+                amount: wanted.amount,
+                ttl_ms: millis(wanted.ttl),
+                waited_ms: millis(waited),
+                patience_ms: millis(patience),
+            })
+        }
+        ReservationAction::Extend(id, ttl) => {
+            reserve_request::Action::Extend(wire::ReservationExtension { id: id.to_string(), ttl_ms: millis(ttl) })
+        }
+        ReservationAction::Close(id, used) => {
+            reserve_request::Action::Close(wire::ReservationClosing { id: id.to_string(), used })
+        }
+    };
+    wire::ReserveRequest { resource: request.resource.into(), action: Some(action) }
+}
+
+pub(crate) fn reservation_state(state: ReservationState) -> wire::ReserveResponse {
+    let state = match state {
+        ReservationState::Open { id, amount, ttl } => {
+            Some(reserve_response::State::Open(reservation(ReservationStatus { id, amount, ttl_ms: millis(ttl) })))
+        }
+        ReservationState::Closed { used } => Some(reserve_response::State::Closed(used)),
+        ReservationState::Gone => None,
+    };
+    wire::ReserveResponse { state }
 }

@@ -52,7 +52,9 @@ impl ManagerServer {
             followers: Bound::new("followers at once", limits.connections),
             common: self.common,
         };
-        let quotas = super::quota::Handlers { api: Arc::clone(&handlers.api), calls: Arc::clone(&handlers.calls) };
+        let openings = Bound::new("reservations waiting", limits.renewals);
+        let quotas =
+            super::quota::Handlers { api: Arc::clone(&handlers.api), openings, calls: Arc::clone(&handlers.calls) };
         let beats = Bound::new("beats at once", limits.renewals);
         let members =
             super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };

@@ -7,13 +7,15 @@ use crate::api::ManagerApi;
 use crate::status::{invalid, refused};
 use crate::wire::quota_service_server::QuotaService;
 use crate::{decode, encode, wire};
-use leasehold_model::quota::{QuotaChange, ResourceName};
+use leasehold_model::quota::{QuotaChange, ReservationAction, ResourceName};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 pub(super) struct Handlers {
     pub api: Arc<dyn ManagerApi>,
     pub calls: Arc<Bound>,
+    /// Reservations that wait in line must keep out neither other calls nor those that would free a slot.
+    pub openings: Arc<Bound>,
 }
 
 #[tonic::async_trait]
@@ -38,8 +40,16 @@ impl QuotaService for Handlers {
             QuotaChange::Set(..) => "quota-set",
             QuotaChange::Remove(_) => "quota-remove",
             QuotaChange::Credit(..) => "quota-credit",
+            QuotaChange::Free(..) => "quota-free",
         };
         let outcome = requester.audit(action, change.to_string(), self.api.change_quota(change)).await;
         answered(outcome, |()| wire::ChangeQuotaResponse {})
+    }
+
+    async fn reserve(&self, request: Request<wire::ReserveRequest>) -> Result<Response<wire::ReserveResponse>, Status> {
+        let request = decode::quota::reservation_request(request.into_inner()).map_err(invalid)?;
+        let bound = if matches!(request.action, ReservationAction::Open { .. }) { &self.openings } else { &self.calls };
+        let _slot = bound.take().map_err(|refusal| refused(&refusal))?;
+        answered(self.api.reserve(request).await, encode::quota::reservation_state)
     }
 }

@@ -114,7 +114,7 @@ pub struct QuotaUsage {
     /// The allotment's number; 0 for none.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// The greatest total granted that was heard.
+    /// The greatest total granted that was heard, raised by what was used beyond it.
     #[prost(uint64, tag = "3")]
     pub granted: u64,
     /// Total given back.
@@ -132,6 +132,9 @@ pub struct QuotaUsage {
     /// Absent if nothing waits.
     #[prost(message, optional, tag = "8")]
     pub demand: ::core::option::Option<QuotaDemand>,
+    /// Rates: use above reservations that is not paid yet.
+    #[prost(uint64, tag = "9")]
+    pub debt: u64,
 }
 /// The reservations that wait at one executor.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -213,6 +216,9 @@ pub struct QuotaAllotment {
     /// With exhausted: how much of the limit is used in the cluster.
     #[prost(uint64, tag = "13")]
     pub used: u64,
+    /// Capacity: how much of used is reserved and not spent.
+    #[prost(uint64, tag = "14")]
+    pub returnable: u64,
     /// What waiting reservations can expect. Absent: ask when one cannot be served.
     #[prost(oneof = "quota_allotment::Supply", tags = "11, 12")]
     pub supply: ::core::option::Option<quota_allotment::Supply>,
@@ -261,7 +267,7 @@ pub struct QuotaStatus {
     /// What the leader can hand out now.
     #[prost(uint64, tag = "4")]
     pub free: u64,
-    /// What executors hold, idle or in use.
+    /// What executors and callers hold, idle or in use.
     #[prost(uint64, tag = "5")]
     pub held: u64,
     #[prost(uint64, tag = "6")]
@@ -271,7 +277,7 @@ pub struct QuotaStatus {
     /// Capacity that lapsed executors may have spent.
     #[prost(uint64, tag = "8")]
     pub written_off: u64,
-    /// How much more is out than a lowered limit allows.
+    /// How much more is out than the limit allows.
     #[prost(uint64, tag = "9")]
     pub deficit: u64,
     #[prost(uint64, tag = "10")]
@@ -281,6 +287,12 @@ pub struct QuotaStatus {
     /// At most 65536.
     #[prost(message, repeated, tag = "12")]
     pub holders: ::prost::alloc::vec::Vec<QuotaHolder>,
+    /// What callers hold of in_use.
+    #[prost(uint64, tag = "13")]
+    pub reserved: u64,
+    /// The 100 that expire next.
+    #[prost(message, repeated, tag = "14")]
+    pub reservations: ::prost::alloc::vec::Vec<OpenReservation>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaHolder {
@@ -309,7 +321,7 @@ pub struct QuotaHolder {
 pub struct ChangeQuotaRequest {
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    #[prost(oneof = "change_quota_request::Change", tags = "2, 3, 4")]
+    #[prost(oneof = "change_quota_request::Change", tags = "2, 3, 4, 5")]
     pub change: ::core::option::Option<change_quota_request::Change>,
 }
 /// Nested message and enum types in `ChangeQuotaRequest`.
@@ -323,6 +335,8 @@ pub mod change_quota_request {
         Remove(super::QuotaRemoval),
         #[prost(message, tag = "4")]
         Credit(super::QuotaCredit),
+        #[prost(message, tag = "5")]
+        Free(super::QuotaFreeing),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -336,8 +350,95 @@ pub struct QuotaCredit {
     #[prost(bytes = "vec", tag = "2")]
     pub id: ::prost::alloc::vec::Vec<u8>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaFreeing {
+    /// The name of the executor whose lingering slots become free. Absent: all.
+    #[prost(string, optional, tag = "1")]
+    pub executor: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeQuotaResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReserveRequest {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(oneof = "reserve_request::Action", tags = "2, 3, 4")]
+    pub action: ::core::option::Option<reserve_request::Action>,
+}
+/// Nested message and enum types in `ReserveRequest`.
+pub mod reserve_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "2")]
+        Open(super::ReservationOpening),
+        #[prost(message, tag = "3")]
+        Extend(super::ReservationExtension),
+        #[prost(message, tag = "4")]
+        Close(super::ReservationClosing),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservationOpening {
+    /// The hash of the idempotency key: 32 hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// 1 to 10^15.
+    #[prost(uint64, tag = "2")]
+    pub amount: u64,
+    /// 1 ms to 24 h.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    /// For how long earlier requests have waited for it. This keeps its place in line.
+    #[prost(uint64, tag = "4")]
+    pub waited_ms: u64,
+    /// For how long this request may wait. More than 2 s counts as 2 s.
+    #[prost(uint64, tag = "5")]
+    pub patience_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservationExtension {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// It stays open for at least this long from now: 1 ms to 24 h.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservationClosing {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// 0 to 10^15. Only the first report counts.
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReserveResponse {
+    /// Absent if it has expired or is not known.
+    #[prost(oneof = "reserve_response::State", tags = "1, 2")]
+    pub state: ::core::option::Option<reserve_response::State>,
+}
+/// Nested message and enum types in `ReserveResponse`.
+pub mod reserve_response {
+    /// Absent if it has expired or is not known.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum State {
+        #[prost(message, tag = "1")]
+        Open(super::OpenReservation),
+        /// It was closed with this much used.
+        #[prost(uint64, tag = "2")]
+        Closed(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenReservation {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub amount: u64,
+    /// The time left.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+}
 /// Generated client implementations.
 pub mod quota_service_client {
     #![allow(
@@ -349,7 +450,7 @@ pub mod quota_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Quotas, as operators see them.
+    /// Quotas, as operators and gateways see them.
     #[derive(Debug, Clone)]
     pub struct QuotaServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -455,7 +556,7 @@ pub mod quota_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.QuotaService", "GetQuotas"));
             self.inner.unary(req, path, codec).await
         }
-        /// Defines, removes or credits a resource. Committed before it is answered, and safe to repeat.
+        /// Defines, removes or credits a resource, or frees its lingering slots. Committed before it is answered, and safe to repeat.
         pub async fn change_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeQuotaRequest>,
@@ -478,6 +579,32 @@ pub mod quota_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("leasehold.v1.QuotaService", "ChangeQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Opens, extends or closes a caller's reservation. Committed before it is answered, and safe to repeat.
+        /// UNKNOWN_METHOD for opening while a manager of version 0.1.0 is in the election.
+        pub async fn reserve(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReserveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReserveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.QuotaService/Reserve",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.QuotaService", "Reserve"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -504,7 +631,7 @@ pub mod quota_service_server {
             tonic::Response<super::GetQuotasResponse>,
             tonic::Status,
         >;
-        /// Defines, removes or credits a resource. Committed before it is answered, and safe to repeat.
+        /// Defines, removes or credits a resource, or frees its lingering slots. Committed before it is answered, and safe to repeat.
         async fn change_quota(
             &self,
             request: tonic::Request<super::ChangeQuotaRequest>,
@@ -512,8 +639,14 @@ pub mod quota_service_server {
             tonic::Response<super::ChangeQuotaResponse>,
             tonic::Status,
         >;
+        /// Opens, extends or closes a caller's reservation. Committed before it is answered, and safe to repeat.
+        /// UNKNOWN_METHOD for opening while a manager of version 0.1.0 is in the election.
+        async fn reserve(
+            &self,
+            request: tonic::Request<super::ReserveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReserveResponse>, tonic::Status>;
     }
-    /// Quotas, as operators see them.
+    /// Quotas, as operators and gateways see them.
     #[derive(Debug)]
     pub struct QuotaServiceServer<T> {
         inner: Arc<T>,
@@ -665,6 +798,51 @@ pub mod quota_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeQuotaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.QuotaService/Reserve" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReserveSvc<T: QuotaService>(pub Arc<T>);
+                    impl<
+                        T: QuotaService,
+                    > tonic::server::UnaryService<super::ReserveRequest>
+                    for ReserveSvc<T> {
+                        type Response = super::ReserveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReserveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as QuotaService>::reserve(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReserveSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -6,9 +6,9 @@ use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, show};
 use leasehold_model::quota::{
-    CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, WhenExhausted,
+    CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, ResourceStatus, WhenExhausted,
 };
-use leasehold_model::{CallError, InvalidValue, Refusal};
+use leasehold_model::{CallError, ExecutorName, InvalidValue, Refusal};
 use leasehold_rpc::api::ManagerApi;
 use serde_json::json;
 use std::time::Duration;
@@ -43,6 +43,16 @@ pub(super) enum QuotaCommand {
         /// The id of an earlier attempt; a credit counts once for each id [default: a new one]
         #[arg(long, value_name = "UUID")]
         id: Option<CreditId>,
+        #[command(flatten)]
+        ask: Change,
+    },
+    /// Free the slots that linger after their executor has gone; make sure that its work has ended
+    Free {
+        /// The resource
+        name: ResourceName,
+        /// Only the slots of this executor
+        #[arg(long, value_name = "NAME")]
+        executor: Option<ExecutorName>,
         #[command(flatten)]
         ask: Change,
     },
@@ -118,15 +128,14 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
         }
         QuotaCommand::Explain { name, ask } => {
             let ask = ask.find(options)?;
-            let found = answer(&ask, ask.manager().quotas(Some(name.clone()))).await?.pop();
-            let status =
-                found.ok_or_else(|| Failure::new(Exit::Failed, format!("the manager's answer lacks {name}")))?;
+            let status = explain(&name, &ask).await?;
             show(&status, ask.json, || render::explain(&status))?;
         }
         QuotaCommand::Set { name, fields, ask } => set(name, fields, &ask.find(options)?).await?,
         QuotaCommand::Credit { name, amount, id, ask } => {
             credit(name, amount, id.unwrap_or_else(CreditId::new_v4), &ask.find(options)?).await?;
         }
+        QuotaCommand::Free { name, executor, ask } => free(name, executor, &ask.find(options)?).await?,
         QuotaCommand::Remove { name, ask } => {
             let ask = ask.find(options)?;
             answer(&ask, ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
@@ -136,6 +145,23 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
         }
     }
     Ok(Exit::Fine)
+}
+
+async fn explain(name: &ResourceName, ask: &Asked) -> Result<ResourceStatus, Failure> {
+    let found = answer(ask, ask.manager().quotas(Some(name.clone()))).await?.pop();
+    found.ok_or_else(|| Failure::new(Exit::Failed, format!("the manager's answer lacks {name}")))
+}
+
+async fn free(name: ResourceName, executor: Option<ExecutorName>, ask: &Asked) -> Result<(), Failure> {
+    let lingering = explain(&name, ask).await?.holders.into_iter().filter(|it| it.lingers_ms.is_some());
+    let slots: u64 = lingering.filter(|it| executor.as_ref().is_none_or(|of| *of == it.name)).map(|it| it.held).sum();
+    if slots > 0 {
+        answer(ask, ask.manager().change_quota(QuotaChange::Free(name.clone(), executor))).await?;
+    }
+    show(&json!({ "name": name, "freed": slots }), ask.json, || match slots {
+        0 => format!("{name}: no such slot lingers; `quota explain {name}` shows who holds it"),
+        slots => format!("{name}: {slots} freed"),
+    })
 }
 
 async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Failure> {

@@ -514,7 +514,6 @@ impl State {
             | Effect::CloseSession(_)
             | Effect::Delivered(..)
             | Effect::Publish(..)
-            | Effect::Compact(_)
             | Effect::Hint(_)
             | Effect::Note(_) => {}
         }
@@ -569,7 +568,7 @@ impl State {
             Waits::Registration(to, attempt) | Waits::Renewal(to, attempt, _) => (to, attempt),
             Waits::Departure(to, attempt) => {
                 let result = match reply {
-                    Reply::Granted(..) | Reply::Done => Ok(()),
+                    Reply::Granted(..) | Reply::Done | Reply::Reservation(_) => Ok(()),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };
@@ -614,7 +613,7 @@ impl State {
                 Err(CallError::Refused(refusal))
             }
             Reply::Unknown(why) => Err(CallError::Unknown(why)),
-            Reply::Done => return Ok(()),
+            Reply::Done | Reply::Reservation(_) => return Ok(()),
         };
         self.send(Message::Granted(to, attempt, result));
         Ok(())

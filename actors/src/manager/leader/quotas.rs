@@ -3,11 +3,12 @@
 use super::{DoneReply, Leader, ReplyTo};
 use crate::manager::executor_session::Hint;
 use actix::prelude::*;
-use leasehold_model::Refusal;
-use leasehold_model::leader::Event;
+use leasehold_model::leader::{Event, Reply, RequestId};
 use leasehold_model::message::Push;
-use leasehold_model::quota::{QuotaChange, ResourceName, ResourceStatus};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::{CallError, Refusal};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// How often the gauges are refreshed once a resource is defined.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,6 +17,18 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ChangeQuota(pub QuotaChange, pub DoneReply);
+
+/// A caller opens, extends or closes a reservation. It leaves the line by dropping the receiver.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Reserve(pub ReservationRequest, pub ReservationReply);
+
+type ReservationReply = oneshot::Sender<Result<ReservationState, CallError>>;
+
+/// The caller of a [`Reserve`] has gone.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct Withdraw(RequestId, ResourceName);
 
 /// One resource with its holders, or all without them.
 #[derive(Debug, Message)]
@@ -52,6 +65,50 @@ impl Handler<ChangeQuota> for Leader {
         let request = self.request(ReplyTo::Done(reply));
         self.step(Event::Quota(request, change), ctx);
     }
+}
+
+impl Handler<Reserve> for Leader {
+    type Result = ();
+    fn handle(&mut self, Reserve(asked, caller): Reserve, ctx: &mut Self::Context) {
+        let ((reply, answer), name) = (oneshot::channel(), asked.resource.clone());
+        let request = self.request(ReplyTo::Reservation(reply));
+        self.step(Event::Reserve(request, asked), ctx);
+        // A task of its own: the actor polls all of its futures whenever one of them wakes.
+        let leader = ctx.address().downgrade();
+        tokio::spawn(async move {
+            if !pass_on(answer, caller).await
+                && let Some(leader) = leader.upgrade()
+            {
+                leader.do_send(Withdraw(request, name));
+            }
+        });
+    }
+}
+
+impl Handler<Withdraw> for Leader {
+    type Result = ();
+    fn handle(&mut self, Withdraw(request, name): Withdraw, ctx: &mut Self::Context) {
+        self.replies.remove(&request);
+        self.step(Event::Withdraw(request, name), ctx);
+    }
+}
+
+/// Passes the core's answer on to `caller`. Returns `false` if the caller left first.
+async fn pass_on(answer: oneshot::Receiver<Reply>, mut caller: ReservationReply) -> bool {
+    let answer = tokio::select! {
+        answer = answer => answer,
+        () = caller.closed() => return false,
+    };
+    // Without an answer the leadership has ended, which dropping `caller` tells.
+    let Ok(reply) = answer else { return true };
+    let outcome = match reply {
+        Reply::Reservation(state) => Ok(state),
+        Reply::Refused(refusal) => Err(refusal.into()),
+        Reply::Unknown(why) => Err(CallError::Unknown(why)),
+        Reply::Done | Reply::Granted(..) => unreachable!("the core answers a reservation with its state or a refusal"),
+    };
+    drop(caller.send(outcome));
+    true
 }
 
 impl Handler<AskQuotas> for Leader {

@@ -59,12 +59,7 @@ impl Accounts {
         if catalog.removed.contains(name) {
             return Err(QuotaError::Removed { resource: resource() });
         }
-        self.accounts.get_mut(name).filter(|account| !account.terms.removed).ok_or_else(|| {
-            let resource = resource();
-            let distance = |known: &&ResourceName| strsim::osa_distance(known.as_str(), &resource);
-            let nearest = catalog.resources.keys().min_by_key(distance).map(ResourceName::to_string);
-            QuotaError::Unknown { resource, nearest }
-        })
+        self.accounts.get_mut(name).filter(|account| !account.terms.removed).ok_or_else(|| catalog.unknown(&resource()))
     }
 
     /// The account of a resource that is or was defined.
@@ -132,7 +127,7 @@ impl Accounts {
     pub fn begin_life(&mut self, now: Tick) {
         self.set_deadline(now, Tick::ZERO);
         self.heard = None;
-        self.iter_mut().for_each(|account| account.start_over(now));
+        self.iter_mut().for_each(|account| account.begin_life(now));
     }
 
     /// The report for a renewal that is sent now.

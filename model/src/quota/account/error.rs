@@ -1,9 +1,9 @@
 //! Why a reservation was refused.
 
+use crate::ids::InvalidValue;
+use crate::quota::Kind;
+use crate::quota::shortage::DEFAULT_RETRY;
 use std::time::Duration;
-
-/// When to try again, if nobody can say when a resource will be free.
-pub(super) const DEFAULT_RETRY: Duration = Duration::from_secs(1);
 
 /// Why a reservation was refused.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
@@ -18,11 +18,13 @@ pub enum QuotaError {
         used: u64,
         /// The burst, the slots or the capacity.
         limit: u64,
-        /// When to try again. One second for slots and for a capacity that does not renew.
+        /// When to try again. One second for slots, and for a capacity that is only reserved or does not renew.
         retry_after: Duration,
     },
     /// The amount can never be served at once.
-    #[error("quota {resource} allows at most {limit} at once, not {amount}; reserve less or raise the limit")]
+    #[error(
+        "quota {resource} allows at most {limit} at once, not {amount}; reserve less, or raise the limit (of a rate: its `burst`)"
+    )]
     TooLarge {
         /// The name that was asked for.
         resource: String,
@@ -97,6 +99,21 @@ impl QuotaError {
             | Self::NoLease { resource }
             | Self::QueueFull { resource, .. } => resource,
         }
+    }
+
+    /// How a caller over the network is told of an error that trying again cannot help. `kind` is the resource's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn invalid_field(&self, kind: Option<Kind>) -> InvalidValue {
+        let Self::TooLarge { resource, amount, limit } = self else {
+            return InvalidValue::new("quota", self.resource(), format!("a defined quota ({self})"));
+        };
+        let accepted = if kind == Some(Kind::Rate) {
+            format!("at most {limit}, the `burst` of quota {resource}; unless it is set, that is one second's worth")
+        } else {
+            format!("at most {limit}, which is all that quota {resource} allows at once")
+        };
+        InvalidValue::new("amount", amount, accepted)
     }
 
     /// When to try again; `None` if only another request or definition can help.

@@ -21,6 +21,7 @@ pub(super) struct Terms {
     /// The time that `supply` names.
     pub(super) retry_at: Option<Tick>,
     pub(super) used: u64,
+    pub(super) returnable: u64,
 }
 
 impl Account {
@@ -53,6 +54,7 @@ impl Account {
             supply: allotment.supply,
             retry_at: wait.map(|wait| now.plus(wait)),
             used: allotment.used,
+            returnable: allotment.returnable,
         };
         self.take_amounts(now < receipt.expires, allotment);
         if !matches!(allotment.supply, Supply::Pending { .. }) {
@@ -60,6 +62,10 @@ impl Account {
             if self.reported.demand != (0, 0) {
                 self.tried = 0;
             }
+        }
+        // A leader that has nothing left is not asked again at once.
+        if self.totals.number != 0 || allotment.supply == Supply::Open {
+            self.spend_overrun();
         }
         self.refuse_invalid(now);
         self.serve(now);
@@ -70,6 +76,7 @@ impl Account {
         self.totals.number = allotment.number;
         if self.kind() != Kind::Rate {
             self.totals.granted = self.totals.granted.max(allotment.granted);
+            self.reported.acknowledged = self.reported.acknowledged.max(self.reported.granted).max(allotment.granted);
             return;
         }
         if !(planted::is(Bug::QuotaGreaterShare) && allotment.share.rate < self.bucket.share.rate) {
@@ -107,8 +114,15 @@ impl Account {
         self.deadline = deadline;
     }
 
+    /// The registration is gone. What its leader never heard of is charged to the next allotment.
+    pub(super) fn begin_life(&mut self, now: Tick) {
+        let overdraft = self.overdraft();
+        self.start_over(now);
+        self.overrun(overdraft);
+    }
+
     /// Q2: totals and reservations belong to one allotment. The debt stays, because the units were really used.
-    pub(super) fn start_over(&mut self, now: Tick) {
+    fn start_over(&mut self, now: Tick) {
         if planted::is(Bug::QuotaTotalsKept) {
             return;
         }
@@ -119,6 +133,6 @@ impl Account {
         self.totals = Usage::default();
         self.bucket = Bucket::default();
         self.bucket.fill(now);
-        self.reported.returned = 0;
+        (self.reported.returned, self.reported.granted, self.reported.acknowledged) = (0, 0, 0);
     }
 }

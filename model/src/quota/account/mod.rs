@@ -7,6 +7,7 @@ mod bucket;
 mod error;
 mod grants;
 mod loans;
+mod overruns;
 mod queue;
 mod reports;
 mod waiting;
@@ -16,7 +17,7 @@ pub use error::QuotaError;
 pub use loans::Loan;
 pub use queue::{MAX_OVERTAKES, MAX_WAITING, WaitId};
 
-use super::{Definition, Kind, MAX_AMOUNT, ResourceName, Share, Usage};
+use super::{Definition, Kind, ResourceName, Share, Usage};
 use crate::planted::{self, Bug};
 use crate::time::Tick;
 use bucket::Bucket;
@@ -52,12 +53,12 @@ pub struct Account {
     /// The end of the lease.
     deadline: Tick,
     terms: Terms,
-    /// Its `demand` is filled in only for reports.
+    /// Its `debt` and `demand` are filled in only for reports.
     totals: Usage,
     bucket: Bucket,
     /// The sum of open [`Loan`]s.
     lent: u64,
-    /// Use above what was reserved, not yet paid.
+    /// Use above what was reserved, not yet paid. A capacity has a debt only while it has no allotment.
     debt: u64,
     queue: Queue,
     decided: Vec<(WaitId, Result<Ticket, QuotaError>)>,
@@ -136,13 +137,9 @@ impl Account {
         amount == 0 || (self.queue.is_empty() && self.cost(amount) <= self.available(now))
     }
 
-    /// Ends a reservation of which `used` was spent. Slots are freed whatever `used` is. Use above the reservation becomes
-    /// a debt (Q9).
+    /// Ends a reservation of which `used` was spent. Slots are freed whatever `used` is. Use above the reservation counts too.
     pub fn settle(&mut self, now: Tick, ticket: Ticket, used: u64) {
         self.bucket.fill(now);
-        if self.kind() != Kind::Concurrency {
-            self.debt = self.debt.saturating_add(used.saturating_sub(ticket.amount)).min(MAX_AMOUNT);
-        }
         if ticket.generation >= self.counted_from {
             let used = used.min(ticket.amount);
             match self.kind() {
@@ -159,6 +156,7 @@ impl Account {
                 }
             }
         }
+        self.overrun(used.saturating_sub(ticket.amount));
         self.advance(now);
     }
 
@@ -249,23 +247,11 @@ impl Account {
             Err(QuotaError::NoLease { resource: self.name.to_string() })
         } else if self.terms.removed {
             Err(QuotaError::Removed { resource: self.name.to_string() })
-        } else if amount > self.limit() {
+        } else if amount > self.definition.limit.largest_reservation() {
             Err(QuotaError::TooLarge { resource: self.name.to_string(), amount, limit: self.limit() })
         } else {
             Ok(())
         }
-    }
-
-    /// Double the amount, until the debt is paid.
-    fn cost(&self, amount: u64) -> u64 {
-        amount.saturating_add(amount.min(self.debt))
-    }
-
-    /// Pays the part of the debt that a reservation of `amount` carries.
-    fn pay_debt(&mut self, amount: u64) {
-        let paid = amount.min(self.debt);
-        self.debt -= paid;
-        self.spend(paid);
     }
 
     fn spend(&mut self, amount: u64) {

@@ -9,11 +9,16 @@ use std::time::Duration;
 const RENEWAL_GAP: Duration = Duration::from_millis(2);
 /// The same after a grant that brought nothing for those who wait.
 const EMPTY_GRANT_GAP: Duration = Duration::from_millis(20);
+/// The same for use above a reservation that takes nothing from other executors.
+const OVERRUN_GAP: Duration = Duration::from_millis(250);
 
 /// What the last report said.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct LastReport {
     pub(super) returned: u64,
+    pub(super) granted: u64,
+    /// The greatest total granted that the leader has told, or has answered a report of.
+    pub(super) acknowledged: u64,
     /// [`Demand::first`] and [`Demand::smallest`].
     pub(super) demand: (u64, u64),
     /// Waiters up to this one were in it.
@@ -22,6 +27,8 @@ pub(super) struct LastReport {
     pub(super) answered: WaitId,
     /// A waiter was served after it.
     pub(super) served_since: bool,
+    /// More than was reserved was used after it.
+    pub(super) overran_since: bool,
 }
 
 impl Account {
@@ -29,24 +36,27 @@ impl Account {
     #[must_use]
     pub fn usage(&self, now: Tick) -> Usage {
         let (first, smallest) = self.first_and_smallest();
+        let totals = Usage { debt: self.debt, ..self.totals };
         if first == 0 {
-            return self.totals;
+            return totals;
         }
         let sum = self.queue.iter().map(|waiter| waiter.amount).fold(0, u64::saturating_add);
         let waited = self.queue.first().map_or(Duration::ZERO, |waiter| now.since(waiter.since));
         let demand = Demand {
-            total: self.cost(sum).max(first).min(MAX_AMOUNT),
+            total: self.cost(sum).saturating_add(self.excess_debt()).max(first).min(MAX_AMOUNT),
             first,
             smallest,
             waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
             tokens: self.bucket.tokens(),
         };
-        Usage { demand, ..self.totals }
+        Usage { demand, ..totals }
     }
 
     fn first_and_smallest(&self) -> (u64, u64) {
         match self.queue.first().zip(self.queue.smallest()) {
             Some((first, smallest)) => (self.need(first), self.need(smallest).min(self.need(first))),
+            // A large debt is paid off even if nobody waits.
+            None if self.tried == 0 && self.excess_debt() > 0 => (1, 1),
             None => (self.tried, self.tried),
         }
     }
@@ -55,10 +65,13 @@ impl Account {
         self.advance(now);
         self.reported = LastReport {
             returned: self.totals.returned,
+            granted: self.totals.granted,
+            acknowledged: self.reported.acknowledged,
             demand: self.first_and_smallest(),
             last_waiter: self.queue.last_id(),
             answered: self.reported.answered,
             served_since: false,
+            overran_since: false,
         };
         self.usage(now)
     }
@@ -78,9 +91,14 @@ impl Account {
     /// When this account wants an early renewal; [`Tick::NEVER`] if it wants none.
     #[must_use]
     pub fn renew_at(&self) -> Tick {
+        let for_overrun = if self.reported.overran_since { self.terms.heard_at.plus(OVERRUN_GAP) } else { Tick::NEVER };
+        self.renew_for_totals_at().min(for_overrun)
+    }
+
+    fn renew_for_totals_at(&self) -> Tick {
         let (soon, later) = (self.terms.heard_at.plus(RENEWAL_GAP), self.terms.heard_at.plus(EMPTY_GRANT_GAP));
         let is_rate = self.kind() == Kind::Rate;
-        if self.terms.confirm || self.has_returned() {
+        if self.terms.confirm || self.has_returned() || self.overdraft() > 0 {
             return soon;
         }
         let demand = self.first_and_smallest();

@@ -1,11 +1,12 @@
 //! Serving and refusing the reservations that wait.
 
-use super::error::DEFAULT_RETRY;
 use super::queue::Waiter;
 use super::{Account, MAX_OVERTAKES, QuotaError, Ticket, WaitId};
 use crate::planted::{self, Bug};
-use crate::quota::{Kind, Supply, WhenExhausted};
+use crate::quota::shortage::DEFAULT_RETRY;
+use crate::quota::{Kind, Limit, Shortage, Supply, WhenExhausted};
 use crate::time::Tick;
+use std::time::Duration;
 
 impl Account {
     /// Brings the account up to `now`: decides what can be decided, and returns what the leader wants back.
@@ -30,12 +31,15 @@ impl Account {
         self.totals.returned = self.totals.returned.saturating_add(self.bucket.trim());
     }
 
-    /// When [`Account::advance`] has something to decide without any other event; [`Tick::NEVER`] while nobody waits.
+    /// When [`Account::advance`] has something to do without any other event; [`Tick::NEVER`] if it has not.
     #[must_use]
     pub fn advance_at(&self) -> Tick {
-        let Some(first) = self.queue.first() else { return Tick::NEVER };
+        let payment = self.next_payment_at().filter(|at| *at < self.deadline).unwrap_or(Tick::NEVER);
+        let Some(first) = self.queue.first() else { return payment };
         let next = [Some(first), self.queue.smallest().filter(|_| self.may_overtake(first))];
-        next.into_iter().filter_map(|waiter| self.bucket.ready_at(self.need(waiter?))).fold(self.deadline, Tick::min)
+        next.into_iter()
+            .filter_map(|waiter| self.bucket.ready_at(self.need(waiter?)))
+            .fold(self.deadline.min(payment), Tick::min)
     }
 
     /// The outcomes of waiting reservations since the last call.
@@ -63,6 +67,7 @@ impl Account {
 
     /// Q10: first come, first served. While the first does not fit, a few smaller ones may overtake it.
     pub(super) fn serve(&mut self, now: Tick) {
+        self.pay_excess_debt();
         while let Some(first) = self.queue.first() {
             let available = self.available(now);
             let fits = |waiter: &Waiter| self.need(*waiter) <= available;
@@ -93,7 +98,7 @@ impl Account {
     pub(super) fn next_payment(&self, amount: u64, prepaid: bool) -> u64 {
         match self.cost(amount) {
             _ if prepaid => amount,
-            cost if cost > self.limit() => cost - amount,
+            cost if cost > self.limit().max(amount) => cost - amount,
             cost => cost,
         }
     }
@@ -149,13 +154,30 @@ impl Account {
     /// Q12: the error for a reservation of `amount` that waits no longer.
     #[must_use]
     pub fn exhausted(&self, now: Tick, amount: u64) -> QuotaError {
-        let chances = [self.bucket.ready_at(self.cost(amount)), self.terms.retry_at];
-        let retry_at = chances.into_iter().flatten().filter(|at| *at > now).min();
         QuotaError::Exhausted {
             resource: self.name.to_string(),
             used: if matches!(self.terms.supply, Supply::Exhausted { .. }) { self.terms.used } else { self.limit() },
             limit: self.limit(),
-            retry_after: retry_at.map_or(DEFAULT_RETRY, |at| at.since(now)),
+            retry_after: self.retry_after(now, amount).unwrap_or(DEFAULT_RETRY),
         }
+    }
+
+    /// When a reservation of `amount` that was refused can succeed. `None` for a capacity that is spent for good.
+    #[must_use]
+    pub fn retry_after(&self, now: Tick, amount: u64) -> Option<Duration> {
+        let chances = [self.bucket.ready_at(self.cost(amount)), self.terms.retry_at];
+        let mut refill = chances.into_iter().flatten().filter(|at| *at > now).min().map(|at| at.since(now));
+        if let (Limit::Rate { rate, .. }, debt @ 1..) = (self.definition.limit, self.excess_debt()) {
+            let millis = u128::from(debt) * u128::from(rate.seconds()) * 1000 / u128::from(rate.amount.max(1));
+            refill = refill.max(Some(Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))));
+        }
+        let shortage = match self.terms.supply {
+            // A period that is over is about to be followed by the next.
+            Supply::Exhausted { available, .. } if self.terms.retry_at.is_none_or(|at| now < at) => {
+                Shortage { available, returnable: self.terms.returnable, refill }
+            }
+            Supply::Exhausted { .. } | Supply::Open | Supply::Pending { .. } => Shortage { refill, ..Shortage::BRIEF },
+        };
+        shortage.retry_after(self.kind(), amount)
     }
 }

@@ -1,59 +1,87 @@
 //! The leader's token bucket. It has the part of a rate and of its burst that no executor may be using.
 
-use crate::quota::{NANO, Share};
+use crate::quota::{MAX_AMOUNT, NANO, Share};
 use crate::time::Tick;
 use std::time::Duration;
 
 /// One token, in the unit of a share's rate times nanoseconds.
-const TOKEN: u128 = NANO as u128 * NANO as u128;
+const TOKEN: i128 = NANO as i128 * NANO as i128;
 
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Bucket {
     share: Share,
-    level: u128,
+    /// Below zero it is a debt.
+    level: i128,
     at: Tick,
+    /// The tokens that the store has, or may have. They are not handed out.
+    pub floor: u64,
+}
+
+fn parts(tokens: u64) -> i128 {
+    i128::from(tokens) * TOKEN
+}
+
+fn whole_tokens(parts: i128) -> u64 {
+    u64::try_from(parts / TOKEN).unwrap_or(0)
 }
 
 impl Bucket {
     pub const fn empty(now: Tick, share: Share) -> Self {
-        Self { share, level: 0, at: now }
+        Self { share, level: 0, at: now, floor: 0 }
     }
 
-    fn level(&self, now: Tick) -> u128 {
-        let filled = now.since(self.at).as_nanos() * u128::from(self.share.rate);
-        self.level.saturating_add(filled).min(u128::from(self.share.burst) * TOKEN)
+    fn level(&self, now: Tick) -> i128 {
+        let filled = now.since(self.at).as_nanos().cast_signed().saturating_mul(self.share.rate.into());
+        self.level.saturating_add(filled).min(parts(self.share.burst))
     }
 
-    /// Whole tokens.
+    fn change(&mut self, now: Tick, by: i128) {
+        if by != 0 {
+            (self.level, self.at) = ((self.level(now) + by).max(-parts(MAX_AMOUNT)), now);
+        }
+    }
+
+    /// Whole tokens, those below the floor included.
+    pub fn all_tokens(&self, now: Tick) -> u64 {
+        whole_tokens(self.level(now))
+    }
+
+    /// Whole tokens that can be handed out.
     pub fn tokens(&self, now: Tick) -> u64 {
-        u64::try_from(self.level(now) / TOKEN).expect("at most the burst")
+        self.all_tokens(now).saturating_sub(self.floor)
+    }
+
+    /// Rounded up.
+    pub fn debt(&self, now: Tick) -> u64 {
+        whole_tokens(TOKEN - 1 - self.level(now))
     }
 
     /// A raised burst is not filled, and a lowered one is cut.
     pub fn resize(&mut self, now: Tick, share: Share) {
         if share != self.share {
-            *self = Self { share, level: self.level(now), at: now };
+            (self.level, self.at, self.share) = (self.level(now), now, share);
         }
     }
 
     pub fn add(&mut self, now: Tick, tokens: u64) {
-        if tokens > 0 {
-            (self.level, self.at) = (self.level(now) + u128::from(tokens) * TOKEN, now);
-        }
+        self.change(now, parts(tokens));
+    }
+
+    /// Takes tokens that were used already. What it does not have becomes a debt.
+    pub fn charge(&mut self, now: Tick, tokens: u64) {
+        self.change(now, -parts(tokens));
     }
 
     /// Takes up to `tokens` and returns how many.
     pub fn take(&mut self, now: Tick, tokens: u64) -> u64 {
         let taken = tokens.min(self.tokens(now));
-        if taken > 0 {
-            (self.level, self.at) = (self.level(now) - u128::from(taken) * TOKEN, now);
-        }
+        self.charge(now, taken);
         taken
     }
 
     /// How long until it has yielded `tokens`; `None` if it does not fill.
     pub fn time_for(&self, now: Tick, tokens: u64) -> Option<Duration> {
-        let missing = (u128::from(tokens) * TOKEN).saturating_sub(self.level(now));
+        let missing = (parts(tokens) - self.level(now)).max(0).cast_unsigned();
         let nanos = (self.share.rate > 0 && self.share.burst > 0).then(|| missing.div_ceil(self.share.rate.into()))?;
         Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
     }

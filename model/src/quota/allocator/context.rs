@@ -27,6 +27,11 @@ impl Context<'_> {
         self.state.executor(executor).is_some_and(|row| !row.superseded)
     }
 
+    /// What the open reservations of callers take of the limit.
+    pub fn reserved(&self) -> u64 {
+        self.state.quotas().reservations.amount(self.name)
+    }
+
     pub fn rejects(&self) -> bool {
         self.resource.definition.when_exhausted == WhenExhausted::Reject
     }
@@ -35,8 +40,16 @@ impl Context<'_> {
         self.resource.definition.limit.kind() == Kind::Concurrency
     }
 
+    /// When the period ends that the UTC clock is in.
+    pub fn calendar_end(&self) -> Option<i64> {
+        self.resource.definition.limit.renews().map(|renews| renews.period_end(self.utc_ms))
+    }
+
+    /// A stored end beyond that of the next period comes from a clock that was ahead. Then the calendar counts.
     pub fn period_left(&self) -> Option<Duration> {
-        let left = self.resource.period_ends_ms?.saturating_sub(self.utc_ms);
+        let (stored, calendar) = (self.resource.period_ends_ms?, self.calendar_end()?);
+        let too_far = stored > self.resource.definition.limit.renews()?.period_end(calendar);
+        let left = if too_far { calendar } else { stored }.saturating_sub(self.utc_ms);
         Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
     }
 

@@ -1,10 +1,11 @@
 //! The pool of slots or of a capacity: what each executor reported and was told. [`super::turns`] decides who is served.
 
+use super::callers::Offer;
 use super::turns::{Claimant, Decision, Round};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::planted::{self, Bug};
-use crate::quota::{Allotment, Demand, HolderStatus, HoldingUpdate, QuotaCommand, Supply, Usage, sum};
+use crate::quota::{Allotment, Demand, HolderStatus, HoldingUpdate, QuotaCommand, Shortage, Supply, Usage, sum};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,6 +52,12 @@ pub(super) struct CountedPool {
     pub users: BTreeMap<ExecutorId, User>,
     /// What the last plan left over.
     free: u64,
+    /// What was neither spent nor written off at the last plan.
+    unspent: u64,
+    /// The callers' place in line, and when they got it.
+    callers_ticket: Option<(u64, Tick)>,
+    /// When the period ends that the UTC clock was in at the last plan.
+    calendar_end: Option<i64>,
 }
 
 impl User {
@@ -107,7 +114,49 @@ impl User {
 impl CountedPool {
     pub fn new(context: &Context<'_>) -> Self {
         let holders = context.state.quotas().holdings(context.name);
-        Self { users: holders.map(|(executor, _)| (executor, User::default())).collect(), free: 0 }
+        Self { users: holders.map(|(executor, _)| (executor, User::default())).collect(), ..Self::default() }
+    }
+
+    /// Whether a new period is due. If the stored one was begun by a clock that was far ahead, one is also due each time the
+    /// clock passes from one period into the next. A clock that jumps back and returns refills nothing.
+    pub fn period_is_over(&mut self, context: &Context<'_>) -> bool {
+        let (renews, stored, end) =
+            (context.resource.definition.limit.renews(), context.resource.period_ends_ms, context.calendar_end());
+        let passed_on =
+            renews.zip(self.calendar_end).is_some_and(|(renews, last)| Some(renews.period_end(last)) == end);
+        let over = context.period_left() == Some(Duration::ZERO) || (passed_on && stored > end);
+        if !over {
+            self.calendar_end = end;
+        }
+        over
+    }
+
+    fn last_in_line(&self) -> u64 {
+        let tickets = self.users.values().filter_map(|user| user.ticket);
+        tickets.chain(self.callers_ticket.map(|(ticket, _)| ticket)).max().map_or(0, |last| last + 1)
+    }
+
+    /// Callers keep their place between two requests, for as long as the same one is the first to wait.
+    fn callers(&mut self, context: &Context<'_>, demand: Demand) -> Claimant {
+        let (now, reserved) = (context.now, context.reserved());
+        let arrived = now.minus(Duration::from_millis(demand.waited_ms));
+        if demand.first > 0 && self.callers_ticket.is_none_or(|(_, since)| arrived > since.plus(SAME_ARRIVAL)) {
+            self.callers_ticket = Some((self.last_in_line(), now));
+        }
+        let ticket = self.callers_ticket.filter(|_| demand.first > 0);
+        Claimant {
+            out: reserved,
+            held: reserved,
+            in_use: reserved,
+            demand,
+            ticket: ticket.map(|(ticket, _)| ticket),
+            stalled: ticket.is_some_and(|(_, since)| now.since(since) >= context.lease / 4),
+            ..Claimant::default()
+        }
+    }
+
+    fn shortage(&self, context: &Context<'_>, available: u64) -> Shortage {
+        Shortage { available, returnable: self.unspent.saturating_sub(available), refill: context.period_left() }
     }
 
     pub fn remove(&mut self, executor: ExecutorId) {
@@ -121,8 +170,7 @@ impl CountedPool {
     /// Returns whether a new plan is needed. A report that only tells of more use needs none.
     pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
         let (now, demand) = (context.now, heard.usage.demand);
-        let last_in_line = || self.users.values().filter_map(|user| user.ticket).max().map_or(0, |last| last + 1);
-        let next_ticket = (demand.first > 0).then(last_in_line);
+        let next_ticket = (demand.first > 0).then(|| self.last_in_line());
         let user = self.users.entry(executor).or_default();
         if heard.number < user.report {
             return false;
@@ -152,10 +200,25 @@ impl CountedPool {
         contended || (merged.granted, merged.returned) != (row.granted, row.returned)
     }
 
-    pub fn plan(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
-        let claimants = self.users.iter().map(|(executor, user)| user.claimant(context, *executor)).collect();
-        let Round { claimants, free, .. } = Round::decide(context, claimants);
-        self.free = free;
+    /// Decides for the executors, and for the `callers` that wait.
+    pub fn plan(
+        &mut self,
+        context: &Context<'_>,
+        callers: Demand,
+        hints: &mut BTreeSet<ExecutorId>,
+        commands: &mut Vec<QuotaCommand>,
+    ) -> Offer {
+        let callers = self.callers(context, callers);
+        let executors = self.users.iter().map(|(executor, user)| user.claimant(context, *executor));
+        let Round { mut claimants, free, .. } = Round::decide(context, executors.chain([callers]).collect());
+        let spent = sum(claimants.iter().map(|it| it.out - it.held).chain([context.resource.closed()]));
+        (self.free, self.unspent) = (free, context.resource.limit().saturating_sub(spent));
+        let Decision { more: amount, exhausted, .. } = claimants.pop().expect("the callers are last").decision;
+        if amount > 0 {
+            self.callers_ticket = None;
+        }
+        let shortage = exhausted.then(|| self.shortage(context, free));
+        let offer = Offer { amount, shortage, ask_again: context.ask_again() };
         let mut updates = Vec::new();
         for ((&executor, user), Claimant { held, decision, .. }) in self.users.iter_mut().zip(claimants) {
             let row = context.holding(executor);
@@ -174,7 +237,8 @@ impl CountedPool {
                 hints.insert(executor);
             }
         }
-        (!updates.is_empty()).then(|| QuotaCommand::Allot(context.name.clone(), updates))
+        commands.extend((!updates.is_empty()).then(|| QuotaCommand::Allot(context.name.clone(), updates)));
+        offer
     }
 
     /// The executor's allotment, and whether telling it calls for a new plan.
@@ -216,6 +280,7 @@ impl CountedPool {
             confirm: matches!(user.recall, Recall::Told(_)) || overtakes,
             supply,
             used: if refused { context.resource.limit().saturating_sub(available) } else { 0 },
+            returnable: if refused && !context.has_slots() { self.unspent.saturating_sub(available) } else { 0 },
             ..Allotment::default()
         };
         let leaves_line = refused && context.rejects();

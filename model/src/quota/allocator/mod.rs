@@ -4,24 +4,31 @@
 //! the committed state, so nothing is told before it is stored, and no renewal waits for a write.
 
 mod bucket;
+mod callers;
 mod context;
 mod counted;
 mod meter;
 mod rate;
+mod requests;
 mod sharing;
 mod turns;
 mod view;
 
 use super::{
-    Catalog, Definitions, Kind, Lingering, QuotaCommand, QuotaGrant, QuotaReport, Resource, ResourceName, Usage,
+    Catalog, Definitions, Demand, Kind, Lingering, QuotaCommand, QuotaGrant, QuotaReport, ReservationCommand, Resource,
+    ResourceName, Usage, sum,
 };
+use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorId, GrantSeq};
+use crate::leader::{Reply, RequestId};
 use crate::planted::{self, Bug};
 use crate::state::ClusterState;
 use crate::time::Tick;
+use callers::{Callers, Offer};
 use context::{Context, Times};
 use counted::CountedPool;
-use rate::RatePool;
+use rate::{RatePool, UserId};
+pub(crate) use requests::Handling;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,8 +43,10 @@ pub(crate) struct Actions {
     pub writes: Vec<(ResourceName, Vec<QuotaCommand>)>,
     /// Who is to renew at once.
     pub hints: BTreeSet<ExecutorId>,
-    /// When to call [`Allocator::review_all`] at the latest.
-    pub wake: Option<Tick>,
+    /// Answers to callers.
+    pub replies: Vec<(RequestId, Reply)>,
+    /// When the resource that is being planned needs its next plan.
+    wake: Option<Tick>,
 }
 
 impl Actions {
@@ -61,10 +70,24 @@ enum Pool {
 }
 
 impl Pool {
+    /// Adds to `commands` what is to be stored for executors, and says what the `callers` that wait can have.
+    fn plan(
+        &mut self,
+        context: &Context<'_>,
+        callers: Demand,
+        hints: &mut BTreeSet<ExecutorId>,
+        commands: &mut Vec<QuotaCommand>,
+    ) -> Offer {
+        match self {
+            Self::Counted(pool) => pool.plan(context, callers, hints, commands),
+            Self::Rate(pool) => pool.plan(context, callers, hints, commands),
+        }
+    }
+
     fn knows(&self, executor: ExecutorId) -> bool {
         match self {
             Self::Counted(pool) => pool.users.contains_key(&executor),
-            Self::Rate(pool) => pool.users.contains_key(&executor),
+            Self::Rate(pool) => pool.users.contains_key(&UserId::Executor(executor)),
         }
     }
 }
@@ -76,12 +99,16 @@ pub(crate) struct Allocator {
     /// With its version; `None` until a resource is defined.
     catalog: Option<(u64, Arc<Catalog>)>,
     pools: BTreeMap<ResourceName, Pool>,
+    /// One for each pool.
+    callers: BTreeMap<ResourceName, Callers>,
     /// Configured definitions that are still to be stored.
     configured: Definitions,
     /// When lingering slots become free.
     linger_ends: BTreeMap<(ResourceName, Lingering), Tick>,
     /// Resources that need a new plan.
     dirty: BTreeSet<ResourceName>,
+    /// When each resource needs a new plan at the latest.
+    wakes: Deadlines<ResourceName>,
     /// Resources with a write in flight, and whether it applies their configured definition.
     writing: BTreeMap<ResourceName, bool>,
     not_before: Tick,
@@ -94,15 +121,17 @@ pub(crate) struct Allocator {
 }
 
 impl Allocator {
-    /// Q6: stored allotments are held, and the leader's buckets start empty.
+    /// Q6: stored allotments are held, and the leader's buckets start with what was saved of them.
     pub fn take_over(now: Tick, lease: Duration, state: &ClusterState) -> Self {
         let mut allocator = Self {
             times: Times { lease, utc: (0, now) },
             catalog: None,
             pools: BTreeMap::new(),
+            callers: BTreeMap::new(),
             configured: Definitions::new(),
             linger_ends: BTreeMap::new(),
             dirty: BTreeSet::new(),
+            wakes: Deadlines::default(),
             writing: BTreeMap::new(),
             not_before: Tick::ZERO,
             expected: BTreeSet::new(),
@@ -140,6 +169,11 @@ impl Allocator {
         if let Pool::Rate(pool) = pool {
             pool.redefine(&context);
         }
+        self.callers.entry(name.clone()).or_insert_with(|| {
+            let mut callers = Callers::default();
+            callers.restart_ttls(&context);
+            callers
+        });
         self.linger_ends.retain(|(of, slots), _| of != name || context.resource.lingering.contains(slots));
         for slots in &context.resource.lingering {
             let end = now.plus(Duration::from_millis(slots.linger_ms));
@@ -158,15 +192,13 @@ impl Allocator {
             }
             if new.is_some() {
                 self.track(now, state, name, true);
-            }
-            if let (Some(old), Some(Resource { saved_tokens: 0, .. }), Some(Pool::Rate(pool))) =
-                (old, new, self.pools.get_mut(name))
-            {
-                pool.bucket.add(now, old.saved_tokens);
+            } else {
+                self.callers.remove(name);
             }
             let listed = |row: &Resource| (row.definition, row.removed);
             redefined |= old.map(listed) != new.map(listed);
         }
+        self.adopt_reservations(now, before, state);
         if redefined {
             (self.catalog, self.announce) = (versioned_catalog(state), true);
         }
@@ -259,15 +291,24 @@ impl Allocator {
         commands
     }
 
-    /// A batch of [`Actions::writes`] has ended.
-    pub fn written(&mut self, now: Tick, name: ResourceName, stored: bool) {
-        if self.writing.remove(&name) == Some(true) && stored {
+    /// A batch of [`Actions::writes`] has ended. Returns the answers to the callers that it was for.
+    pub fn written(
+        &mut self,
+        now: Tick,
+        state: &ClusterState,
+        name: ResourceName,
+        failure: Option<&str>,
+    ) -> Vec<(RequestId, Reply)> {
+        if self.writing.remove(&name) == Some(true) && failure.is_none() {
             self.configured.remove(&name);
         }
-        if !stored {
+        if failure.is_some() {
             self.not_before = now.plus(RETRY_AFTER);
         }
+        let callers = self.callers.get_mut(&name);
+        let replies = callers.map(|callers| callers.written(&self.times.context(now, state, &name), failure));
         self.dirty.insert(name);
+        replies.unwrap_or_default()
     }
 
     /// Empties the buckets into one write each. Nothing is planned after this.
@@ -275,8 +316,8 @@ impl Allocator {
         self.stopping = true;
         let save = |(name, pool): (&ResourceName, &mut Pool)| {
             let Pool::Rate(pool) = pool else { return None };
-            let tokens = pool.bucket.take(now, u64::MAX);
-            (tokens > 0).then(|| (name.clone(), QuotaCommand::SaveTokens(name.clone(), tokens)))
+            let (tokens, debt) = pool.hand_over(now);
+            Some((name.clone(), QuotaCommand::SaveBucket { resource: name.clone(), tokens, debt }))
         };
         self.pools.iter_mut().filter_map(save).collect()
     }
@@ -286,33 +327,42 @@ impl Allocator {
         self.dirty.extend(self.pools.keys().chain(self.configured.keys()).cloned());
     }
 
-    /// Plans for the resources that need it. `None` if there is none.
-    pub fn plan(&mut self, now: Tick, state: &ClusterState) -> Option<Actions> {
-        if self.dirty.is_empty() || self.stopping {
-            return None;
-        }
+    /// When [`Allocator::plan`] has something to do without any other event.
+    pub fn next_wake(&self) -> Tick {
+        if self.stopping { Tick::NEVER } else { self.wakes.earliest() }
+    }
+
+    /// Plans for the resources that need it.
+    pub fn plan(&mut self, now: Tick, state: &ClusterState) -> Actions {
+        self.dirty.extend(self.wakes.due(now).cloned());
         let mut actions = Actions::default();
+        if self.dirty.is_empty() || self.stopping {
+            return actions;
+        }
         for name in std::mem::take(&mut self.dirty) {
             // The end of its write marks it again.
-            if self.writing.contains_key(&name) {
-                continue;
+            if !self.writing.contains_key(&name) {
+                let commands = self.plan_one(now, state, &name, &mut actions);
+                if now < self.not_before {
+                    actions.wake_at(self.not_before);
+                } else if !commands.is_empty() {
+                    self.writing.insert(name.clone(), self.configured.contains_key(&name));
+                    actions.writes.push((name.clone(), commands));
+                }
             }
-            let commands = self.plan_one(now, state, &name, &mut actions);
-            if commands.is_empty() {
-                continue;
+            if let Some(callers) = self.callers.get_mut(&name) {
+                callers.refuse_due(&self.times.context(now, state, &name), &mut actions);
             }
-            if now < self.not_before {
-                actions.wake_at(self.not_before);
-            } else {
-                self.writing.insert(name.clone(), self.configured.contains_key(&name));
-                actions.writes.push((name, commands));
+            match actions.wake.take().filter(|at| *at != Tick::NEVER) {
+                Some(at) => self.wakes.set(name, at),
+                None => self.wakes.remove(&name),
             }
         }
         actions.hints.retain(|executor| self.expected.insert(*executor));
         if std::mem::take(&mut self.announce) {
             actions.hints.extend(state.executors().map(|(id, _)| id));
         }
-        Some(actions)
+        actions
     }
 
     fn plan_one(
@@ -324,7 +374,9 @@ impl Allocator {
     ) -> Vec<QuotaCommand> {
         let configure = |definition: &_| QuotaCommand::Configure(name.clone(), *definition, self.utc_ms(now));
         let mut commands = Vec::from_iter(self.configured.get(name).map(configure));
-        let Some(pool) = self.pools.get_mut(name) else { return commands };
+        let (Some(pool), Some(callers)) = (self.pools.get_mut(name), self.callers.get_mut(name)) else {
+            return commands;
+        };
         let context = self.times.context(now, state, name);
         for ((_, slots), end) in self.linger_ends.iter().filter(|((of, _), _)| of == name) {
             if *end <= now {
@@ -333,18 +385,28 @@ impl Allocator {
                 actions.wake_at(*end);
             }
         }
-        if context.resource.saved_tokens > 0 {
-            commands.push(QuotaCommand::TakeTokens(name.clone()));
+        if let Pool::Counted(pool) = pool
+            && pool.period_is_over(&context)
+        {
+            commands.push(QuotaCommand::NextPeriod(name.clone(), context.utc_ms));
+        } else if let Some(left) = context.period_left() {
+            actions.wake_at(now.plus(left));
         }
-        match context.period_left() {
-            Some(Duration::ZERO) => commands.push(QuotaCommand::NextPeriod(name.clone(), context.utc_ms)),
-            Some(left) => actions.wake_at(now.plus(left)),
-            None => {}
+        let reservations = |command| QuotaCommand::Reservations(name.clone(), command);
+        let changes_limit = !commands.is_empty();
+        commands.extend(callers.clean_up(now, actions).map(reservations));
+        // Callers are served only by a write that is sent now, and are not refused for a limit that is about to change.
+        let may_serve = now >= self.not_before && !changes_limit;
+        if may_serve {
+            callers.refuse_invalid(&context, actions);
         }
-        commands.extend(match pool {
-            Pool::Counted(pool) => pool.plan(&context, &mut actions.hints),
-            Pool::Rate(pool) => pool.plan(&context, &mut actions.hints),
-        });
+        let demand = if may_serve { callers.demand(now) } else { Demand::default() };
+        let offer = pool.plan(&context, demand, &mut actions.hints, &mut commands);
+        let opened = if may_serve { callers.serve(&context, offer, actions) } else { Vec::new() };
+        if let Pool::Rate(pool) = pool {
+            pool.bucket.add(now, offer.amount - sum(opened.iter().map(|it| it.amount)));
+        }
+        commands.extend((!opened.is_empty()).then(|| reservations(ReservationCommand::Open(opened))));
         commands
     }
 }

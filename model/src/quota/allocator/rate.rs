@@ -1,8 +1,11 @@
 //! The pool of a rate: shares are lowered first, and raised elsewhere once that is confirmed and stored.
 
+mod callers;
+mod savings;
 mod tokens;
 
 use super::bucket::Bucket;
+use super::callers::Offer;
 use super::meter::{Margin, Meter, window};
 use super::sharing::{scale, share_out};
 use super::{Context, Heard};
@@ -18,6 +21,14 @@ use std::time::Duration;
 const RESHARE_PAUSE: Duration = Duration::from_millis(50);
 /// From this share on, the wait for a token is about as short as the time to send a report.
 const HIGH_RATE: u64 = 100 * NANO;
+
+/// Who uses a rate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum UserId {
+    Executor(ExecutorId),
+    /// All callers together. Their share stays in the leader's bucket.
+    Callers,
+}
 
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct User {
@@ -42,6 +53,8 @@ pub(super) struct User {
     pending_since: Option<Tick>,
     /// Tokens that it gave back with `Deregister`.
     left_behind: u64,
+    /// The debt that it reported last.
+    debt: u64,
 }
 
 impl User {
@@ -81,7 +94,7 @@ impl User {
 
 #[derive(Debug, Clone, Hash)]
 pub(super) struct RatePool {
-    pub users: BTreeMap<ExecutorId, User>,
+    pub users: BTreeMap<UserId, User>,
     pub bucket: Bucket,
     whole: Share,
     /// The sum of what users may use.
@@ -93,6 +106,8 @@ pub(super) struct RatePool {
     /// The targets rest on first guesses. They are checked once more when every use is measured.
     guessed: bool,
     reshared_at: Tick,
+    /// When anybody last waited for tokens.
+    asked_at: Option<Tick>,
 }
 
 impl RatePool {
@@ -104,19 +119,22 @@ impl RatePool {
             confirmed: share,
             ..User::default()
         };
-        let users = ledger.holdings(context.name).map(|(executor, row)| (executor, user(row.share))).collect();
+        let users = ledger.holdings(context.name).map(|(id, row)| (UserId::Executor(id), user(row.share))).collect();
         let out = ledger.shared(context.name);
         let mut bucket = Bucket::empty(now, whole.minus(out));
-        bucket.add(now, if full { whole.burst } else { 0 });
+        bucket.add(now, if full { whole.burst } else { context.resource.saved_tokens });
+        bucket.charge(now, context.resource.debt);
+        bucket.floor = context.resource.saved_tokens;
         Self {
             users,
             bucket,
             whole,
             out,
-            redefined: out.at_most(whole) != out,
+            redefined: out.at_most(whole) != out || context.resource.debt > whole.burst,
             contended: false,
             guessed: false,
             reshared_at: Tick::ZERO,
+            asked_at: None,
         }
     }
 
@@ -132,9 +150,25 @@ impl RatePool {
         self.bucket.resize(now, self.whole.minus(self.out));
     }
 
+    /// Q9: takes over use above reservations. While the leader owes more than one burst, nobody has a share.
+    pub fn charge(&mut self, now: Tick, debt: u64) {
+        self.bucket.charge(now, debt);
+        self.redefined |= self.is_overdrawn(now);
+    }
+
+    fn is_overdrawn(&self, now: Tick) -> bool {
+        self.bucket.debt(now) > self.whole.burst
+    }
+
+    /// What the leader and all executors owe.
+    pub fn debt(&self, now: Tick) -> u64 {
+        sum(self.users.values().map(|user| user.debt).chain([self.bucket.debt(now)]))
+    }
+
     pub fn leave(&mut self, executor: ExecutorId, usage: &Usage) {
-        if let Some(user) = self.users.get_mut(&executor)
-            && let Some(totals) = &mut user.totals
+        let user = self.users.entry(UserId::Executor(executor)).or_default();
+        user.debt = usage.debt;
+        if let Some(totals) = &mut user.totals
             && usage.returned > totals.returned
         {
             user.left_behind = usage.returned - totals.returned;
@@ -143,9 +177,10 @@ impl RatePool {
     }
 
     pub fn remove(&mut self, now: Tick, executor: ExecutorId) {
-        if let Some(user) = self.users.remove(&executor) {
+        if let Some(user) = self.users.remove(&UserId::Executor(executor)) {
             self.account(now, user.may_use(), Share::default());
             self.bucket.add(now, user.left_behind);
+            self.charge(now, user.debt);
         }
     }
 
@@ -153,11 +188,12 @@ impl RatePool {
     pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
         let (now, usage, window) = (context.now, heard.usage, window(self.whole));
         let new = || User { meter: Meter::new(now, window, Share::default()), ..User::default() };
-        let user = self.users.entry(executor).or_insert_with(new);
+        let user = self.users.entry(UserId::Executor(executor)).or_insert_with(new);
         if heard.number < user.report {
             return false;
         }
         let before = user.may_use();
+        user.debt = usage.debt;
         let (mut spent, mut refused, mut returned) = (0, 0, 0);
         if let Some(seq) = heard.seq {
             let confirmed = user.unconfirmed.partition_point(|(told, _)| *told <= seq);
@@ -185,6 +221,9 @@ impl RatePool {
 
     /// The shares that fit what each wants now, in the order of `users`.
     fn fair_shares(&self, context: &Context<'_>) -> Vec<Share> {
+        if self.is_overdrawn(context.now) {
+            return vec![Share::default(); self.users.len()];
+        }
         let shares = self.shares_with(context, Margin::Wide);
         let stays_short = |(user, share): (&User, &Share)| {
             user.short
@@ -200,10 +239,14 @@ impl RatePool {
 
     fn shares_with(&self, context: &Context<'_>, margin: Margin) -> Vec<Share> {
         let executors = context.state.executors().len().max(1) as u64;
-        let want = |(executor, user): (&ExecutorId, &User)| {
-            let want = user.meter.want(window(self.whole), margin).filter(|_| context.can_hear(*executor))?;
+        let want = |(id, user): (&UserId, &User)| {
+            let share = match id {
+                UserId::Executor(executor) => context.can_hear(*executor).then(|| user.told())?,
+                UserId::Callers => user.target,
+            };
+            let want = user.meter.want(window(self.whole), margin)?;
             // Callers that wait ask no faster than they are served, so their use understates what they want.
-            let probe = if user.short { (user.told().rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
+            let probe = if user.short { (share.rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
             Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })
         };
         let wants: Vec<Option<Share>> = self.users.iter().map(want).collect();
@@ -226,7 +269,25 @@ impl RatePool {
             || (now.since(self.reshared_at) >= RESHARE_PAUSE && (gains || freed > self.whole.rate / 40))
     }
 
-    pub fn plan(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
+    /// Decides for the executors, and for the `callers` that wait.
+    pub fn plan(
+        &mut self,
+        context: &Context<'_>,
+        callers: Demand,
+        hints: &mut BTreeSet<ExecutorId>,
+        commands: &mut Vec<QuotaCommand>,
+    ) -> Offer {
+        self.hear_callers(context, callers);
+        commands.extend(self.plan_shares(context, hints));
+        commands.extend(self.save(context));
+        self.serve_callers(context)
+    }
+
+    fn executors(&self) -> impl Iterator<Item = (&ExecutorId, &User)> {
+        self.users.iter().filter_map(|(id, user)| if let UserId::Executor(id) = id { Some((id, user)) } else { None })
+    }
+
+    fn plan_shares(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
         let now = context.now;
         self.contended = self.users.values().any(|user| user.short);
         let guessing = self.users.values().any(|user| user.meter.is_guessing(window(self.whole)));
@@ -245,9 +306,9 @@ impl RatePool {
             let lowered = user.target.at_most(context.holding(*executor).share);
             if planted::is(Bug::QuotaStoresLowerShare) { lowered } else { lowered.at_least(user.may_use()) }
         };
-        let mut free = self.users.iter().fold(self.whole, |free, (executor, user)| free.minus(kept(executor, user)));
+        let mut free = self.executors().fold(self.whole, |free, (executor, user)| free.minus(kept(executor, user)));
         let (mut changes, settled) = (Vec::new(), self.is_settled());
-        for (executor, user) in &self.users {
+        for (executor, user) in self.executors() {
             let (stored, kept) = (context.holding(*executor).share, kept(executor, user));
             let more = user.target.minus(kept).at_most(free);
             free = free.minus(more);
@@ -265,23 +326,24 @@ impl RatePool {
 
     /// Whether everybody has its target and nothing more.
     fn is_settled(&self) -> bool {
-        self.users.values().all(|user| user.may_use() == user.next_share(user.target))
+        self.executors().all(|(_, user)| user.may_use() == user.next_share(user.target))
     }
 
     pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> Allotment {
-        let (now, user) = (context.now, self.users.entry(executor).or_default());
+        let id = UserId::Executor(executor);
+        let (now, user) = (context.now, self.users.entry(id).or_default());
         let (before, share) = (user.may_use(), user.next_share(context.holding(executor).share));
         if share != user.told() {
             user.unconfirmed.push((seq, share));
         }
         let after = user.may_use();
         let mut allotment = Allotment { share, confirm: after != share, ..Allotment::default() };
-        allotment.tokens = self.serve(now, executor);
+        allotment.tokens = self.serve(now, id);
         // The tokens that the leader's bucket has no more room for go with the burst.
         let room = self.whole.minus(self.out.minus(before).plus(after)).burst;
-        allotment.tokens += self.bucket.take(now, self.bucket.tokens(now).saturating_sub(room));
+        allotment.tokens += self.bucket.take(now, self.bucket.all_tokens(now).saturating_sub(room));
         self.account(now, before, after);
-        self.answer_demand(context, executor, &mut allotment);
+        self.answer_demand(context, id, &mut allotment);
         allotment
     }
 }

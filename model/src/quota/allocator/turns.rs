@@ -19,7 +19,8 @@ pub(super) struct Decision {
     pub exhausted: bool,
 }
 
-/// One executor as a plan sees it.
+/// One executor, or all callers together, as a plan sees them.
+#[derive(Default)]
 pub(super) struct Claimant {
     /// What counts against the limit.
     pub out: u64,

@@ -1,9 +1,9 @@
 //! What the allocator shows to operators.
 
-use super::{Allocator, Context, Pool};
+use super::{Allocator, Context, Pool, UserId};
 use crate::ids::InvalidValue;
 use crate::leader::millis;
-use crate::quota::{HolderStatus, ResourceName, ResourceStatus, sum};
+use crate::quota::{HolderStatus, Kind, ResourceName, ResourceStatus, sum};
 use crate::state::ClusterState;
 use crate::time::Tick;
 
@@ -22,7 +22,9 @@ impl Allocator {
         name: &ResourceName,
     ) -> Result<ResourceStatus, InvalidValue> {
         let pool = self.pools.get(name).ok_or_else(|| state.quotas().unknown(name))?;
-        let mut status = self.status(&self.times.context(now, state, name), pool);
+        let context = self.times.context(now, state, name);
+        let mut status = self.status(&context, pool);
+        status.reservations = self.callers[name].list(&context);
         status.holders.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(status)
     }
@@ -32,7 +34,7 @@ impl Allocator {
             let mut status = HolderStatus::empty(id, row.name.clone());
             match pool {
                 Pool::Counted(pool) => pool.users[&id].describe(context, &mut status),
-                Pool::Rate(pool) => pool.users[&id].describe(context, &mut status),
+                Pool::Rate(pool) => pool.users[&UserId::Executor(id)].describe(context, &mut status),
             }
             status
         });
@@ -48,7 +50,10 @@ impl Allocator {
     fn status(&self, context: &Context<'_>, pool: &Pool) -> ResourceStatus {
         let (resource, holders) = (context.resource, self.holders(context, pool));
         let total = |of: fn(&HolderStatus) -> u64| sum(holders.iter().map(of));
-        let (held, spent) = (total(|it| it.held), sum([resource.spent, total(|it| it.spent)]));
+        // A rate's tokens are spent when they are reserved.
+        let reserved = if resource.definition.limit.kind() == Kind::Rate { 0 } else { context.reserved() };
+        let debt = if let Pool::Rate(pool) = pool { pool.debt(context.now) } else { 0 };
+        let (held, spent) = (sum([total(|it| it.held), reserved]), sum([resource.spent, total(|it| it.spent)]));
         let out = sum([held, spent, resource.written_off]);
         ResourceStatus {
             name: context.name.clone(),
@@ -56,16 +61,18 @@ impl Allocator {
             removed: resource.removed,
             free: match pool {
                 Pool::Counted(_) => resource.free(out),
-                Pool::Rate(pool) => pool.bucket.tokens(context.now),
+                Pool::Rate(pool) => pool.bucket.all_tokens(context.now),
             },
             held,
-            in_use: total(|it| it.in_use),
+            in_use: sum([total(|it| it.in_use), reserved]),
+            reserved,
             spent,
             written_off: resource.written_off,
-            deficit: out.saturating_sub(resource.definition.limit.most_at_once()),
-            waiting: total(|it| it.waiting),
+            deficit: sum([out.saturating_sub(resource.definition.limit.most_at_once()), debt]),
+            waiting: sum([total(|it| it.waiting), self.callers[context.name].demand(context.now).total]),
             renews_in_ms: context.period_left().map(millis),
             holders,
+            reservations: Vec::new(),
         }
     }
 }

@@ -4,8 +4,8 @@ use super::*;
 use crate::leader::world::{LEASE, executor, nothing};
 use leasehold_model::leader::{Effect, RenewalFacts};
 use leasehold_model::lease::Allowance;
-use leasehold_model::quota::QuotaGrant;
 use leasehold_model::quota::account::{Account, Accounts, QuotaError, Receipt, Reserved, Ticket, WaitId};
+use leasehold_model::quota::{QuotaGrant, QuotaReport};
 use leasehold_model::{GrantSeq, Revision, Tick};
 use std::collections::BTreeMap;
 
@@ -52,6 +52,10 @@ impl Member {
                 Err(error) => self.refused.push(error),
             }
         }
+    }
+
+    pub fn final_report(&mut self, now: Tick) -> QuotaReport {
+        self.accounts.final_report(now)
     }
 
     /// The holder's retry after a lost answer.

@@ -1,7 +1,9 @@
 //! Quotas at the leader: its rules with scripted reports, and sharing out with real accounts.
 
 mod fleet;
+mod overruns;
 mod properties;
+mod reservations;
 mod rules;
 mod sharing;
 

@@ -187,19 +187,63 @@ fn periods_end_at_midnight_on_monday_and_on_the_first_of_the_month() {
     }
 }
 
+#[test]
+fn a_clock_that_was_a_year_off_for_seconds_neither_delays_nor_repeats_a_renewal() {
+    const DAY: i64 = 86_400_000;
+    // Only a clock that is ahead ends a period early.
+    for (error, free) in [(365 * DAY, 10), (-365 * DAY, 0)] {
+        let mut w = World::with_quota(waiting(Limit::Capacity { amount: 10, renews: Some(Renews::Monthly) }), 1);
+        let held = Usage { spent: 10, ..w.obtain(1, 10) };
+        w.stop(1, report(held));
+        for at_ms in [30 * DAY + error, 30 * DAY] {
+            w.step(Event::Utc(at_ms));
+            w.pass_time(LEASE);
+        }
+        assert_eq!(w.quota().free, free);
+        w.open(1, 10);
+        w.fail_over();
+        w.step(Event::Utc(30 * DAY));
+        assert_eq!(w.quota().renews_in_ms, Some(DAY as u64));
+        w.pass_time(SECOND * 86_400);
+        assert!(matches!(w.quota(), ResourceStatus { free: 10, renews_in_ms: Some(ms), .. } if ms == 28 * DAY as u64));
+    }
+}
+
 /// Case 52
 #[test]
-fn clean_stops_pass_on_the_tokens_that_are_left_and_a_crash_none() {
-    let mut w = World::with_quota(rate("10/h", 10), 1);
-    let tokens = w.tell(1, wants(4)).tokens + w.tell(1, Usage { spent: 4, ..Usage::default() }).tokens;
-    w.stop(1, report(Usage { spent: 4, returned: tokens - 4, ..Usage::default() }));
-    w.step(Event::Stopping);
-    assert_eq!((tokens, w.quota().free), (10, 0));
-    for left in [6, 0] {
-        w.fail_over();
-        w.step(Event::Utc(0));
-        assert_eq!(w.quota().free, left);
+fn clean_stops_pass_on_the_tokens_that_are_left_and_a_crash_never_more() {
+    for (limit, after_crash) in [("10/h", 6), ("10/min", 0)] {
+        let mut w = World::with_quota(rate(limit, 10), 1);
+        let tokens = w.tell(1, wants(4)).tokens + w.tell(1, Usage { spent: 4, ..Usage::default() }).tokens;
+        w.stop(1, report(Usage { spent: 4, returned: tokens - 4, ..Usage::default() }));
+        w.step(Event::Stopping);
+        assert_eq!((tokens, w.quota().free), (10, 0));
+        for left in [6, after_crash] {
+            w.fail_over();
+            w.step(Event::Utc(0));
+            assert_eq!(w.quota().free, left, "{limit}");
+        }
     }
+}
+
+#[test]
+fn a_crash_leaves_an_unused_slow_rate_full_and_takes_at_most_a_tenth_of_a_used_one() {
+    for burst in [1, 1000] {
+        let mut w = World::with_quota(rate("1000/day", burst), 0);
+        w.fail_over();
+        assert_eq!(w.quota().free, burst);
+    }
+    let mut w = World::with_quota(rate("1000/day", 1000), 2);
+    w.prompt = false;
+    assert_eq!(w.tell(1, wants(300)).tokens, 0, "stored tokens are not handed out");
+    w.be_prompt();
+    let told = w.tell(1, wants(300)).tokens;
+    w.fail_over();
+    assert!(told >= 300 && (900..=1000).contains(&(told + w.quota().free)), "{told} and {:?}", w.quota());
+    let mut w = World::with_quota(rate("1000/day", 1000), 0);
+    super::reservations::id(&w.open(1, 300));
+    w.fail_over();
+    assert!((600..=700).contains(&w.quota().free), "{:?}", w.quota());
 }
 
 /// Case 54

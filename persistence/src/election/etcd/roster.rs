@@ -3,7 +3,7 @@
 //! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops cleanly. A key without a
 //! place in the election's queue is therefore a manager that vanished, and any later leader can report it until that lease ends.
 
-use super::{EtcdElections, leading, repeatable};
+use super::{EtcdElections, FORMAT, Place, repeatable};
 use crate::cluster::Error;
 use crate::election::{Elections, Roster};
 use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
@@ -131,14 +131,18 @@ impl EtcdRoster {
         bounded(select_ok(calls)).await.map(|(answer, _)| answer)
     }
 
-    /// The addresses under `keys`, oldest first.
     async fn addresses(&self, keys: &str) -> Result<Vec<Address>, Error> {
+        Ok(self.places(keys).await?.into_iter().map(|place| place.address).collect())
+    }
+
+    /// The managers under `keys`, oldest first.
+    async fn places(&self, keys: &str) -> Result<Vec<Place>, Error> {
         let read = move |mut client: etcd_client::Client| async move {
             let oldest_first = GetOptions::new().with_sort(SortTarget::Create, SortOrder::Ascend);
             client.get(keys, Some(oldest_first.with_prefix().with_limit(MAX_MANAGERS))).await
         };
         let found = self.on_any_endpoint(|connection| connection.read(read)).await?;
-        found.kvs().iter().map(|pair| Ok(leading(pair)?.address)).collect()
+        found.kvs().iter().map(Place::read).collect()
     }
 
     /// Asks one endpoint for a linearizable read, which needs a quorum and no special right. Also returns the id of the member that served it.
@@ -179,6 +183,10 @@ impl Roster for EtcdRoster {
             .chain(missing)
             .map(|(address, role)| ManagerStatus { address, role })
             .collect())
+    }
+
+    async fn has_older_manager(&self) -> Result<bool, Error> {
+        Ok(self.places(&self.elections.queue()).await?.iter().any(|place| place.format < FORMAT))
     }
 
     async fn members(&self) -> Vec<StoreMember> {

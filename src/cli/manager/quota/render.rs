@@ -1,7 +1,7 @@
 //! Quotas as text.
 
 use crate::cli::table;
-use leasehold_model::quota::{HolderStatus, Kind, Limit, NANO, ResourceStatus};
+use leasehold_model::quota::{HolderStatus, Kind, Limit, NANO, ReservationStatus, ResourceStatus};
 use leasehold_model::report::span;
 use std::time::Duration;
 
@@ -34,7 +34,12 @@ pub(super) fn explain(status: &ResourceStatus) -> String {
         lines.push(format!("{written_off} written off with lapsed executors"));
         lines.push(format!("`shard-manager quota credit {name} AMOUNT` gives back what they did not spend"));
     }
-    if *deficit > 0 {
+    if status.reserved > 0 {
+        lines.push(format!("callers over HTTP have reserved {} of what is held", status.reserved));
+    }
+    if *deficit > 0 && definition.limit.kind() == Kind::Rate {
+        lines.push(format!("{deficit} more was used or is held than the limit allows; it is being paid off"));
+    } else if *deficit > 0 {
         lines.push(format!("{deficit} more is out than the limit allows; nothing is granted meanwhile"));
     }
     if let Some(ms) = status.renews_in_ms {
@@ -42,9 +47,25 @@ pub(super) fn explain(status: &ResourceStatus) -> String {
     }
     if status.holders.is_empty() {
         lines.push("no executor holds it or waits for it".to_owned());
-        return lines.join("\n  ");
     }
-    format!("{}\n\n{}", lines.join("\n  "), holders(definition.limit, &status.holders))
+    if let waiting @ 1.. = status.waiting.saturating_sub(status.holders.iter().map(|it| it.waiting).sum()) {
+        lines.push(format!("callers over HTTP wait for {waiting}"));
+    }
+    if status.holders.iter().any(|it| it.lingers_ms.is_some()) {
+        lines.push(format!("`shard-manager quota free {name}` frees the slots of executors that are gone"));
+    }
+    let mut parts = vec![lines.join("\n  ")];
+    parts.extend((!status.holders.is_empty()).then(|| holders(definition.limit, &status.holders)));
+    parts.extend((!status.reservations.is_empty()).then(|| reservations(&status.reservations)));
+    parts.join("\n\n")
+}
+
+fn reservations(open: &[ReservationStatus]) -> String {
+    let mut shown = table(&["reservation", "amount", "expires in"]);
+    for it in open {
+        shown.add_row([it.id.to_string(), it.amount.to_string(), span(it.ttl_ms)]);
+    }
+    shown.to_string()
 }
 
 fn holders(limit: Limit, holders: &[HolderStatus]) -> String {

@@ -180,7 +180,7 @@ impl Cluster {
                 let Some((at, attempt, delivery)) = self.manager.callers.remove(&request) else { return };
                 let result = match reply {
                     Reply::Granted(grant, quotas) => Ok(Some(Granted::new(grant, quotas))),
-                    Reply::Done => Ok(None),
+                    Reply::Done | Reply::Reservation(_) => Ok(None),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };

@@ -1,7 +1,6 @@
 //! Serving reservations from the leader's bucket. Executors whose share cannot serve them take turns, ahead of the others.
 
-use super::{Bucket, Context, RESHARE_PAUSE, RatePool, User};
-use crate::ids::ExecutorId;
+use super::{Bucket, Context, RESHARE_PAUSE, RatePool, User, UserId};
 use crate::quota::{Allotment, Demand, Supply, sum};
 use crate::time::Tick;
 use std::time::Duration;
@@ -21,21 +20,21 @@ impl User {
 }
 
 impl RatePool {
-    /// The tokens that are kept for other executors with a turn before `ticket`.
-    fn kept_for_others(&self, now: Tick, executor: ExecutorId, ticket: u64) -> u64 {
+    /// The tokens that are kept for others with a turn before `ticket`.
+    fn kept_for_others(&self, now: Tick, id: UserId, ticket: u64) -> u64 {
         let is_ahead = |(other, due): (u64, Tick)| other < ticket && now <= due.plus(TURN_GRACE);
-        let ahead = self.users.iter().filter(|(id, user)| **id != executor && user.turn.is_some_and(is_ahead));
+        let ahead = self.users.iter().filter(|(other, user)| **other != id && user.turn.is_some_and(is_ahead));
         sum(ahead.map(|(_, user)| user.missing()))
     }
 
-    /// Takes tokens for what waits at `executor`.
-    pub(super) fn serve(&mut self, now: Tick, executor: ExecutorId) -> u64 {
-        let user = &self.users[&executor];
+    /// Takes tokens for what waits at `id`.
+    pub(super) fn serve(&mut self, now: Tick, id: UserId) -> u64 {
+        let user = &self.users[&id];
         let Demand { total, first, tokens: own, .. } = user.demand;
         if first == 0 {
             return 0;
         }
-        let beyond = |ticket| self.bucket.tokens(now).saturating_sub(self.kept_for_others(now, executor, ticket));
+        let beyond = |ticket| self.bucket.tokens(now).saturating_sub(self.kept_for_others(now, id, ticket));
         if beyond(user.turn.map_or(u64::MAX, |(ticket, _)| ticket)) < user.missing() {
             return 0;
         }
@@ -49,8 +48,8 @@ impl RatePool {
     }
 
     /// Says what the reservations that `allotment` does not serve can expect.
-    pub(super) fn answer_demand(&mut self, context: &Context<'_>, executor: ExecutorId, allotment: &mut Allotment) {
-        let (now, user) = (context.now, self.users.entry(executor).or_default());
+    pub(super) fn answer_demand(&mut self, context: &Context<'_>, id: UserId, allotment: &mut Allotment) {
+        let (now, user) = (context.now, self.users.entry(id).or_default());
         let (turn, pending_since) = (user.turn.take(), user.pending_since.take());
         let Demand { total, first, tokens: own, .. } = user.demand;
         let reach = sum([own, allotment.tokens]);
@@ -67,7 +66,7 @@ impl RatePool {
         let (missing, own) = (user.missing(), user.demand.tokens);
         let last_in_line = || self.users.values().filter_map(|user| user.turn).map(|(ticket, _)| ticket + 1).max();
         let ticket = turn.filter(|_| reach < first).map_or_else(|| last_in_line().unwrap_or(0), |(ticket, _)| ticket);
-        let ahead = self.kept_for_others(now, executor, ticket);
+        let ahead = self.kept_for_others(now, id, ticket);
         let from_leader = self.bucket.time_for(now, sum([ahead, missing]));
         let from_share =
             Bucket::empty(now, allotment.share).time_for(now, missing).filter(|_| allotment.share.burst >= first);
@@ -76,16 +75,18 @@ impl RatePool {
             (None, Some(leader)) => leader.max(PAUSE_WITHOUT_SHARE),
             (None, None) => context.patience(),
         };
-        // Changing shares may bring back tokens that others have saved.
+        // Changing shares may bring back tokens that others have saved, and so does a write that lowers the floor.
         let since = pending_since.unwrap_or(now).min(self.reshared_at);
-        let pending = !self.is_settled() && now.since(since) < context.patience();
+        let saved = self.bucket.floor > 0 && self.bucket.all_tokens(now) >= sum([ahead, missing]);
+        let pending = saved || (!self.is_settled() && now.since(since) < context.patience());
         // A new share starts empty. That is no reason to refuse if its first tokens are about to come.
         let filling = from_share.filter(|wait| pending_since.is_some() && *wait <= context.ask_again());
         let available = sum([own, self.bucket.tokens(now).saturating_sub(ahead)]);
-        let user = self.users.entry(executor).or_default();
+        let user = self.users.entry(id).or_default();
         if pending || filling.is_some() {
             user.pending_since = pending.then_some(since);
-            allotment.supply = Supply::Pending { ask_again: wait.min(context.ask_again()) };
+            allotment.supply =
+                Supply::Pending { ask_again: if saved { Duration::MAX } else { wait }.min(context.ask_again()) };
         } else {
             allotment.supply = Supply::Exhausted { available, retry_after: Some(wait) };
             allotment.used = self.whole.burst.saturating_sub(available);

@@ -1,7 +1,7 @@
-//! Quota reservations for programs that hold no shard.
+//! How version 0.1.0 reserves for callers over HTTP: an executor holds the reservation in its memory.
 //!
-//! A gateway sends them as invocations of `leasehold.quota/NAME` with a JSON payload, so they take the same routes,
-//! tunnels and retries as any call. The executor answers them itself: there is no such agent and no oplog.
+//! It is used while a gateway or a manager of that version is in the cluster. The gateway sends an invocation of
+//! `leasehold.quota/NAME` with a JSON payload. The executor answers it itself: there is no such agent and no oplog.
 
 use crate::{ExecutorId, InvalidValue};
 use serde::{Deserialize, Serialize};
@@ -11,8 +11,6 @@ use std::time::Duration;
 
 /// The agent type that stands for reservations. The agent's key is the quota's name.
 pub const AGENT_TYPE: &str = "leasehold.quota";
-/// The longest time for which a reservation stays open.
-pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Names a reservation and the executor that holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +50,7 @@ pub enum ReservationRequest {
     Open {
         /// How much; at least 1.
         amount: u64,
-        /// After this time slots are free and the rest counts as spent. At most [`MAX_TTL`].
+        /// After this time slots are free and the rest counts as spent. At most [`MAX_TTL`](crate::quota::MAX_TTL).
         ttl: Duration,
     },
     /// Ends a reservation. May be repeated.

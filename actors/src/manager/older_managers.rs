@@ -1,0 +1,30 @@
+//! Keeps reservations out of the store while a standby could not take it over with them (Q14).
+
+use leasehold_model::Refusal;
+use leasehold_persistence::election::Roster;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// For how long an answer of the roster is used.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// The roster's last answer, and when it came. One request asks for all that wait.
+#[derive(Default)]
+pub(super) struct OlderManagers(Mutex<Option<(Instant, Result<(), Refusal>)>>);
+
+impl OlderManagers {
+    /// Refuses as a manager of version 0.1.0 does while one is in the election. Gateways then reserve at executors.
+    pub(super) async fn check(&self, roster: &dyn Roster) -> Result<(), Refusal> {
+        let mut known = self.0.lock().await;
+        if let Some((_, answer)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
+            return answer.clone();
+        }
+        let answer = match roster.has_older_manager().await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(Refusal::UnknownMethod { what: "reservations; upgrade all managers".to_owned() }),
+            Err(error) => Err(Refusal::StoreUnavailable { why: error.to_string() }),
+        };
+        known.insert((Instant::now(), answer)).1.clone()
+    }
+}

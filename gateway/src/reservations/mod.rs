@@ -1,0 +1,184 @@
+//! Quota reservations over HTTP, for programs that hold no shard. The leader stores them and the gateway keeps nothing:
+//! any replica can close what another one opened. docs/quotas.md is the contract.
+
+mod client;
+mod compat;
+mod fields;
+
+pub use client::ReservationClient;
+
+use crate::http::{Gateway, idempotency_key, unreadable, within};
+use crate::problem::Problem;
+use axum::body::Bytes;
+use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use client::Failure;
+use fields::Fields;
+use leasehold_model::compat::reservation as at_executor;
+use leasehold_model::quota::{
+    NewReservation, ReservationAction, ReservationKey, ReservationRequest, ReservationState, ResourceName,
+};
+use leasehold_model::refusal::Class;
+use leasehold_model::{CallError, InvalidValue, Refusal};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
+
+pub(crate) fn routes() -> axum::Router<Gateway> {
+    axum::Router::new()
+        .route("/v1/quotas/{name}/reservations", post(open))
+        .route("/v1/quotas/{name}/reservations/{id}", post(close).delete(close).patch(extend))
+}
+
+/// A reservation after a request, whoever keeps it.
+enum Outcome {
+    Open { id: String, amount: u64, ttl: Duration },
+    Closed { used: u64 },
+    Gone,
+}
+
+/// What all requests about a reservation have in common.
+struct Call {
+    gateway: Gateway,
+    name: ResourceName,
+    /// The caller's idempotency key, or a new one.
+    key: String,
+    deadline: Instant,
+}
+
+impl Call {
+    fn new(gateway: Gateway, name: &str, headers: &HeaderMap) -> Result<Self, Problem> {
+        let deadline = Instant::now() + within(headers)?.unwrap_or(gateway.call_deadline);
+        let key = idempotency_key(headers)?.unwrap_or_else(|| Uuid::new_v4().to_string());
+        Ok(Self { gateway, name: ResourceName::new(name)?, key, deadline })
+    }
+
+    async fn ask_leader(&self, action: ReservationAction) -> Result<Outcome, Problem> {
+        let (began, request) = (Instant::now(), ReservationRequest { resource: self.name.clone(), action });
+        let answer = self.gateway.reservations.send(request, self.deadline).await;
+        if let (ReservationAction::Open { wanted: NewReservation { amount, ttl, .. }, .. }, Err(failure)) =
+            (action, &answer)
+            && matches!(failure.error, CallError::Refused(Refusal::UnknownMethod { .. }))
+        {
+            return self.ask_executor(at_executor::ReservationRequest::Open { amount, ttl }).await;
+        }
+        self.gateway.router.metrics().ended(ended_as(&answer), began.elapsed().as_secs_f64());
+        Ok(match answer.map_err(|failure| self.problem(failure))? {
+            ReservationState::Open { id, amount, ttl } => Outcome::Open { id: id.to_string(), amount, ttl },
+            ReservationState::Closed { used } => Outcome::Closed { used },
+            ReservationState::Gone => Outcome::Gone,
+        })
+    }
+
+    async fn ask_executor(&self, request: at_executor::ReservationRequest) -> Result<Outcome, Problem> {
+        let within = self.deadline.saturating_duration_since(Instant::now());
+        compat::send(&self.gateway, &self.name, request, (&self.key, within)).await
+    }
+
+    fn problem(&self, Failure { error, may_have_run }: Failure) -> Problem {
+        if !may_have_run {
+            return Problem::failed(&error).may_have_run(false);
+        }
+        let why = if let CallError::Unknown(why) = error { why } else { error.to_string() };
+        Problem::failed(&CallError::Unknown(why)).may_have_run(true).repeatable_with(&self.key)
+    }
+
+    fn describe(&self, id: &str, amount: u64, ttl: Duration) -> impl IntoResponse + use<> {
+        let body = json!({"id": id, "resource": self.name, "amount": amount, "ttl_ms": ttl.as_millis()});
+        ([(header::CONTENT_TYPE, "application/json")], format!("{body}\n"))
+    }
+}
+
+/// The label that the router's metric has for such an end.
+fn ended_as(answer: &Result<ReservationState, Failure>) -> &'static str {
+    match answer.as_ref().map_err(|failure| &failure.error) {
+        Ok(_) => "answered",
+        Err(CallError::Refused(refusal)) if refusal.quota_exhausted().is_some() => "quota_exhausted",
+        Err(CallError::Refused(refusal)) if refusal.class() == Class::Rejected => "rejected",
+        Err(CallError::Refused(_)) => "refused",
+        Err(CallError::Unreachable(_) | CallError::Unknown(_)) => "deadline",
+    }
+}
+
+async fn open(
+    State(gateway): State<Gateway>,
+    path: Result<Path<String>, PathRejection>,
+    (uri, headers): (Uri, HeaderMap),
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let Path(name) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
+    let fields = Fields::read(&uri, &headers, body, &["amount", "ttl"])?;
+    let (amount, ttl) = (fields.number("amount", 1)?.unwrap_or(1), fields.ttl()?.unwrap_or(DEFAULT_TTL));
+    let call = Call::new(gateway, &name, &headers)?;
+    let wanted = NewReservation { key: ReservationKey::of(&call.key), amount, ttl };
+    match call.ask_leader(ReservationAction::Open { wanted, waited: Duration::ZERO, patience: Duration::ZERO }).await? {
+        Outcome::Open { id, amount, ttl } => {
+            let location = [(header::LOCATION, format!("/v1/quotas/{name}/reservations/{id}"))];
+            Ok((StatusCode::CREATED, location, call.describe(&id, amount, ttl)).into_response())
+        }
+        Outcome::Closed { .. } | Outcome::Gone => {
+            Err(gone("the reservation under this Idempotency-Key has ended; reserve with a new key"))
+        }
+    }
+}
+
+async fn extend(
+    State(gateway): State<Gateway>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    (uri, headers): (Uri, HeaderMap),
+    body: Result<Bytes, BytesRejection>,
+) -> Result<Response, Problem> {
+    let Path((name, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
+    let ttl = Fields::read(&uri, &headers, body, &["ttl"])?.ttl()?;
+    let ttl = ttl.ok_or_else(|| InvalidValue::new("ttl", "absent", "a duration such as \"60s\""))?;
+    if id.parse::<at_executor::ReservationId>().is_ok() {
+        let accepted = "a reservation that was opened after every manager and this gateway had left version 0.1.0";
+        return Err(InvalidValue::new("id", id, accepted).into());
+    }
+    let call = Call::new(gateway, &name, &headers)?;
+    match call.ask_leader(ReservationAction::Extend(id.parse()?, ttl)).await? {
+        Outcome::Open { id, amount, ttl } => Ok(call.describe(&id, amount, ttl).into_response()),
+        Outcome::Closed { .. } | Outcome::Gone => Err(gone("the reservation has ended or is unknown; stop its work")),
+    }
+}
+
+/// `POST` reports what was used. `DELETE` reports that nothing was.
+async fn close(
+    State(gateway): State<Gateway>,
+    path: Result<Path<(String, String)>, PathRejection>,
+    (method, uri, headers): (Method, Uri, HeaderMap),
+    body: Result<Bytes, BytesRejection>,
+) -> Result<StatusCode, Problem> {
+    let Path((name, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
+    let used = match (method == Method::DELETE, Fields::read(&uri, &headers, body, &["used"])?.number("used", 0)?) {
+        (true, None) => 0,
+        (true, Some(used)) => return Err(InvalidValue::new("used", used, "only with POST; DELETE returns all").into()),
+        (false, used) => used.ok_or_else(|| InvalidValue::new("used", "absent", "a whole number"))?,
+    };
+    let call = Call::new(gateway, &name, &headers)?;
+    let outcome = match id.parse() {
+        Ok(id) => call.ask_executor(at_executor::ReservationRequest::Close { id, used }).await?,
+        Err(_) => call.ask_leader(ReservationAction::Close(id.parse()?, used)).await?,
+    };
+    match outcome {
+        Outcome::Closed { used: reported } if reported == used => Ok(StatusCode::NO_CONTENT),
+        Outcome::Closed { used } => {
+            let detail = format!("the reservation was already closed with {used} used; that report stands");
+            Err(Problem::new(StatusCode::CONFLICT, "RESERVATION_CLOSED", detail))
+        }
+        Outcome::Gone => Err(gone(
+            "the reservation has expired or is unknown; it needs no closing, and a rate or budget counts as used in full",
+        )),
+        Outcome::Open { .. } => Err(CallError::Unknown("the reservation was left open".to_owned()).into()),
+    }
+}
+
+fn gone(detail: &str) -> Problem {
+    Problem::new(StatusCode::GONE, "RESERVATION_GONE", detail)
+}

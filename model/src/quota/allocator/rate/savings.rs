@@ -1,0 +1,53 @@
+//! What the store keeps of the leader's bucket, so that a crash neither empties a slow rate nor forgets a debt (Q6, Q9).
+//!
+//! The stored tokens are a floor: the leader lowers them in the store before it hands them out.
+
+use super::{Context, RatePool, window};
+use crate::quota::{NANO, QuotaCommand, Share, sum};
+use crate::time::Tick;
+
+/// A burst that refills within this many seconds is not worth writes.
+const QUICK_REFILL_S: u64 = 120;
+/// The floor moves in steps of the burst divided by this.
+const STEPS: u64 = 10;
+
+impl RatePool {
+    /// The command that brings the store in line with the bucket, if one is needed.
+    pub(super) fn save(&mut self, context: &Context<'_>) -> Option<QuotaCommand> {
+        let (stored, stored_debt) = (context.resource.saved_tokens, context.resource.debt);
+        let tokens = self.tokens_to_save(context, stored);
+        self.bucket.floor = tokens.max(stored);
+        // A debt that is being paid is stored again each time it has halved.
+        let debt = self.bucket.debt(context.now);
+        let debt = if (stored_debt / 2 + 1..=stored_debt).contains(&debt) { stored_debt } else { debt };
+        ((tokens, debt) != (stored, stored_debt)).then(|| QuotaCommand::SaveBucket {
+            resource: context.name.clone(),
+            tokens,
+            debt,
+        })
+    }
+
+    fn tokens_to_save(&mut self, context: &Context<'_>, stored: u64) -> u64 {
+        if u128::from(self.whole.burst) * u128::from(NANO) <= u128::from(self.whole.rate) * u128::from(QUICK_REFILL_S) {
+            return 0;
+        }
+        let (now, demand) = (context.now, sum(self.users.values().map(|user| user.demand.total)));
+        if demand > 0 {
+            self.asked_at = Some(now);
+        }
+        // Tokens go to executors with their share of the burst.
+        let shared =
+            self.users.values().fold(Share::default(), |all, user| all.plus(user.target.at_least(user.may_use())));
+        let spare = self.bucket.all_tokens(now).saturating_sub(demand).min(self.whole.minus(shared).burst);
+        let step = self.whole.burst / STEPS;
+        let in_use = self.asked_at.is_some_and(|at| now.since(at) < window(self.whole));
+        let wanted = spare.saturating_sub(if in_use { step } else { 0 });
+        if spare < stored || wanted >= stored + step.max(1) { wanted } else { stored }
+    }
+
+    /// Empties the bucket for the next leader. Returns its tokens and its debt.
+    pub fn hand_over(&mut self, now: Tick) -> (u64, u64) {
+        self.bucket.floor = 0;
+        (self.bucket.take(now, u64::MAX), self.bucket.debt(now))
+    }
+}
