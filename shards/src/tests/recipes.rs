@@ -1,105 +1,290 @@
 //! Runs the code blocks of `docs/fencing-recipes.md` against real servers.
 
-use leasehold_harness::{Etcd, Postgres, Redis, S3, wait_until};
-use std::process::Command;
+use leasehold_harness::{Etcd, Postgres, Redis, S3, Strike, wait_until};
+use std::process::{Command, Output};
+use std::sync::mpsc;
+use std::thread::scope;
 use std::time::Duration;
 
+const PATIENCE: Duration = Duration::from_secs(60);
+
 /// The code block whose first line is `comment`.
-fn recipe(comment: &str) -> &'static str {
-    let blocks = include_str!("../../../docs/fencing-recipes.md").split("```").skip(1).step_by(2);
-    let mut code = blocks.filter_map(|block| Some(block.split_once('\n')?.1));
-    code.find(|code| code.starts_with(comment)).unwrap_or_else(|| panic!("no code block begins with {comment}"))
+fn recipe(comment: &str) -> String {
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/fencing-recipes.md")).unwrap();
+    let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
+    blocks.find(|code| code.starts_with(comment)).unwrap_or_else(|| panic!("no block begins with {comment}")).into()
 }
 
-/// What every recipe must do. Both functions take an epoch and a writer, and say whether the store accepted.
-fn check(claim: impl Fn(u64, &str) -> bool, write: impl Fn(u64, &str, &str) -> bool) {
-    assert!(claim(9, "a") && write(9, "a", "first"));
-    assert!(claim(9, "a"), "a repeated claim");
-    assert!(!claim(9, "b"), "the same epoch for another writer");
-    assert!(claim(10, "b"), "a higher epoch with more digits");
-    assert!(!write(9, "a", "late"), "a late write before the new owner's first");
-    assert!(write(10, "b", "second"));
-    assert!(!claim(9, "a") && !write(9, "a", "late"), "a late claim");
-    assert!(claim(1 << 60, "c") && claim((1 << 60) + 1, "d"), "epochs that a double cannot tell apart");
+fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+/// An epoch and a writer.
+type Owner = (u64, &'static str);
+
+const FORMER: Owner = (9, "a");
+const NEW: Owner = (10, "b");
+
+/// One shard, kept by a recipe. `claim` and `write` say whether the store accepted.
+trait Store: Sync {
+    fn claim(&self, owner: Owner) -> bool;
+    fn write(&self, owner: Owner, value: &str) -> bool;
+    /// The values, one on each line.
+    fn load(&self) -> String;
+}
+
+/// What every recipe must do.
+fn check(store: &impl Store) {
+    assert!(store.claim(FORMER) && store.write(FORMER, "first"));
+    assert!(store.claim(FORMER), "a repeated claim");
+    assert!(!store.claim((9, "b")), "the same epoch for another writer");
+    assert!(store.claim(NEW), "a higher epoch with more digits");
+    assert!(!store.write(FORMER, "late"), "a late write before the new owner's first");
+    assert!(store.write(NEW, "second"));
+    assert!(!store.claim(FORMER) && !store.write(FORMER, "late"), "a late claim");
+    assert_eq!(store.load(), "first\nsecond");
+    race(store, (1 << 60, "c"), ((1 << 60) + 1, "d"));
+}
+
+/// `former` writes without a pause while `new` claims and loads. A double cannot tell their epochs apart.
+fn race(store: &impl Store, former: Owner, new: Owner) {
+    assert!(store.claim(former));
+    let mut expected = store.load();
+    let (accepted, values) = mpsc::channel();
+    let loaded = scope(|threads| {
+        threads.spawn(move || {
+            let values = (0..8).map(|number| format!("write-{number}"));
+            values.take_while(|value| store.write(former, value)).for_each(|value| accepted.send(value).unwrap());
+        });
+        expected += &format!("\n{}", values.recv().unwrap());
+        assert!(store.claim(new));
+        store.load()
+    });
+    expected.extend(values.iter().map(|value| format!("\n{value}")));
+    assert_eq!(loaded, expected, "the new owner has loaded every accepted write");
+    assert_eq!(store.load(), expected, "nothing was written after the claim");
+}
+
+struct Sql(Postgres);
+
+impl Sql {
+    fn start() -> Self {
+        let server = Postgres::start();
+        server.sql(&recipe("-- Schema"));
+        Self(server)
+    }
+
+    fn claiming((epoch, writer): Owner) -> String {
+        format!("PREPARE claim AS {} EXECUTE claim(7, {epoch}, '{writer}');", recipe("-- Claim"))
+    }
+
+    fn writing((epoch, writer): Owner, value: &str) -> String {
+        format!("PREPARE write AS {} EXECUTE write(7, {epoch}, '{writer}', '{value}');", recipe("-- Write"))
+    }
+
+    /// The rows, or the error's SQLSTATE.
+    fn run(&self, sql: &str) -> Result<String, String> {
+        let options = ["-XAtq", "-v", "VERBOSITY=sqlstate", "-c", sql, &self.0.url()];
+        let output = Command::new("psql").args(options).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr).replace("ERROR:", "").trim().to_owned();
+        if output.status.success() { Ok(printed(&output)) } else { Err(error) }
+    }
+
+    /// Waits until `sessions` wait for a lock, or until `ended`.
+    fn wait_for_blocked(&self, sessions: usize, ended: impl Fn() -> bool) {
+        let blocked = || self.0.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'");
+        wait_until("sessions wait for a lock", PATIENCE, || ended() || blocked() == sessions.to_string());
+    }
+
+    /// Runs `first` and then `second` while the former owner's write "slow" has passed the check but is not committed.
+    /// It commits once both have ended or wait for a lock.
+    fn during_a_write(&self, first: &str, second: &str) -> [Result<String, String>; 2] {
+        assert!(self.claim(FORMER));
+        let _gate = self.0.session("SELECT pg_advisory_lock(1)");
+        let gate = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        wait_until("the gate is shut", PATIENCE, || !self.0.sql(&format!("SELECT 1 {gate}")).is_empty());
+        scope(|threads| {
+            threads.spawn(|| self.0.sql(&format!("{} SELECT pg_advisory_lock(1)", Self::writing(FORMER, "slow"))));
+            self.wait_for_blocked(1, || false);
+            let first = threads.spawn(|| self.run(first));
+            self.wait_for_blocked(2, || first.is_finished());
+            let second = threads.spawn(|| self.run(second));
+            self.wait_for_blocked(if first.is_finished() { 2 } else { 3 }, || second.is_finished());
+            self.0.sql(&format!("SELECT pg_terminate_backend(pid) {gate}"));
+            [first, second].map(|thread| thread.join().unwrap())
+        })
+    }
+}
+
+const LOAD: &str = "SELECT body FROM event ORDER BY id;";
+
+impl Store for Sql {
+    fn claim(&self, owner: Owner) -> bool {
+        !self.0.sql(&Self::claiming(owner)).is_empty()
+    }
+
+    fn write(&self, owner: Owner, value: &str) -> bool {
+        !self.0.sql(&Self::writing(owner, value)).is_empty()
+    }
+
+    fn load(&self) -> String {
+        self.0.sql(LOAD)
+    }
 }
 
 #[test]
 fn the_postgresql_recipe_refuses_a_former_owner() {
-    let server = Postgres::start();
-    server.sql(recipe("-- Schema"));
-    let statement = |name, values: String| format!("PREPARE recipe AS {} EXECUTE recipe(7, {values})", recipe(name));
-    let claim = |epoch, writer: &str| statement("-- Claim", format!("{epoch}, '{writer}'"));
-    let write = |epoch, writer: &str, value: &str| statement("-- Write", format!("{epoch}, '{writer}', '{value}'"));
-    let accepted = |sql: String| !server.sql(&sql).is_empty();
-    let wait_for = |event: &str| {
-        let sessions = format!("SELECT 1 FROM pg_stat_activity WHERE wait_event = '{event}'");
-        wait_until(event, Duration::from_secs(30), || accepted(sessions.clone()));
-    };
+    check(&Sql::start());
+}
 
-    // A claim must wait for a write that has passed the check but is not committed.
-    assert!(accepted(claim(1, "x")));
-    let _writing = server.session(&write(1, "x", "uncommitted"));
-    wait_for("PgSleep");
-    std::thread::scope(|threads| {
-        threads.spawn(|| assert!(accepted(claim(2, "y"))));
-        wait_for("transactionid");
-        server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
-    });
+#[test]
+fn a_postgresql_claim_waits_for_earlier_writes_and_later_ones_cannot_starve_it() {
+    let store = Sql::start();
+    let [loaded, late] = store.during_a_write(&(Sql::claiming(NEW) + LOAD), &Sql::writing(FORMER, "late"));
+    assert_eq!(late.unwrap(), "", "the write overtook the claim");
+    assert_eq!(loaded.unwrap(), "10\nslow");
+}
 
-    check(|epoch, writer| accepted(claim(epoch, writer)), |epoch, writer, value| accepted(write(epoch, writer, value)));
-    assert_eq!(server.sql("SELECT body FROM event ORDER BY id"), "first\nsecond");
+#[test]
+fn a_postgresql_claim_fails_in_a_transaction_whose_load_would_miss_a_write() {
+    let store = Sql::start();
+    let at = |level: &str| format!("BEGIN ISOLATION LEVEL {level}; {} {LOAD} COMMIT", Sql::claiming(NEW));
+    let loaded = store.during_a_write(&at("REPEATABLE READ"), &at("SERIALIZABLE"));
+    assert_eq!(loaded, ["25001", "25001"].map(|state| Err(state.to_owned())));
+}
+
+#[test]
+fn the_postgresql_recipe_fences_sessions_that_default_to_repeatable_read() {
+    let store = Sql::start();
+    assert!(store.claim(FORMER));
+    let strict = "SET default_transaction_isolation = 'repeatable read'; COMMIT;";
+    let claim = format!("{strict} BEGIN ISOLATION LEVEL READ COMMITTED; {} COMMIT; {LOAD}", Sql::claiming(NEW));
+    let late = format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {} COMMIT", Sql::writing(FORMER, "late"));
+    assert_eq!(store.during_a_write(&claim, &late), [Ok("10\nslow".to_owned()), Err("40001".to_owned())]);
+    assert_eq!(store.run(&late).unwrap(), "", "its retry is refused");
+}
+
+fn evaluate(server: &Redis, script: &str, (epoch, writer): Owner, value: &str) -> bool {
+    server.command(&["EVAL", &recipe(script), "2", "{7}:owner", "{7}:events", &epoch.to_string(), writer, value])
+        == "OK"
+}
+
+impl Store for Redis {
+    fn claim(&self, owner: Owner) -> bool {
+        evaluate(self, "-- claim.lua", owner, "")
+    }
+
+    fn write(&self, owner: Owner, value: &str) -> bool {
+        evaluate(self, "-- write.lua", owner, value)
+    }
+
+    fn load(&self) -> String {
+        self.command(&["LRANGE", "{7}:events", "0", "-1"])
+    }
 }
 
 #[test]
 fn the_redis_recipe_refuses_a_former_owner() {
-    let server = Redis::start();
-    let run = |name, epoch: u64, writer: &str, value: &str| {
-        let epoch = epoch.to_string();
-        server.command(&["EVAL", recipe(name), "2", "{7}:owner", "{7}:events", &epoch, writer, value]) == "OK"
-    };
-    check(
-        |epoch, writer| run("-- claim.lua", epoch, writer, ""),
-        |epoch, writer, value| run("-- write.lua", epoch, writer, value),
-    );
-    assert_eq!(server.command(&["LRANGE", "{7}:events", "0", "-1"]), "first\nsecond");
+    check(&Redis::start());
 }
 
-/// Runs `command` after the shell functions of a recipe. `None` if it failed.
-fn shell(name: &str, environment: &[(&str, &str)], command: &str) -> Option<String> {
+/// Runs the command `words` after the shell functions of a recipe. Returns its status and what it printed.
+fn shell(name: &str, environment: &[(&str, &str)], words: &[&str]) -> (i32, String) {
     let mut bash = Command::new("bash");
-    bash.args(["-c", &format!("{}\n{command}", recipe(name))]).envs(environment.iter().copied());
+    bash.args(["-uc", &format!("{}\n\"$@\"", recipe(name)), "recipe"]).args(words).envs(environment.iter().copied());
     let output = bash.env("no_proxy", "127.0.0.1").output().unwrap();
-    eprintln!("{command}: {}", String::from_utf8_lossy(&output.stderr));
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    eprintln!("{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    (output.status.code().unwrap(), printed(&output))
+}
+
+/// Whether a shell function was accepted. Its store must not have failed.
+fn accepted((status, printed): (i32, String)) -> bool {
+    assert!(status == 0 || (status == 1 && printed.parse::<u64>().is_ok()), "status {status}: {printed}");
+    status == 0
+}
+
+fn etcd(server: &Etcd, words: &[&str]) -> (i32, String) {
+    shell("# etcd", &[("ETCDCTL_ENDPOINTS", &server.endpoint())], words)
+}
+
+impl Store for Etcd {
+    fn claim(&self, (epoch, writer): Owner) -> bool {
+        accepted(etcd(self, &["claim", "7", &epoch.to_string(), writer]))
+    }
+
+    fn write(&self, (epoch, writer): Owner, value: &str) -> bool {
+        accepted(etcd(self, &["write", "7", &epoch.to_string(), writer, value, value]))
+    }
+
+    fn load(&self) -> String {
+        etcd(self, &["etcdctl", "get", "--prefix", "data/7/", "--print-value-only"]).1
+    }
 }
 
 #[test]
-fn the_conditional_transaction_recipe_refuses_a_former_owner() {
+fn the_etcd_recipe_refuses_a_former_owner() {
+    check(&Etcd::start());
+}
+
+#[test]
+fn the_etcd_recipe_stores_any_value_unchanged() {
     let server = Etcd::start();
-    let run = |command: &str| shell("# etcd", &[("ETCDCTL_ENDPOINTS", &server.endpoint())], command);
-    check(
-        |epoch, writer| run(&format!("claim 7 {epoch} {writer}")).is_some(),
-        |epoch, writer, value| run(&format!("write 7 {epoch} {writer} {value} {value}")).is_some(),
-    );
-    assert_eq!(run("etcdctl get --prefix data/7/ --print-value-only").unwrap(), "first\nsecond");
+    assert!(server.claim(FORMER));
+    for value in [r#"{"item": "tea", "note": "it's \"grün\"\n"}"#, "{\n\n  \"a\": 1\n}", "-1", ""] {
+        assert_eq!(etcd(&server, &["write", "7", "9", "a", "a key", value]).0, 0, "{value}");
+        assert_eq!(etcd(&server, &["etcdctl", "get", "--prefix", "data/"]).1, format!("data/7/a key\n{value}").trim());
+    }
+    assert_eq!(etcd(&server, &["write", "7", "8", "z", "key", "late"]), (1, "9".to_owned()));
+}
+
+fn s3(server: &S3, words: &[&str]) -> (i32, String) {
+    let (bucket, keys) = (format!("{}/{}", server.endpoint(), S3::BUCKET), format!("{}:{}", S3::KEY, S3::SECRET));
+    shell("# S3", &[("BUCKET", &bucket), ("KEYS", &keys), ("REGION", "us-east-1")], words)
+}
+
+impl Store for S3 {
+    fn claim(&self, (epoch, writer): Owner) -> bool {
+        accepted(s3(self, &["claim", "7", &epoch.to_string(), writer]))
+    }
+
+    fn write(&self, (epoch, writer): Owner, value: &str) -> bool {
+        accepted(s3(self, &["write", "7", &epoch.to_string(), writer, value]))
+    }
+
+    fn load(&self) -> String {
+        s3(self, &["load", "7"]).1
+    }
 }
 
 #[test]
-fn the_object_storage_recipe_refuses_a_former_owner() {
+fn the_s3_recipe_refuses_a_former_owner() {
+    check(&S3::start());
+}
+
+#[test]
+fn an_s3_claim_that_is_overtaken_by_a_compaction_still_fences() {
     let server = S3::start();
-    let (bucket, keys) = (format!("{}/{}", server.endpoint(), S3::BUCKET), format!("{}:{}", S3::KEY, S3::SECRET));
-    let run = |command: &str| shell("# S3", &[("BUCKET", &bucket), ("KEYS", &keys), ("REGION", "us-east-1")], command);
-    // Each writer remembers its own next position.
-    let positions = std::cell::RefCell::new(std::collections::BTreeMap::<String, String>::new());
-    let step = |writer: &str, command: String| {
-        let before = positions.borrow().get(writer).cloned().unwrap_or_default();
-        let after = run(&format!("next={before}; {command} && echo $next"));
-        after.map(|next| positions.borrow_mut().insert(writer.to_owned(), next)).is_some()
-    };
-    check(
-        |epoch, writer| step(writer, format!("claim 7 {epoch} {writer}")),
-        |epoch, writer, value| step(writer, format!("write 7 {epoch} {writer} {value}")),
-    );
-    assert_eq!(run(r#"s3 "$BUCKET/7/4""#).unwrap(), "10 b second");
-    assert_eq!(server.keys().len(), 7);
+    assert!(server.claim(FORMER) && server.write(FORMER, "first"));
+    server.strike("PutObject", Strike::Hold);
+    scope(|threads| {
+        let claim = threads.spawn(|| server.claim(NEW));
+        wait_until("the claim is on its way", PATIENCE, || server.held() == 1);
+        let overtaken = server.write(FORMER, "second") && s3(&server, &["compact", "7", "9", "a", "both"]).0 == 0;
+        server.release();
+        assert!(overtaken && claim.join().unwrap());
+    });
+    assert_eq!(server.keys().len(), 2, "the head and the snapshot");
+    assert!(!server.write(FORMER, "late"));
+    assert_eq!(s3(&server, &["compact", "7", "9", "a", "late"]), (1, "10".to_owned()));
+    assert!(server.write(NEW, "third"));
+    assert_eq!(server.load(), "both\nthird");
+}
+
+#[test]
+fn the_s3_recipe_retries_a_conflict_and_takes_no_failure_for_a_refusal() {
+    let server = S3::start();
+    server.strike("PutObject", Strike::Refuse("ConditionalRequestConflict"));
+    assert!(server.claim(NEW));
+    server.strike("GetObject", Strike::Refuse("InternalError"));
+    assert_eq!(s3(&server, &["claim", "7", "9", "a"]), (2, String::new()));
 }

@@ -289,6 +289,8 @@ impl Storage {
             parts.iter().for_each(|part| bytes.extend_from_slice(part));
         }
         self.arrive("PutObject", &request).await?;
+        // This version of s3s does not parse the header.
+        let if_match = request.headers.get("if-match");
         let PutObjectInput { bucket, key, if_none_match, .. } = request.input;
         if if_none_match.is_some() && !*lock(&self.0.conditional) {
             return Err(S3Error::new(S3ErrorCode::NotImplemented));
@@ -296,6 +298,12 @@ impl Storage {
         self.within(&bucket, |objects| {
             if if_none_match.is_some() && objects.contains_key(&key) {
                 return Err(S3Error::new(S3ErrorCode::PreconditionFailed));
+            }
+            if let Some(expected) = if_match {
+                let stored = objects.get(&key).ok_or_else(|| S3Error::new(S3ErrorCode::NoSuchKey))?;
+                if *expected != e_tag(stored) {
+                    return Err(S3Error::new(S3ErrorCode::PreconditionFailed));
+                }
             }
             let e_tag = Some(e_tag(&bytes));
             objects.insert(key, bytes);
