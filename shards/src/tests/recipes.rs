@@ -273,8 +273,9 @@ fn an_s3_claim_that_is_overtaken_by_a_compaction_still_fences() {
         server.release();
         assert!(overtaken && claim.join().unwrap());
     });
-    assert_eq!(server.keys().len(), 2, "the head and the snapshot");
-    assert!(!server.write(FORMER, "late"));
+    let stored = server.keys().len();
+    assert!(!server.write(FORMER, "late"), "both owners write");
+    assert_eq!(stored, 2, "the head and the snapshot");
     assert_eq!(s3(&server, &["compact", "7", "9", "a", "late"]), (1, "10".to_owned()));
     assert!(server.write(NEW, "third"));
     assert_eq!(server.load(), "both\nthird");
