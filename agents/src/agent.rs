@@ -294,9 +294,10 @@ impl Agent {
                 None => Err(Undecided::Unusable("it decides outside and names nobody to ask".to_owned())),
             }
         };
-        let asked = async move { attempt.run(asked).await };
-        let handle = ctx.spawn(asked.into_actor(self).map(|answer, agent, ctx| {
+        let asked = async move { (attempt.run(asked).await, attempt.take_used()) };
+        let handle = ctx.spawn(asked.into_actor(self).map(|(answer, used), agent, ctx| {
             agent.consultation = None;
+            agent.count_charges(used, ctx);
             let event = match answer {
                 Ok(answer) => {
                     agent.around.metrics.count_consultation(&answer);

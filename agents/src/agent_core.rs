@@ -23,6 +23,7 @@ mod paging;
 mod reserving;
 
 use super::agent_archive::Archiving;
+use super::agent_charges::Charges;
 pub use super::agent_event::{AgentLimits, ArchivePolicy, Effect, Event, Identity, Job, JobId, Moment, Reply, Work};
 pub use super::agent_outcome::{APPEND_ATTEMPTS, OPEN_ATTEMPTS, READ_BACK_ATTEMPTS};
 use super::agent_outcome::{backoff, given_up, parse, retryable, stored};
@@ -77,6 +78,8 @@ pub struct AgentCore {
     costs: Option<Arc<MethodCosts>>,
     /// The job that last waited for a quota, and how often it let others pass.
     yields: (JobId, u32),
+    /// What its unfinished invocations have cost.
+    charges: Charges,
 }
 
 impl AgentCore {
@@ -106,6 +109,7 @@ impl AgentCore {
             moment: Moment { now: Tick(0), gate: Err(Closed::NotReady) },
             costs: None,
             yields: (0, 0),
+            charges: Charges::default(),
         }
     }
 
@@ -118,6 +122,7 @@ impl AgentCore {
     /// Takes an event in.
     pub fn step(&mut self, moment: Moment, event: Event, out: &mut Vec<Effect>) {
         self.moment = moment;
+        let earlier = out.len();
         let phase = std::mem::replace(&mut self.phase, Phase::Dormant);
         match (phase, event) {
             (Phase::Stopped, _) => self.phase = Phase::Stopped,
@@ -138,6 +143,10 @@ impl AgentCore {
             (Phase::ReadingBack(running), Event::Page(answer)) => self.read_back(running, answer, out),
             (Phase::Suspending, Event::Suspended(answer)) => self.suspended(answer, out),
             (Phase::Deleting(deletion), Event::Deleted(answer)) => self.deleted(deletion, answer, out),
+            (Phase::Consulting(consulting), Event::Charged(amounts)) => {
+                self.charges.add(moment.now, &consulting.job, self.queue.iter(), amounts);
+                self.phase = Phase::Consulting(consulting);
+            }
             (Phase::Consulting(consulting), Event::Decided(answer)) if consulting.asked => {
                 self.decided(consulting, answer, out);
             }
@@ -165,17 +174,20 @@ impl AgentCore {
                 | Event::Suspended(_)
                 | Event::Deleted(_)
                 | Event::Reserved(_)
+                | Event::Charged(_)
                 | Event::Decided(_),
             ) => self.phase = phase,
         }
         self.advance(out);
         self.refuse_who_cannot_wait(out);
         self.look_at_layers(out);
+        self.charges.report(moment.now, self.identity.agent.kind(), &mut out[earlier..]);
     }
 
     // --- Jobs ---
 
     fn asked(&mut self, mut job: Job, out: &mut Vec<Effect>) {
+        self.charges.asked(self.moment.now, &job);
         let refusal = if let Phase::Fenced(recorded) = self.phase {
             self.identity.fenced(recorded)
         } else if self.closing == Some(Closing::Swept) {
@@ -262,6 +274,9 @@ impl AgentCore {
             Ok(payload) => payload,
             Err(invalid) => return out.push(Effect::Answer(job.id, Err(Refusal::InvalidField(invalid).into()))),
         };
+        if let Some(refusal) = self.charges.used_up(self.identity.agent.kind(), &job) {
+            return self.refuse(&job, refusal, out);
+        }
         let decision = self.state.decide(method, &payload);
         self.reserve_and_run(Prepared { job, payload, decision, attempts: 0 }, out);
     }

@@ -6,6 +6,7 @@ use leasehold_model::fence::Closed;
 use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
 use leasehold_persistence::oplog::layers::{Moved, Upto};
 use leasehold_persistence::oplog::{Append, Claimed, Entry, EntryIndex, Error, Writer};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Bounds of one agent.
@@ -140,6 +141,8 @@ pub enum Event {
     Deleted(Result<(), Error>),
     /// `Reserve` came back. After `Consult`: the decider could not reserve a quota.
     Reserved(Result<(), Refusal>),
+    /// The attempt of `Consult` has used these amounts of capacities. Its outcome follows.
+    Charged(BTreeMap<String, u64>),
     /// `Consult` came back.
     Decided(Result<Decision, Undecided>),
     /// `Archive` came back. It runs beside all else.

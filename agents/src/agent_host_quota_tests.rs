@@ -3,6 +3,7 @@
 use super::*;
 use crate::agent_type::{Admission, Decider, Question, Undecided};
 use crate::bridge::{Bridge, BridgeSettings};
+use futures::StreamExt;
 use leasehold_actors::quotas::Reservation;
 use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::quota::{Definition, Limit, WhenExhausted};
@@ -29,15 +30,18 @@ impl Decider for Worker {
     async fn decide(&self, question: Question, admission: Admission) -> Result<Decision, Undecided> {
         let _slot = match question.method.as_str() {
             "guarded" => Some(admission.reserve("slot", 1).await?),
-            "failing" => return Err(Undecided::Away("503".to_owned())),
             _ => None,
         };
         sleep(Duration::from_secs(question.payload.as_u64().unwrap())).await;
-        Ok(Decision::Answer(Value::Null))
+        if question.method == "failing" {
+            Err(Undecided::Away("503".to_owned()))
+        } else {
+            Ok(Decision::Answer(Value::Null))
+        }
     }
 }
 
-/// An executor with `slot` and `other-slot`, for which calls wait, and a `budget` of 10, which rejects.
+/// An executor with `slot`, `other-slot` and `rate`, for which calls wait, and a `budget` of 10, which rejects.
 struct Limited {
     rig: Rig,
     front: Rc<ExecutorFront>,
@@ -45,9 +49,12 @@ struct Limited {
 
 impl Limited {
     fn new(uses: &str) -> Self {
-        let uses: Vec<_> = uses.split_whitespace().map(|entry| entry.parse().unwrap()).collect();
         let nobody = format!("http://127.0.0.1:{}", leasehold_harness::free_port());
-        let down = Bridge::new("down", &nobody, BridgeSettings::default()).unwrap();
+        Self::bridging(Bridge::new("down", &nobody, BridgeSettings::default()).unwrap(), uses)
+    }
+
+    fn bridging(down: Bridge, uses: &str) -> Self {
+        let uses: Vec<_> = uses.split_whitespace().map(|entry| entry.parse().unwrap()).collect();
         let types = AgentTypes::new([Arc::new(Sum) as Arc<dyn AgentType>, Arc::new(Worker), Arc::new(down)]);
         let (types, store) = (types.with_uses(&uses).resolve_uses().unwrap(), Arc::new(MemoryOplogStore::new()));
         let rig = Rig::hosting(types.clone(), (Arc::clone(&store) as _, None), store, 1, HostLimits::default());
@@ -55,6 +62,7 @@ impl Limited {
         for (name, limit, when_exhausted) in [
             ("slot", slot, WhenExhausted::Wait),
             ("other-slot", slot, WhenExhausted::Wait),
+            ("rate", Limit::Rate { rate: "100/s".parse().unwrap(), burst: 100 }, WhenExhausted::Wait),
             ("budget", Limit::Capacity { amount: 10, renews: None }, WhenExhausted::Reject),
         ] {
             rig.manager.define(name, Definition { limit, when_exhausted });
@@ -201,12 +209,71 @@ fn work_that_holds_a_slot_stops_at_once_when_the_lease_ends() {
     }
 }
 
+/// Q13
 #[test]
-fn each_attempt_at_a_failing_application_is_charged() {
+fn three_attempts_are_charged_however_many_repeats_bring_them() {
     paused(async {
-        let it = Limited::new("worker.failing=budget:3");
-        assert_eq!((reason(&it.call("worker/a failing 0").await), it.left("budget")), ("QUOTA_EXHAUSTED", 1));
+        let it = Limited::new("worker.failing=budget:1");
+        // Each attempt outlasts its caller, as with a router that times out and repeats the call.
+        for _ in 0..3 {
+            assert_eq!(reason(&it.call("worker/a failing 3 key").await), "unknown");
+            sleep(SECOND * 30).await;
+        }
+        let repeat = it.call("worker/a failing 3 key").await;
+        assert_eq!((reason(&repeat), it.left("budget")), ("APP_FAULT", 7));
+        let said = repeat.unwrap_err().to_string();
+        assert!(said.contains("charged 3 of quota budget for 3 attempts") && said.ends_with("503"), "{said}");
+        assert_eq!((reason(&it.call("worker/a failing 0").await), it.left("budget")), ("APP_FAULT", 4), "another call");
+        sleep(SECOND * 60).await;
+        drop(it.call("worker/a failing 3 key").await);
+        assert_eq!(it.left("budget"), 3, "the key can be used again after a minute");
     });
+}
+
+#[test]
+fn a_call_that_runs_out_of_time_says_what_it_was_charged() {
+    paused(async {
+        let it = Limited::new("worker.failing=budget:4 worker.failing=slot:1");
+        let call = it.start("worker/a failing 1", 3).await;
+        // The second attempt waits for this until the deadline.
+        let quotas = it.rig.manager.quotas();
+        let _slot = quotas.reserve("slot", 1).await.unwrap();
+        let ended = call.await.unwrap();
+        assert_eq!(reason(&ended), "APP_UNAVAILABLE");
+        let said = ended.unwrap_err().to_string();
+        assert!(said.contains("charged 4 of quota budget for 1 attempt;") && said.contains("quota slot"), "{said}");
+    });
+}
+
+#[test]
+fn answered_calls_and_other_kinds_of_quota_do_not_count_as_charged_attempts() {
+    paused(async {
+        let it = Limited::new("worker.read=budget:1 worker.failing=rate:1 worker.failing=slot:1");
+        for _ in 0..4 {
+            it.call("worker/a read 0 key").await.unwrap();
+        }
+        assert_eq!(reason(&it.call("worker/a failing 0").await), "APP_UNAVAILABLE");
+    });
+}
+
+#[tokio::test]
+async fn an_attempt_that_times_out_while_connecting_costs_nothing() {
+    let test = async {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let settings = BridgeSettings { timeout: SECOND / 10, calls: 1, ..BridgeSettings::default() };
+        let down = Bridge::new("down", &format!("https://{}", silent.local_addr().unwrap()), settings).unwrap();
+        let it = Limited::bridging(down, "down.send=budget:5");
+        let first = it.start("down/a send 0", 60).await;
+        // This one waits for the first, so its time is up in mid-handshake. One charge would end one of the calls.
+        sleep(SECOND / 20).await;
+        let second = it.start("down/b send 0", 60).await;
+        tokio::select! {
+            _handshakes = futures::stream::repeat(()).then(|()| silent.accept()).take(6).collect::<Vec<_>>() => {}
+            ended = first => panic!("{ended:?}"),
+            ended = second => panic!("{ended:?}"),
+        }
+    };
+    tokio::task::LocalSet::new().run_until(test).await;
 }
 
 /// In real time, because paused time would run out while the socket connects.

@@ -154,7 +154,8 @@ impl ExecutorParts {
         let store_timeout = limits.store_timeout;
         let around = Surroundings { fence, clock, store, archiver, store_timeout, metrics, pulse, quotas: reserver };
         let fenced = holder.clone().recipient();
-        context.run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }));
+        context
+            .run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }).with_quotas(quotas.clone()));
         Ok(Executor { holder, exit, quotas, front })
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod agent;
 mod agent_archive;
+mod agent_charges;
 pub mod agent_core;
 pub mod agent_event;
 pub mod agent_host;

@@ -137,9 +137,13 @@ impl Problem {
 
     /// Says how to repeat a call that ran out of time or may have run. `key` is the invocation's; a deletion has none.
     pub(super) fn with_next_step(mut self, error: &RouterError, key: Option<&str>) -> Self {
+        let app_failed = matches!(error.attempts().last_refusal, Some(Refusal::AppUnavailable { .. }));
         let next = match (error, error.attempts().may_have_run, key) {
             (RouterError::Refused { .. }, false, _) => return self,
-            (RouterError::DeadlineExceeded { .. }, false, _) => "Nothing was done: try again".to_owned(),
+            (RouterError::DeadlineExceeded { .. }, false, Some(key)) if app_failed => format!(
+                "Nothing was stored, but the application may have been called. Repeat it with `Idempotency-Key: {key}`"
+            ),
+            (RouterError::DeadlineExceeded { .. }, false, _) => "Nothing was stored: try again".to_owned(),
             (_, true, Some(key)) => format!("Repeat it with `Idempotency-Key: {key}`: then it runs at most once"),
             (_, true, None) => "Repeat the deletion: it also succeeds if the agent is gone".to_owned(),
         };
@@ -221,5 +225,23 @@ impl IntoResponse for Problem {
             }
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_model::AgentId;
+
+    #[test]
+    fn a_call_whose_application_failed_is_not_told_that_nothing_was_done() {
+        let last_refusal = Some(Refusal::AppUnavailable { kind: "job".into(), why: "status 500".into() });
+        let (agent, attempts) = (AgentId::new("job/a").unwrap(), Attempts { last_refusal, ..Attempts::default() });
+        let error = RouterError::DeadlineExceeded { agent, shard: None, within: Duration::from_secs(1), attempts };
+        let detail = Problem::routed(&error, None).with_next_step(&error, Some("k")).detail;
+        assert!(
+            detail.ends_with("the application may have been called. Repeat it with `Idempotency-Key: k`"),
+            "{detail}"
+        );
     }
 }

@@ -153,8 +153,9 @@ pub enum Refusal {
         /// How asking it ended.
         why: String,
     },
-    /// `APP_FAULT`: the application behind a bridged agent type answered what cannot be used. Nothing was stored.
-    #[error("the application of agent type {kind} answered what cannot be used: {why}")]
+    /// `APP_FAULT`: the application behind a bridged agent type answered what cannot be used, or failed in every attempt
+    /// that a budget pays for. Nothing was stored.
+    #[error("the application of agent type {kind} gave no usable answer: {why}")]
     AppFault {
         /// The agent type.
         kind: String,

@@ -9,6 +9,7 @@ mod curl;
 mod dev;
 mod distributed;
 mod distributed_refusals;
+mod failing_calls;
 mod first_steps;
 mod full_disk;
 mod gateways;

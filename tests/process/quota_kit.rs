@@ -39,9 +39,13 @@ pub struct AppRequest {
 }
 
 impl AppRequest {
-    pub fn answer(mut self, body: &str) {
+    pub fn answer(self, body: &str) {
+        self.respond(200, body);
+    }
+
+    pub fn respond(mut self, status: u16, body: &str) {
         // The executor may have cancelled it.
-        drop(self.stream.write_all(message("HTTP/1.1 200 OK", body).as_bytes()));
+        drop(self.stream.write_all(message(&format!("HTTP/1.1 {status} Status"), body).as_bytes()));
     }
 }
 

@@ -56,6 +56,12 @@ impl AgentCore {
         out: &mut Vec<Effect>,
     ) {
         let kind = self.identity.agent.kind().to_owned();
+        if let Err(Undecided::Away(why) | Undecided::Unusable(why)) = &answer {
+            self.charges.failed(&consulting.job, why);
+            if let Some(refusal) = self.charges.used_up(&kind, &consulting.job) {
+                return self.fault(&consulting.job, refusal, out);
+            }
+        }
         // What was decided for an owner whose lease is over is not stored: its successor may be at work.
         if self.moment.gate == Err(Closed::NotReady) {
             let executor = self.identity.executor.to_string();
@@ -123,7 +129,7 @@ impl AgentCore {
         }
     }
 
-    /// The application answered, and its answer is of no use.
+    /// The application gave no usable answer, and is not asked again.
     fn fault(&mut self, job: &Job, refusal: Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         self.conclude(job, Err(refusal.into()), out);

@@ -31,6 +31,14 @@ pub(super) fn decision(body: &[u8], state: Value, admission: &Admission) -> Resu
     Ok(Decision::Append { events, answer })
 }
 
+/// Reports the `used` of an answer whose status is not 200. Such a body can be anything, such as another server's
+/// error, so what cannot be read is no fault: it counts as used in full.
+pub(super) fn report_failed_use(body: &[u8], admission: &Admission) {
+    if let Some(used) = serde_json::from_slice(body).ok().and_then(|mut fields: Map<_, _>| fields.remove("used")) {
+        drop(report_use(used, admission));
+    }
+}
+
 fn report_use(mut used: Value, admission: &Admission) -> Result<(), String> {
     crate::payload::make_integers(&mut used);
     let Value::Object(used) = used else {

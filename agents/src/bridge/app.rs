@@ -7,11 +7,12 @@ use axum::body::Body;
 use axum::http::{Method, Request, Response, StatusCode, Uri, header};
 use futures::StreamExt;
 use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::capture_connection;
 use hyper_util::rt::TokioExecutor;
 use leasehold_credentials::File;
 use leasehold_model::InvalidValue;
 use leasehold_persistence::tls;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -68,9 +69,12 @@ impl Decider for App {
         // On the runtime's workers, not on the thread of the actors. Dropping the set breaks the call off.
         let mut asking = JoinSet::new();
         asking.spawn(async move {
-            let within = inner.settings.timeout;
-            let late = |_| Err(Undecided::Away(format!("no answer within {}", humantime::format_duration(within))));
-            let decided = timeout(within, inner.ask(question, &admission)).await.unwrap_or_else(late);
+            let (within, mut request) = (inner.settings.timeout, inner.request(&question, &admission)?);
+            let connection = capture_connection(&mut request);
+            let decided = timeout(within, inner.ask(request, question.state, &admission)).await.unwrap_or_else(|_| {
+                admission.set_spent(connection.connection_metadata().is_some());
+                Err(Undecided::Away(format!("no answer within {}", humantime::format_duration(within))))
+            });
             // Without an admission it was not asked.
             if admission.stands() {
                 inner.note(&decided);
@@ -102,8 +106,7 @@ impl Inner {
         }
     }
 
-    async fn ask(&self, question: Question, admission: &Admission) -> Result<Decision, Undecided> {
-        let request = self.request(&question, admission)?;
+    async fn ask(&self, request: Request<Body>, state: Value, admission: &Admission) -> Result<Decision, Undecided> {
         let _place = self.calls.acquire().await.map_err(|_| Undecided::Away("the executor ends".to_owned()))?;
         admission.set_spent(true);
         // Waiting for a place may have taken longer than the lease, or the machine has slept.
@@ -120,10 +123,10 @@ impl Inner {
         if status == StatusCode::OK {
             let body = body(response, ANSWER_MOST).await.map_err(Undecided::Away)?;
             let body = body.ok_or_else(|| Undecided::Unusable(format!("the body is over {ANSWER_MOST} bytes")))?;
-            return answer::decision(&body, question.state, admission).map_err(Undecided::Unusable);
+            return answer::decision(&body, state, admission).map_err(Undecided::Unusable);
         }
         let later = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
-        let said = words(response).await;
+        let said = words(response, admission).await;
         if status.is_server_error() || later.contains(&status) {
             Err(Undecided::Away(format!("status {status}{}", quoted(&said?))))
         } else if status.is_client_error() {
@@ -182,9 +185,10 @@ async fn body(response: Response<Body>, most: usize) -> Result<Option<Vec<u8>>, 
     Ok(Some(body))
 }
 
-/// The text of an answer, shortened.
-async fn words(response: Response<Body>) -> Result<String, Undecided> {
+/// The text of an answer that is no 200, shortened. What it used is reported to `admission`.
+async fn words(response: Response<Body>, admission: &Admission) -> Result<String, Undecided> {
     let body = body(response, REFUSAL_MOST).await.map_err(Undecided::Away)?.unwrap_or_default();
+    answer::report_failed_use(&body, admission);
     Ok(String::from_utf8_lossy(&body).trim().chars().take(WORDS_MOST).collect())
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Attempt {
     deadline: watch::Receiver<Tick>,
     /// What `agents.uses` reserved. `None` once it is settled.
     held: Mutex<Option<Held>>,
+    /// What was used of it, once it is settled.
+    used: Mutex<BTreeMap<String, u64>>,
     /// For each quota of which the decider took a slot: resolves when such slots are lost.
     losses: Mutex<BTreeMap<String, BoxFuture<'static, ()>>>,
     losses_changed: AtomicWaker,
@@ -34,19 +36,26 @@ struct SettleOnDrop<'a>(&'a Attempt);
 
 impl Drop for SettleOnDrop<'_> {
     fn drop(&mut self) {
-        lock(&self.0.held).take_if(|held| !held.is_empty());
+        if let Some(held) = lock(&self.0.held).take_if(|held| !held.is_empty()) {
+            *lock(&self.0.used) = held.used();
+        }
     }
 }
 
 impl Attempt {
     pub(crate) fn new(reserver: Reserver, agent: AgentId, deadline: watch::Receiver<Tick>, held: Held) -> Arc<Self> {
-        let (losses, losses_changed, failed) = Default::default();
-        Arc::new(Self { reserver, agent, deadline, held: Mutex::new(Some(held)), losses, losses_changed, failed })
+        let (used, losses, losses_changed, failed) = Default::default();
+        Arc::new(Self { reserver, agent, deadline, held: Mutex::new(Some(held)), used, losses, losses_changed, failed })
     }
 
     /// Whether what was reserved for it may still be used.
     pub(crate) fn stands(&self) -> bool {
         lock(&self.held).as_ref().is_some_and(|held| !held.is_lost())
+    }
+
+    /// After [`Self::run`]: what it used of the quotas that `agents.uses` reserved.
+    pub(crate) fn take_used(&self) -> BTreeMap<String, u64> {
+        std::mem::take(&mut lock(&self.used))
     }
 
     /// Runs the decider, and stops it when a slot is lost with the lease (Q3). The outer error is a reservation's
@@ -116,7 +125,8 @@ impl Admission {
         self.with_held(|held| held.amounts()).unwrap_or_default()
     }
 
-    /// Says how much of a quota in [`Self::reserved`] was used. Without this, all of it counts as used.
+    /// Says how much of a quota in [`Self::reserved`] was used. Without this, all of it counts as used, also when the
+    /// decider fails. An invocation fails for good once three of its attempts have used some of a capacity.
     ///
     /// # Errors
     /// That quota is not reserved for this call.

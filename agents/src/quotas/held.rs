@@ -26,6 +26,12 @@ impl Held {
         self.0.iter().map(|(held, _)| (held.resource().to_owned(), held.amount())).collect()
     }
 
+    /// What is used so far, without the quotas of which nothing is.
+    pub(super) fn used(&self) -> BTreeMap<String, u64> {
+        let used = self.0.iter().filter(|(_, used)| *used > 0);
+        used.map(|(held, used)| (held.resource().to_owned(), *used)).collect()
+    }
+
     /// Counts everything as used, or nothing.
     pub(crate) fn set_spent(&mut self, spent: bool) {
         for (held, used) in &mut self.0 {
