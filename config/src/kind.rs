@@ -1,5 +1,6 @@
 //! What a value may be: its text form, its range, and how both are told to a person.
 
+use crate::source::Source;
 use leasehold_model::archive::{ACCEPTED_ARCHIVE, ACCEPTED_ENDPOINT};
 use leasehold_model::secret::without_password;
 use leasehold_model::{Address, ClusterName, InvalidValue};
@@ -219,6 +220,15 @@ pub(crate) fn plain_digits(text: String) -> String {
         Ok(number) if number.fract() == 0.0 && (0.0..EXACT).contains(&number) => number.abs().to_string(),
         Ok(_) | Err(_) => text,
     }
+}
+
+/// The warning for a whole number such as `50.000`, which is fifty here and fifty thousand in many countries.
+pub(crate) fn ambiguous_point(key: &str, text: &str, source: &Source) -> Option<String> {
+    let number = whole(text.strip_suffix(".000")?, 1, 999)?;
+    Some(format!(
+        "{key} = {text} ({source}) means {number}: the point is a decimal point. Write {number}, or {number}000 if it \
+         separates thousands"
+    ))
 }
 
 pub(crate) fn listen(text: &str) -> Option<SocketAddr> {

@@ -137,7 +137,8 @@ pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigErro
     if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
 }
 
-/// As [`load`], for a caller that applies [`Loaded::security`] and [`Loaded::uses`].
+/// As [`load`], for a caller that applies all of [`Loaded`], not only [`Loaded::config`]. For a manager, pass the result to
+/// `ManagerProcess::from_loaded` or `ReplicaProcess::from_loaded`.
 ///
 /// # Errors
 /// Everything that is wrong with the sources, the keys, the values and what they come to together.
@@ -155,13 +156,13 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let security = security::read(&mut reader, T::keys());
     let tunnels = tunnels::read(&mut reader, T::keys());
     let uses = uses::read(&mut reader, T::keys());
-    let Reader { mut problems, warnings, mut shown, .. } = reader;
+    let Reader { mut problems, mut warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
         problems.retain(|problem| !matches!(problem, Problem::Contradiction { .. }));
     }
     shown.sort_by_key(|shown| T::keys().iter().position(|key| key.path == shown.key));
-    let quotas = quotas.read(&mut problems, &mut shown);
+    let quotas = quotas.read(&mut problems, &mut warnings, &mut shown);
     if !problems.is_empty() {
         return Err(ConfigError { problems });
     }

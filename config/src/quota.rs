@@ -1,7 +1,7 @@
 //! `[quota.NAME]` of a manager. The user chooses the names, so these keys are not in the list of keys.
 
 use crate::error::{ConfigError, Problem};
-use crate::kind::{plain_digits, quoted};
+use crate::kind::{ambiguous_point, plain_digits, quoted};
 use crate::show::ShownValue;
 use crate::source::Source;
 use leasehold_model::InvalidValue;
@@ -10,6 +10,7 @@ use leasehold_model::secret::without_password;
 use std::collections::BTreeMap;
 
 const FIELDS: [&str; 7] = ["rate", "burst", "concurrency", "linger", "capacity", "renews", "when_exhausted"];
+const WHOLE_NUMBERS: [&str; 3] = ["burst", "concurrency", "capacity"];
 
 /// The end of the manager's sample file.
 pub(crate) const SAMPLE: &str = r#"
@@ -30,7 +31,7 @@ differs from the one that was applied last. Deleting a section leaves its resour
 
 | key | default | accepted | meaning |
 | --- | --- | --- | --- |
-| `rate` | | 1 to 10^9 per `s`, `min`, `h` or `day`, such as `600/min` | Units per time. |
+| `rate` | | 1 to 10^9 per `s`, `min`, `h` or `day`, such as `600/min`, `10k/h`, `2M/day` or `900/15min` | Units per time. `900/15min` is stored as `60/min`: only `burst` lets more through at once. A rate that is no whole number per day is refused. |
 | `burst` | one second's worth, at least 1 | 1 to 10^9 | With `rate`: the most units at one instant, and the largest reservation. |
 | `concurrency` | | 0 to 10^9 | Slots in use at once. |
 | `linger` | `0s` | a duration up to 24h | With `concurrency`: for how long a lapsed executor's work may run on, and its slots stay taken. |
@@ -62,10 +63,18 @@ impl Sections {
     pub fn add(&mut self, key: &str, text: Option<String>, place: Source) -> Result<(), Problem> {
         let unknown = |hint| Problem::UnknownKey { key: key.to_owned(), found_in: place.clone(), hint };
         let misspelt = || unknown(format!("a section [quota.NAME] has {}", FIELDS.join(", ")));
+        let dotted = |parts: &[&str]| {
+            let (name, instead) = (without_password(&parts.join(".")), without_password(&parts.join("_")));
+            let arithmetic =
+                format!("{} ({place}): a quota's name has no dots; use {}", quoted(&name), quoted(&instead));
+            Problem::Contradiction { key: "quota", arithmetic }
+        };
         let (name, field) = match (&key.split('.').collect::<Vec<_>>()[1..], &text) {
             ([], None) => return Ok(()),
             ([name], None) => (*name, None),
             ([name, field], Some(_)) => (*name, Some(FIELDS.into_iter().find(|it| it == field).ok_or_else(misspelt)?)),
+            ([name @ .., field], Some(_)) if name.len() > 1 && FIELDS.contains(field) => return Err(dotted(name)),
+            (name @ [.., last], None) if !FIELDS.contains(last) => return Err(dotted(name)),
             _ => return Err(misspelt()),
         };
         let name =
@@ -77,16 +86,25 @@ impl Sections {
     }
 
     /// The definitions. What is wrong goes to `problems`, and every value to `shown`.
-    pub fn read(self, problems: &mut Vec<Problem>, shown: &mut Vec<ShownValue>) -> Definitions {
+    pub fn read(
+        self,
+        problems: &mut Vec<Problem>,
+        warnings: &mut Vec<String>,
+        shown: &mut Vec<ShownValue>,
+    ) -> Definitions {
         // `Problem::Invalid` can only name a key of the fixed list.
         let mut refuse = |arithmetic| problems.push(Problem::Contradiction { key: "quota", arithmetic });
         if self.0.len() > MAX_RESOURCES {
             refuse(format!("{} resources are defined; at most {MAX_RESOURCES} are accepted", self.0.len()));
         }
         let mut definitions = Definitions::new();
-        for (name, section) in self.0 {
+        for (name, mut section) in self.0 {
             match section.definition() {
                 Ok(definition) => {
+                    for (field, (text, source)) in section.1.iter_mut().filter(|it| WHOLE_NUMBERS.contains(it.0)) {
+                        warnings.extend(ambiguous_point(&format!("quota.{name}.{field}"), text, source));
+                        *text = plain_digits(std::mem::take(text));
+                    }
                     shown.extend(section.shown(&name, definition));
                     definitions.insert(name, definition);
                 }

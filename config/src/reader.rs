@@ -40,8 +40,13 @@ impl Reader {
     pub fn optional<T>(&mut self, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let unset_by_empty = matches!(key.default, Default::Unset { .. });
         let (text, source) = self.layers.value(key).filter(|(text, _)| !(unset_by_empty && text.is_empty()))?;
-        let parsed =
-            if let Kind::Whole { .. } = key.kind { parse(&kind::plain_digits(text.clone())) } else { parse(&text) };
+        let is_whole = matches!(key.kind, Kind::Whole { .. });
+        let plain = if is_whole { kind::plain_digits(text.clone()) } else { text.clone() };
+        let parsed = parse(&plain);
+        if is_whole {
+            self.warnings.extend(kind::ambiguous_point(key.path, &text, &source));
+        }
+        let text = if parsed.is_some() { plain } else { text };
         // The text goes into what is shown and into complaints, and may hold a secret where none belongs.
         let is_no_file = key.kind == Kind::File && !looks_like_path(&text) && !Path::new(&text).exists();
         let text = if is_no_file { NOT_A_FILE.to_owned() } else { without_password(&text) };

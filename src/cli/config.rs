@@ -1,15 +1,17 @@
 //! Where a command's configuration comes from, and `config check | show | default`.
 
 use super::{Exit, Failure, say, show, table};
+use crate::serve::load_security;
 use clap::Args;
 use leasehold_config::{
     Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default,
 };
 use leasehold_model::Address;
 use leasehold_rpc::channel::Dialer;
-use leasehold_rpc::security::{Security, SecuritySettings};
+use leasehold_rpc::security::Security;
 use serde::Serialize;
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 /// Sources of configuration besides the environment.
@@ -97,18 +99,6 @@ pub(super) fn gather_sets(mut args: impl Iterator<Item = OsString>) -> Vec<OsStr
     [front, rest].concat()
 }
 
-/// Reads certificates and tokens, and logs what is unsafe about their files.
-///
-/// # Errors
-/// Exit code 78, naming the key.
-pub(super) fn load_security(settings: &SecuritySettings) -> Result<Security, Failure> {
-    let security = Security::load(settings)?;
-    for warning in security.warnings() {
-        tracing::warn!("{warning}");
-    }
-    Ok(security)
-}
-
 /// What to do with the configuration.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum ConfigCommand {
@@ -148,7 +138,12 @@ pub fn run<T: Configuration>(options: &ConfigOptions, command: &ConfigCommand) -
             say("the configuration is fine")?;
         }
         ConfigCommand::Show { json } => {
-            let shown = options.load::<T>(Vec::new())?.render_show();
+            let loaded = options.load::<T>(Vec::new())?;
+            for warning in &loaded.warnings {
+                // Not on standard output, which may be JSON.
+                drop(writeln!(io::stderr(), "warning: {warning}"));
+            }
+            let shown = loaded.render_show();
             let row = |value: &ShownValue| {
                 (value.key.clone(), value.value.clone(), value.source.clone(), value.derived, value.note.clone())
             };

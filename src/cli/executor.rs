@@ -1,7 +1,7 @@
 //! The command line of `shard-executor`.
 
 use super::agents::{AgentsArgs, DeleteArgs, agents, delete};
-use super::config::{self, ConfigCommand, ConfigOptions, load_security};
+use super::config::{self, ConfigCommand, ConfigOptions};
 use super::load::{Counting, LoadArgs, counts, load};
 use super::oplog::{self, OplogArgs};
 use super::target::{TargetArgs, until_signal};
@@ -9,6 +9,7 @@ use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, 
 use crate::router::{Doubt, WITHIN_MOST};
 use crate::serve::certificate;
 use crate::serve::gateway::GatewayProcess;
+use crate::serve::load_security;
 use clap::{Parser, Subcommand};
 use leasehold_config::{ExecutorConfig, GatewayConfig};
 use leasehold_model::message::{Invocation, InvocationAnswer};

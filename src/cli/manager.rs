@@ -3,7 +3,7 @@
 mod drain;
 mod quota;
 
-use super::config::{self, ConfigCommand, ConfigOptions, load_security};
+use super::config::{self, ConfigCommand, ConfigOptions};
 use super::credentials::{self, TlsCommand, TokenArgs};
 use super::history;
 use super::security_status::{self, Finding};
@@ -14,7 +14,7 @@ use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, sho
 use crate::page::MOVES_OF_A_SHARD;
 use crate::router::WITHIN_MOST;
 use crate::serve::certificate;
-use crate::serve::manager::{self, ManagerProcess, loaded_settings};
+use crate::serve::manager::{self, ManagerProcess};
 use crate::serve::replica::{self, ReplicaProcess};
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -250,14 +250,13 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
     match &loaded.config.leadership {
-        None => serve_alone(&loaded, &security, &mut signals).await,
-        Some(leadership) => {
+        None => serve_alone(&loaded, &mut signals).await,
+        Some(_) => {
             // etcd may not answer for a while.
             let replica = tokio::select! {
-                replica = ReplicaProcess::start_with(&loaded.config, leadership, &security, loaded_settings(&loaded)) => replica?,
+                replica = ReplicaProcess::from_loaded(&loaded) => replica?,
                 signal = signals.recv() => {
                     tracing::info!(%signal, "stopped before it stood for leadership");
                     return Ok(Exit::Fine);
@@ -276,14 +275,10 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
 }
 
 /// Local mode.
-async fn serve_alone(
-    loaded: &leasehold_config::Loaded<ManagerConfig>,
-    security: &Security,
-    signals: &mut Signals,
-) -> Result<Exit, Failure> {
+async fn serve_alone(loaded: &leasehold_config::Loaded<ManagerConfig>, signals: &mut Signals) -> Result<Exit, Failure> {
     // Its store may not answer for a while.
     let manager = tokio::select! {
-        manager = ManagerProcess::start_with(&loaded.config, security, loaded_settings(loaded)) => manager?,
+        manager = ManagerProcess::from_loaded(loaded) => manager?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it led");
             return Ok(Exit::Fine);

@@ -1,10 +1,11 @@
 //! `shard-executor serve`: runs an executor until it is told to stop, or ends by itself.
 
-use super::config::{ConfigOptions, load_security};
+use super::config::ConfigOptions;
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
 use crate::serve::certificate;
 use crate::serve::executor::{ExecutorProcess, configured};
+use crate::serve::load_security;
 use leasehold_config::{BlobStorage, ExecutorConfig, Loaded, StorageUrl};
 use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;

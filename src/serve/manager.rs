@@ -2,7 +2,7 @@
 
 use super::executor::make_folder;
 use super::servers::Servers;
-use super::{aside, bind, certificate, limits, store_url};
+use super::{aside, bind, certificate, limits, load_security, store_url};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
 use crate::page::{self, Source};
@@ -73,7 +73,7 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
 }
 
 /// The settings of the actors, with those that are loaded beside [`ManagerConfig`].
-pub(crate) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
+pub(super) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
     let mut settings = settings(&loaded.config);
     settings.leader.program.service = loaded.service.clone();
     manager::Settings { membership: loaded.membership, quotas: loaded.quotas.clone(), ..settings }
@@ -127,6 +127,8 @@ async fn open_store(config: &ManagerConfig, address: &str) -> Result<Arc<dyn Clu
 impl ManagerProcess {
     /// Binds, opens the store, takes over and serves. Actors run on the current `LocalSet`, servers on the runtime's workers.
     ///
+    /// A [`ManagerConfig`] holds no `[quota.NAME]`, `[membership]` or `cluster.service`. [`Self::from_loaded`] applies those.
+    ///
     /// # Errors
     /// A port in use (1), a store of somebody else or unavailable (75), of another cluster or shard count (78), corrupt (1): each with what to do.
     pub async fn start(config: &ManagerConfig) -> Result<Self, Failure> {
@@ -141,7 +143,15 @@ impl ManagerProcess {
         Self::start_with(config, security, settings(config)).await
     }
 
-    pub(crate) async fn start_with(
+    /// As [`Self::start`], with all that was loaded: TLS and tokens, `[quota.NAME]`, `[membership]` and `cluster.service`.
+    ///
+    /// # Errors
+    /// As [`Self::start`], and credentials that cannot be read (78).
+    pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
+        Self::start_with(&loaded.config, &load_security(&loaded.security)?, loaded_settings(loaded)).await
+    }
+
+    async fn start_with(
         config: &ManagerConfig,
         security: &Security,
         settings: manager::Settings,

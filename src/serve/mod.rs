@@ -13,7 +13,9 @@ mod uplink;
 use crate::cli::{Exit, Failure};
 use crate::http;
 use leasehold_config::StorageUrl;
+use leasehold_model::security::SecuritySettings;
 use leasehold_persistence::StoreUrl;
+use leasehold_rpc::security::Security;
 use leasehold_rpc::server::Limits;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -32,6 +34,18 @@ pub(crate) fn store_url(url: &StorageUrl, ca_file: Option<&Path>) -> StoreUrl {
         StorageUrl::Redis(url) => StoreUrl::Redis { url: url.clone(), ca_file: ca_file.map(Path::to_owned) },
         StorageUrl::Etcd(endpoints) => StoreUrl::Etcd(endpoints.clone()),
     }
+}
+
+/// Reads certificates and tokens, and logs what is unsafe about their files.
+///
+/// # Errors
+/// Exit code 78, naming the key.
+pub(crate) fn load_security(settings: &SecuritySettings) -> Result<Security, Failure> {
+    let security = Security::load(settings)?;
+    for warning in security.warnings() {
+        tracing::warn!("{warning}");
+    }
+    Ok(security)
 }
 
 /// Does `work` on a worker thread: a file system that hangs in it keeps no signal from being heard.

@@ -4,9 +4,9 @@
 //! leader's), or all the time (`redirect`: a standby answers `NOT_LEADER`).
 
 use super::door::Door;
-use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
+use super::manager::{Dialed, LAST_WRITE, loaded_settings, settings, store_failure};
 use super::servers::{Servers, told};
-use super::{bind, certificate, limits};
+use super::{bind, certificate, limits, load_security};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Operations};
 use crate::page::{self, Source};
@@ -17,7 +17,7 @@ use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Settings, Stage,
     StopElection, Surroundings, elect_on_own_thread,
 };
-use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StandbyGrpc};
+use leasehold_config::{EtcdAccess, Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_credentials::File;
 use leasehold_gateway::lookup;
 use leasehold_model::{Address, Ttl, election};
@@ -90,6 +90,8 @@ impl ReplicaProcess {
     /// Binds, connects, and stands for leadership. The election runs on a thread of its own, a leadership's actors on the current
     /// `LocalSet`, servers on the runtime's workers.
     ///
+    /// A [`ManagerConfig`] holds no `[quota.NAME]`, `[membership]` or `cluster.service`. [`Self::from_loaded`] applies those.
+    ///
     /// # Errors
     /// A port in use (1), credentials that etcd refuses or files that cannot be read (78): each with what to do.
     pub async fn start(config: &ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
@@ -108,7 +110,19 @@ impl ReplicaProcess {
         Self::start_with(config, leadership, security, settings(config)).await
     }
 
-    pub(crate) async fn start_with(
+    /// As [`Self::start`], with all that was loaded: TLS and tokens, `[quota.NAME]`, `[membership]` and `cluster.service`.
+    ///
+    /// # Errors
+    /// As [`Self::start`], and a store that is not etcd (78).
+    pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
+        let config = &loaded.config;
+        let no_etcd =
+            || Failure::new(Exit::BadConfiguration, format!("store.url = {}: a replica needs etcd", config.store));
+        let leadership = config.leadership.as_ref().ok_or_else(no_etcd)?;
+        Self::start_with(config, leadership, &load_security(&loaded.security)?, loaded_settings(loaded)).await
+    }
+
+    async fn start_with(
         config: &ManagerConfig,
         leadership: &Leadership,
         security: &Security,

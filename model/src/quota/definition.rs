@@ -4,6 +4,7 @@ use crate::ids::InvalidValue;
 use serde::{Deserialize, Serialize};
 use std::borrow::Borrow;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,13 +129,13 @@ words! {
     /// The time that a rate refers to.
     TimeUnit, "rate", {
         /// A second.
-        Second = "s" | "sec" | "second",
+        Second = "s" | "sec" | "secs" | "second" | "seconds",
         /// A minute.
-        Minute = "min" | "m" | "minute",
+        Minute = "min" | "m" | "mins" | "minute" | "minutes",
         /// An hour.
-        Hour = "h" | "hour",
+        Hour = "h" | "hr" | "hrs" | "hour" | "hours",
         /// 24 hours.
-        Day = "day" | "d",
+        Day = "day" | "d" | "days",
     }
 }
 
@@ -162,7 +163,7 @@ words! {
     }
 }
 
-/// Units per time, written `600/min`.
+/// Units per time, written `600/min`. Parsing also takes `10k/min`, `2M/day`, `600 / min` and `900/15min`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Rate {
     /// How many units, at most [`NANO`].
@@ -190,12 +191,41 @@ impl Rate {
     }
 }
 
+/// The amount of a rate: a whole number, with `k` for thousands or `M` for millions.
+fn parse_amount(text: &str) -> Option<u64> {
+    let thousands = text.strip_suffix(['k', 'K']).map(|digits| (digits, 1000));
+    let (digits, factor) = thousands.or(text.strip_suffix('M').map(|digits| (digits, 1_000_000))).unwrap_or((text, 1));
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+/// The time of a rate, such as `min` or `15min`.
+fn parse_period(text: &str) -> Option<(NonZeroU64, TimeUnit)> {
+    let (count, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    Some((if count.is_empty() { NonZeroU64::MIN } else { count.parse().ok()? }, unit.trim_start().parse().ok()?))
+}
+
 impl FromStr for Rate {
     type Err = InvalidValue;
+
+    /// A time of several units is converted to the shortest unit that keeps the rate exact.
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let parse = |(amount, per): (&str, &str)| Some(Self { amount: amount.parse().ok()?, per: per.parse().ok()? });
-        let invalid = || InvalidValue::new("rate", text, "a whole number per s, min, h or day, such as 600/min");
-        text.split_once('/').and_then(parse).ok_or_else(invalid)
+        let parse = |(amount, period): (&str, &str)| parse_amount(amount.trim()).zip(parse_period(period.trim()));
+        let invalid = |accepted: &str| InvalidValue::new("rate", text, accepted);
+        let malformed = || invalid("a whole number per s, min, h or day, such as 600/min, 10k/h or 900/15min");
+        let (amount, (count, written)) = text.split_once('/').and_then(parse).ok_or_else(malformed)?;
+        let seconds = |per| Self { amount, per }.seconds();
+        let units = [TimeUnit::Second, TimeUnit::Minute, TimeUnit::Hour, TimeUnit::Day];
+        let mut scaled = 0;
+        for per in units.into_iter().skip_while(|per| *per != written) {
+            scaled = amount.checked_mul(seconds(per) / seconds(written)).ok_or_else(malformed)?;
+            if scaled % count == 0 {
+                return Ok(Self { amount: scaled / count, per });
+            }
+        }
+        Err(invalid(&match scaled / count {
+            0 => "at least 1/day; for less, use a capacity that renews".to_owned(),
+            daily => format!("a rate that is a whole number per day; the next lower one is {daily}/day"),
+        }))
     }
 }
 
