@@ -33,6 +33,7 @@ mod quota_reservations;
 mod quotas;
 mod registration;
 mod replicas;
+mod restore;
 mod security;
 mod services;
 mod status;
