@@ -102,8 +102,22 @@ tests:
       - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="deadline"}', values: 0+5x90}
       - {series: 'leasehold_router_calls_total{job="leasehold-bad",outcome="deadline"}', values: 0+5x90}
       - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="rejected"}', values: 0+100x90}
+      - {series: 'leasehold_router_calls_total{job="leasehold-good",outcome="quota_exhausted"}', values: 0+100x90}
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="LeaseholdCallsFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-good",outcome="answered"}', values: 0+1000x90}
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-good",outcome="UNREACHABLE"}', values: 0+5x90}
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-good",outcome="INVALID_FIELD"}', values: 0+100x90}
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-good",outcome="WRONG_OWNER"}', values: 0+100x90}
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-bad",outcome="answered"}', values: 0+100x90}
+      - {series: 'leasehold_forwarded_requests_total{job="leasehold-bad",outcome="UNREACHABLE"}', values: 0+5x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdForwardingFailing",alertstate="firing"})
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
 

@@ -91,6 +91,17 @@ groups:
           summary: More than 1% of calls fail.
           runbook: Run shard-manager status and look at the gateways' retry reasons.
 
+      # INVALID_FIELD is the caller's mistake. WRONG_OWNER sends the caller to an owner that has no tunnel.
+      - alert: LeaseholdForwardingFailing
+        expr: >-
+          sum by (job) (rate(leasehold_forwarded_requests_total{outcome!~"answered|INVALID_FIELD|WRONG_OWNER"}[5m]))
+          / sum by (job) (rate(leasehold_forwarded_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: More than 1% of forwarded requests fail.
+          runbook: Run shard-manager status and check the owners' tunnels. The metric's label outcome names the error.
+
       - alert: LeaseholdLogLinesDropped
         expr: increase(leasehold_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}

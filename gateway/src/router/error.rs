@@ -168,6 +168,17 @@ impl RouterError {
         }
     }
 
+    /// Whether the caller is told `QUOTA_EXHAUSTED`.
+    pub(super) fn is_quota_exhausted(&self) -> bool {
+        let refusal = match self {
+            Self::Refused { refusal, .. } => Some(refusal),
+            Self::DeadlineExceeded { attempts, .. } => {
+                attempts.last_refusal.as_ref().filter(|_| !attempts.may_have_run)
+            }
+        };
+        refusal.is_some_and(|refusal| refusal.quota_exhausted().is_some())
+    }
+
     /// What was tried.
     #[must_use]
     pub const fn attempts(&self) -> &Attempts {

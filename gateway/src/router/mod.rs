@@ -298,6 +298,7 @@ fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
     match ended {
         Ok(answer) if answer.replayed => "replayed",
         Ok(_) => "answered",
+        Err(error) if error.is_quota_exhausted() => "quota_exhausted",
         Err(RouterError::DeadlineExceeded { .. }) => "deadline",
         Err(RouterError::Refused { refusal, .. }) => match refusal.class() {
             Class::Rejected => "rejected",

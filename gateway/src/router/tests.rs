@@ -7,6 +7,7 @@ use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::message::{
     ClusterStatus, Deregistration, Owner, Registration, Renewal, Route, RoutingTable, ShardExplanation,
 };
+use leasehold_model::refusal::QuotaExhausted;
 use leasehold_model::{
     Address, ClusterName, ExecutorId, ExecutorName, Grant, ManagerId, Revision, ShardEpoch, ShardId,
 };
@@ -660,6 +661,22 @@ async fn the_counters_tell_answers_from_failures() {
         assert!(text.contains(line), "{line} in {text}");
     }
     assert_eq!(router.metrics().retries()["UNREACHABLE"], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quotas_refusal_is_not_counted_as_a_failure() {
+    let scene = Scene::new(false, 1);
+    let router = scene.ready().await;
+    for waited in [false, true] {
+        let exhausted = QuotaExhausted { resource: "api".into(), used: 1, limit: 1, retry_after_ms: 1, waited };
+        scene.executors[0].replies(&[Reply::Refuse(exhausted.into())]);
+        router.call(call(), Duration::from_millis(100)).await.unwrap_err();
+    }
+    let mut registry = prometheus_client::registry::Registry::default();
+    router.metrics().register(&mut registry);
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    assert!(text.contains("router_calls_total{outcome=\"quota_exhausted\"} 2"), "{text}");
 }
 
 /// A caller with less patience than the router: in an outage that is most of them.
