@@ -3,10 +3,10 @@
 //! `serve` runs the service's code on the service's runtime. `supervise` runs on the lease thread and keeps the time.
 
 use crate::host::Host;
-use crate::{Handler, Lease, Lost, Over, Refusal, isolate};
-use futures::future::{AbortHandle, abortable, join, maybe_done};
+use crate::{Handler, Lease, Lost, Over, Refusal, isolate, lock};
+use futures::future::{AbortHandle, abortable, join3, maybe_done};
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -19,21 +19,23 @@ pub(crate) struct Assignment {
     pub(crate) lease: Lease,
     /// Whether `on_assigned` was called. The call and a loss race to set it, so `on_lost` never comes alone.
     begun: OnceLock<bool>,
+    stage: Mutex<Stage>,
     /// Set when the shard may be released.
-    pub(crate) finished: SetOnce<Finish>,
+    pub(crate) finished: SetOnce<()>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Finish {
-    /// Every call and callback has ended.
-    Clean,
-    /// A call or a callback may still run, and write under this epoch.
-    Overran,
+/// What a hand-over has to wait for next.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    Loading,
+    Calls,
+    Tasks,
+    Flush,
 }
 
 impl Assignment {
     pub(crate) fn new(lease: Lease) -> Self {
-        Self { lease, begun: OnceLock::new(), finished: SetOnce::new() }
+        Self { lease, begun: OnceLock::new(), stage: Mutex::new(Stage::Loading), finished: SetOnce::new() }
     }
 
     /// Runs the assignment to its end (E1, E2).
@@ -50,16 +52,33 @@ impl Assignment {
             }
         }
         let over = lease.over().await;
-        let grace_over = over == Over::Lost(Lost::GraceOver);
-        if grace_over {
+        if let Over::Lost(why) = over {
+            self.report_missed_flush(&host, why);
+        }
+        if over == Over::Lost(Lost::GraceOver) {
             tracing::warn!("a call or a callback outlasted the grace; the shard is released anyway");
             abort.abort();
         }
         let now = Instant::now();
         let until = lease.0.revoked.get().map_or(now + host.grace, |until| *until).max(now + LOST_NOTICE);
-        let ended = timeout_at(until, join(serving, self.announce(&host, over))).await.is_ok();
+        timeout_at(until, join3(serving, lease.0.tasks.join(), self.announce(&host, over))).await.ok();
         abort.abort();
-        self.finished.set(if ended && !grace_over { Finish::Clean } else { Finish::Overran }).ok();
+        self.finished.set(()).ok();
+    }
+
+    /// Logs and counts a loss that cut a hand-over short.
+    fn report_missed_flush<H: Handler>(&self, host: &Host<H>, why: Lost) {
+        if !self.lease.0.revoked.initialized() {
+            return;
+        }
+        let waiting_for = match *lock(&self.stage) {
+            Stage::Loading => return,
+            Stage::Calls => "an Entry to be dropped",
+            Stage::Tasks => "a spawned task to end",
+            Stage::Flush => "on_revoked to return",
+        };
+        host.member.unflushed.inc();
+        tracing::error!(%why, waiting_for, "a hand-over ended without its flush; buffered writes may be lost");
     }
 
     /// Starts `serve`. When the returned future is ready, the lease is over.
@@ -87,7 +106,7 @@ impl Assignment {
         (ended, abort)
     }
 
-    /// Loads the state, lends it to callers, and hands it to `on_revoked`. Returns only after the last call has ended.
+    /// Loads the state, lends it to callers, and hands it to `on_revoked`. Returns only after the last call and task have ended.
     async fn serve<H: Handler>(self: Arc<Self>, host: Arc<Host<H>>) -> Result<(), Over> {
         let lease = &self.lease;
         let load = async {
@@ -102,18 +121,26 @@ impl Assignment {
             loaded = lease.guard(load) => loaded??,
         };
         let count = host.member.fence.shard_count().expect("the shard count is known before a shard is assigned");
+        self.reach(Stage::Calls);
         let (loan, returned) = host.slots.lend(count, lease, state);
         host.member.accept(lease.0.shard, lease.0.epoch);
-        tokio::select! {
-            _ = lease.0.revoked.wait() => {}
-            _ = lease.over() => {}
-        }
+        lease.ending().await;
         drop(loan);
         let state = returned.await.expect("the last entry returns the state");
+        self.reach(Stage::Tasks);
+        lease.0.tasks.join().await;
         // What is lost is not flushed, and a flush that outlasted the lease is no hand-over.
         lease.guard(async {}).await?;
+        self.reach(Stage::Flush);
         host.handler.on_revoked(lease, state).await;
         lease.guard(async {}).await
+    }
+
+    /// Notes progress. After a loss, the stage stays the one that the loss interrupted.
+    fn reach(&self, stage: Stage) {
+        if !self.lease.0.over.initialized() {
+            *lock(&self.stage) = stage;
+        }
     }
 
     /// Tells the manager of a refusal, or the service of a loss.

@@ -156,6 +156,8 @@ impl Builder {
     }
 
     /// How long a hand-over waits for running calls and `on_revoked` together, 1 ms to 1 h. Default: 10 s.
+    ///
+    /// [Spawned tasks](crate::Lease::spawn) get the first half of it.
     pub fn grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
     }
@@ -253,7 +255,7 @@ impl Builder {
         let (life, lives) = CurrentLife::tunnelled();
         let shards = self.address(&gateways[0]).register(handler, dialer.clone(), life).await?;
         let wrap = |request: Request<_>| request.map(RequestBody);
-        let service = TunnelService::http(routes(shards.weak()).map_request(wrap));
+        let service = TunnelService::http(routes(Shards::weak(Arc::clone(&shards.host))).map_request(wrap));
         let client = TunnelClient::new(dialer, gateways, rand::random());
         tunnel::open(&shards.host.member, client, lives, service, within).await?;
         Ok(shards)
@@ -356,6 +358,7 @@ impl Builder {
             handoff_grace: bounded("grace", self.grace)?,
             call_deadline_floor: bounded("call_timeout", self.call_timeout)?,
             registration_patience: bounded("join_timeout", self.join_timeout)?,
+            reuse_epochs: false,
             allowance: Allowance::from_ppm(self.allowance_ppm)
                 .map_err(|error| InvalidValue { field: "clock_allowance_ppm".to_owned(), ..error })?,
             managers: self.managers.clone().or_else(|| self.gateways.clone()).unwrap_or_default(),

@@ -19,10 +19,11 @@ pub trait Handler: Send + Sync + 'static {
     /// It may take longer than a lease. The future is dropped if the shard moves or is lost meanwhile.
     ///
     /// # Errors
-    /// A [`Refusal`] gives the shard back. `?` turns any error into one.
+    /// A [`Refusal`] gives the shard back. `?` turns a [`std::error::Error`] into one; for `anyhow::Error` and
+    /// `Box<dyn Error>`, write [`.or_refuse()?`](OrRefuse::or_refuse).
     fn on_assigned(&self, lease: &Lease) -> impl Future<Output = Result<Self::State, Refusal>> + Send;
 
-    /// The shard is about to move: flush the state. The shard is still yours and no call is running.
+    /// The shard is about to move: flush the state. The shard is still yours, and no call or spawned task is running.
     ///
     /// The next owner starts when this returns. The future is dropped when the [grace](crate::Builder::grace) ends.
     fn on_revoked(&self, lease: &Lease, state: Self::State) -> impl Future<Output = ()> + Send {
@@ -68,7 +69,7 @@ pub enum Lost {
     Panicked,
 }
 
-/// Why [`Handler::on_assigned`] does not take a shard. Any error converts into [`Refusal::elsewhere`].
+/// Why [`Handler::on_assigned`] does not take a shard. A [`std::error::Error`] converts into [`Refusal::elsewhere`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal(pub(crate) Objection);
 
@@ -97,6 +98,21 @@ impl Refusal {
 impl<E: std::error::Error> From<E> for Refusal {
     fn from(error: E) -> Self {
         Self::elsewhere(error)
+    }
+}
+
+/// Turns errors that do not implement [`std::error::Error`], such as `anyhow::Error` and `Box<dyn Error>`, into a [`Refusal`].
+pub trait OrRefuse<T> {
+    /// Maps the error to [`Refusal::elsewhere`]. It is formatted with `{:#}`, which includes the causes of an `anyhow::Error`.
+    ///
+    /// # Errors
+    /// `self` is an error.
+    fn or_refuse(self) -> Result<T, Refusal>;
+}
+
+impl<T, E: fmt::Display> OrRefuse<T> for Result<T, E> {
+    fn or_refuse(self) -> Result<T, Refusal> {
+        self.map_err(|error| Refusal::elsewhere(format_args!("{error:#}")))
     }
 }
 

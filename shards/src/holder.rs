@@ -1,6 +1,5 @@
 //! The lease thread: it runs the `LeaseHolder` actor and connects it to the service's [`Host`].
 
-use crate::assignment::Finish;
 use crate::handler::Objection;
 use crate::host::Host;
 use crate::identity_file::IdentityFile;
@@ -24,7 +23,7 @@ use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -83,8 +82,7 @@ impl<H: Handler> LeaseThread<H> {
         let managers = Arc::new(self.dial().without_deadline());
         // The file stays locked until this function returns, after the last callback.
         let Self { host, keeper, settings, identity_file, .. } = self;
-        let (member, address, file) =
-            (&host.member, Arc::new(OnceLock::new()), identity_file.as_ref().map(Arc::downgrade));
+        let (member, file) = (&host.member, identity_file.as_ref().map(Arc::downgrade));
         let mint = move || {
             let life = fresh_follower();
             if let Some(file) = file.as_ref().and_then(std::sync::Weak::upgrade) {
@@ -101,7 +99,7 @@ impl<H: Handler> LeaseThread<H> {
             clock: Arc::clone(&member.clock),
             current: member.life.clone(),
             quotas: member.quotas.clone(),
-            host: Box::new(Link { host: Arc::clone(&host), holder: Arc::clone(&address) }),
+            host: Box::new(Link { host: Arc::clone(&host) }),
             metrics: LeaseMetrics::register(
                 &mut lock(&member.metrics),
                 member.fence.clone(),
@@ -110,7 +108,7 @@ impl<H: Handler> LeaseThread<H> {
         };
         member.quotas.register_metrics(&mut lock(&member.metrics));
         let (holder, mut exit) = LeaseHolder::new(parts, managers);
-        let holder = address.get_or_init(|| holder.launch());
+        let holder = holder.launch();
         let stop = async {
             tokio::select! {
                 _ = member.leaving.wait() => {}
@@ -121,7 +119,7 @@ impl<H: Handler> LeaseThread<H> {
         };
         let exit = tokio::select! {
             exit = exit.ended() => exit,
-            (never, ()) = futures::future::join(forward(member, holder), stop) => match never {},
+            (never, ()) = futures::future::join(forward(member, &holder), stop) => match never {},
         };
         host.lose_all();
         host.finish_all().await;
@@ -200,7 +198,6 @@ fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, an
 /// The service as the lease holder sees it.
 struct Link<H: Handler> {
     host: Arc<Host<H>>,
-    holder: Arc<OnceLock<Addr<LeaseHolder>>>,
 }
 
 impl<H: Handler> ShardHost for Link<H> {
@@ -218,18 +215,12 @@ impl<H: Handler> ShardHost for Link<H> {
         }
     }
 
-    /// The sweep's own grace is not used: calls cannot be stopped from here, so a lost shard waits for them too (E8).
+    /// The sweep's own grace is not used: calls cannot be stopped from here, so a lost shard waits for them too.
     fn sweep(&self, Sweep { id, shards, cleared, .. }: Sweep) -> HostWork {
-        let revoke = |(shard, epoch)| self.host.revoke(shard).map(move |finish| (shard, epoch, finish));
+        let revoke = |(shard, _)| self.host.revoke(shard).map(move |()| shard);
         let mut finished = shards.into_iter().map(revoke).collect::<FuturesUnordered<_>>().ready_chunks(CLEARED_BATCH);
-        let holder = self.holder.get().expect("the holder was launched").clone();
         Box::pin(async move {
-            while let Some(batch) = finished.next().await {
-                for &(shard, epoch, _) in batch.iter().filter(|(_, _, finish)| *finish == Finish::Overran) {
-                    holder.do_send(FromHost(HostEvent::Abandoned { shard, epoch }));
-                }
-                // Awaited, so that the end of the sweep cannot overtake the messages above.
-                let shards = batch.into_iter().map(|(shard, _, _)| shard).collect();
+            while let Some(shards) = finished.next().await {
                 if cleared.send(Cleared { id, shards }).await.is_err() {
                     break;
                 }

@@ -1,6 +1,6 @@
 //! The assignments of one process. The lease holder drives them, or the testkit does.
 
-use crate::assignment::{Assignment, Finish};
+use crate::assignment::Assignment;
 use crate::member::Member;
 use crate::slots::Slots;
 use crate::{Entry, Handler, Lease, Lost, Over, lock};
@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 use tracing::Instrument;
 
 pub(crate) struct Host<H: Handler> {
@@ -38,23 +37,21 @@ impl<H: Handler> Host<H> {
 
     /// Starts an assignment. The shard's previous one must have finished.
     pub(crate) fn assign(self: &Arc<Self>, shard: ShardId, epoch: ShardEpoch) {
-        let assignment = Arc::new(Assignment::new(Lease::new(Arc::clone(&self.member), shard, epoch)));
+        let assignment = Arc::new(Assignment::new(Lease::new(self, shard, epoch)));
         lock(&self.assignments).insert(shard, Arc::clone(&assignment));
         let span = tracing::warn_span!("assignment", executor = %self.member.identity.name, shard = shard.0, epoch = epoch.get());
         tokio::spawn(assignment.supervise(Arc::clone(self)).instrument(span));
     }
 
     /// Begins a hand-over at once, unless the shard is lost. The future is ready when the shard may be released.
-    pub(crate) fn revoke(&self, shard: ShardId) -> impl Future<Output = Finish> + use<H> {
+    pub(crate) fn revoke(&self, shard: ShardId) -> impl Future<Output = ()> + use<H> {
         let assignment = self.assignment(shard);
         if let Some(assignment) = &assignment {
-            // Asking again does not extend the grace.
-            assignment.lease.0.revoked.set(Instant::now() + self.grace).ok();
+            assignment.lease.revoke();
         }
         async move {
-            match assignment {
-                Some(assignment) => *assignment.finished.wait().await,
-                None => Finish::Clean,
+            if let Some(assignment) = assignment {
+                assignment.finished.wait().await;
             }
         }
     }

@@ -1,14 +1,18 @@
 //! One assignment of one shard, as the service sees it.
 
+use crate::host::Host;
 use crate::member::Member;
-use crate::{Lost, Refusal};
+use crate::tasks::{self, Tasks};
+use crate::{Handler, Lost, Quotas, Refusal, Shards};
 use leasehold_model::{ShardEpoch, ShardId};
+use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +21,7 @@ const RECHECK: Duration = Duration::from_millis(5);
 
 /// The right to serve one shard under one epoch. Once it is over, it stays over.
 ///
-/// Clone it into background tasks. A clone does not delay a hand-over; an [`Entry`](crate::Entry) does.
+/// A clone does not delay a hand-over. An [`Entry`](crate::Entry) does, and so does a task started by [`spawn`](Self::spawn).
 #[derive(Clone)]
 pub struct Lease(pub(crate) Arc<Terms>);
 
@@ -25,7 +29,13 @@ pub(crate) struct Terms {
     pub(crate) shard: ShardId,
     pub(crate) epoch: ShardEpoch,
     writer: String,
-    member: Arc<Member>,
+    pub(crate) member: Arc<Member>,
+    /// The `Host<H>`. Weak, because it owns its leases.
+    host: Weak<dyn Any + Send + Sync>,
+    /// The service's runtime.
+    pub(crate) runtime: Handle,
+    pub(crate) grace: Duration,
+    pub(crate) tasks: Tasks,
     /// When the grace ends. Set when a hand-over begins.
     pub(crate) revoked: SetOnce<Instant>,
     pub(crate) over: SetOnce<Over>,
@@ -58,9 +68,19 @@ pub enum WriteError<E> {
 }
 
 impl Lease {
-    pub(crate) fn new(member: Arc<Member>, shard: ShardId, epoch: ShardEpoch) -> Self {
-        let writer = member.life.read().to_string();
-        Self(Arc::new(Terms { shard, epoch, writer, member, revoked: SetOnce::new(), over: SetOnce::new() }))
+    pub(crate) fn new<H: Handler>(host: &Arc<Host<H>>, shard: ShardId, epoch: ShardEpoch) -> Self {
+        Self(Arc::new(Terms {
+            shard,
+            epoch,
+            writer: host.member.life.read().to_string(),
+            member: Arc::clone(&host.member),
+            host: Arc::<Host<H>>::downgrade(host),
+            runtime: host.runtime.clone(),
+            grace: host.grace,
+            tasks: Tasks::new(),
+            revoked: SetOnce::new(),
+            over: SetOnce::new(),
+        }))
     }
 
     /// The shard's number, below the cluster's shard count (at most 65,536).
@@ -97,8 +117,58 @@ impl Lease {
         self.0.over.wait().await.clone()
     }
 
-    /// Runs `work` while the lease is valid. The clock is read before each poll, so work does not resume after a pause
-    /// that outlasted the lease.
+    /// Waits until a hand-over begins or the lease is over. Cancel safe.
+    ///
+    /// A connection or a loop that keeps an [`Entry`](crate::Entry) must wait for this too, and then drop the entry.
+    /// Otherwise the hand-over runs out of time and [`on_revoked`](Handler::on_revoked) is never called.
+    pub async fn ending(&self) {
+        tokio::select! {
+            _ = self.0.revoked.wait() => {}
+            _ = self.0.over.wait() => {}
+        }
+    }
+
+    /// Starts a task that belongs to this assignment, on the runtime that called [`start`](crate::Builder::start).
+    ///
+    /// The task should return soon after [`ending`](Self::ending). It is aborted at half the grace, and it has ended before
+    /// [`on_revoked`](Handler::on_revoked) is called. A loss aborts it at once. If it panics, the shard is
+    /// [given back](Self::give_back).
+    ///
+    /// Once `on_revoked` has been called or the lease is over, `task` is dropped without running.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tasks::spawn(self, task);
+    }
+
+    /// Begins an orderly hand-over of this shard, and returns at once. Does nothing if the lease is [`ending`](Self::ending).
+    ///
+    /// The manager treats it like [`Refusal::elsewhere`]: it offers the shard to others, and `shard-manager explain` quotes
+    /// `why`. The shard comes back, under a higher epoch, if nobody else takes it.
+    pub fn give_back(&self, why: impl fmt::Display) {
+        if self.admits() {
+            self.0.member.refuse(self.0.shard, self.0.epoch, Refusal::elsewhere(why));
+            self.revoke();
+        }
+    }
+
+    /// The cluster's quotas, as [`Shards::quotas`] returns them.
+    #[must_use]
+    pub fn quotas(&self) -> &Quotas {
+        &self.0.member.quotas
+    }
+
+    /// The shards of this process. In a callback, write `lease.shards::<Self>()`.
+    ///
+    /// The handle does not keep the process in the cluster. Do not await [`Shards::leave`] in a callback or a spawned
+    /// task: the hand-over would wait for its own caller.
+    ///
+    /// `None` if `H` is not the handler that was started, or if the process has left and every handle is dropped.
+    #[must_use]
+    pub fn shards<H: Handler>(&self) -> Option<Shards<H>> {
+        Some(Shards::weak(self.0.host.upgrade()?.downcast().ok()?))
+    }
+
+    /// Runs `work` while the lease is valid, which includes a hand-over. The clock is read before each poll, so work does
+    /// not resume after a pause that outlasted the lease.
     ///
     /// # Errors
     /// The lease ended first, and `work` was dropped.
@@ -139,6 +209,13 @@ impl Lease {
     pub fn fenced(&self, recorded: u64) {
         if self.end(Over::Lost(Lost::Fenced)) {
             self.0.member.refuse(self.0.shard, self.0.epoch, Refusal::fenced(recorded));
+        }
+    }
+
+    /// Begins a hand-over, unless the lease is over. Asking again does not extend the grace.
+    pub(crate) fn revoke(&self) {
+        if self.admits() {
+            self.0.revoked.set(Instant::now() + self.0.grace).ok();
         }
     }
 

@@ -37,7 +37,9 @@
 //! | load, flush and drop a shard's state | [`Handler`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
-//! | fence writes, stop background work | [`Lease`] |
+//! | fence writes | [`Lease`] |
+//! | run connections and background loops | [`Lease::spawn`], [`Lease::ending`] |
+//! | give one shard back | [`Lease::give_back`] |
 //! | share a limit with other processes | [`Shards::quotas`], [`Reservation`] |
 //! | test a handler without a manager | [`testkit`] |
 //!
@@ -58,6 +60,7 @@ mod not_mine;
 mod routing;
 mod shards;
 mod slots;
+mod tasks;
 pub mod testkit;
 mod tunnel;
 
@@ -66,7 +69,7 @@ mod tests;
 
 pub use builder::{Builder, join, join_via};
 pub use error::Error;
-pub use handler::{Handler, Lost, Refusal};
+pub use handler::{Handler, Lost, OrRefuse, Refusal};
 pub use lease::{Lease, Over, WriteError};
 pub use leasehold_actors::quotas::{QuotaError, Quotas, Reservation};
 pub use not_mine::{NotMine, Owner};

@@ -9,6 +9,7 @@ use leasehold_model::membership::Routing;
 use leasehold_model::message::Condition;
 use leasehold_model::{ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -44,6 +45,8 @@ pub(crate) struct Member {
     pub(crate) load: AtomicU32,
     /// The last count of entries.
     pub(crate) calls: AtomicU32,
+    /// Hand-overs that ended before `on_revoked` returned.
+    pub(crate) unflushed: Counter,
     pub(crate) metrics: Mutex<Registry>,
     /// Answers that the lease thread has not picked up yet.
     answers: Mutex<Answers>,
@@ -70,6 +73,9 @@ impl Failures {
 
 impl Member {
     pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock, life: CurrentLife) -> Self {
+        let (mut metrics, unflushed) = (Registry::default(), Counter::default());
+        let help = "Hand-overs that ended before on_revoked returned";
+        metrics.register("leasehold_executor_unflushed_handovers", help, unflushed.clone());
         Self {
             identity,
             life,
@@ -85,7 +91,8 @@ impl Member {
             dropped: SetOnce::new(),
             load: AtomicU32::new(0),
             calls: AtomicU32::new(0),
-            metrics: Mutex::default(),
+            unflushed,
+            metrics: Mutex::new(metrics),
             answers: Mutex::default(),
             answered: Notify::new(),
             failures: Mutex::default(),
@@ -116,6 +123,11 @@ impl Member {
     pub(crate) fn refuse(&self, shard: ShardId, epoch: ShardEpoch, refusal: Refusal) {
         lock(&self.answers).insert((shard, epoch), Err(refusal));
         self.answered.notify_one();
+    }
+
+    /// The refusal of an assignment, until the lease thread picks it up.
+    pub(crate) fn refusal(&self, shard: ShardId, epoch: ShardEpoch) -> Option<Refusal> {
+        lock(&self.answers).get(&(shard, epoch))?.clone().err()
     }
 
     /// Waits for answers and takes them. Cancel safe.

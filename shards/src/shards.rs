@@ -19,7 +19,7 @@ const JOIN_POLL: Duration = Duration::from_millis(2);
 pub struct Shards<H: Handler> {
     pub(crate) host: Arc<Host<H>>,
     count: ShardCount,
-    /// `None` in the handle of a tunnel's routes, which live for as long as the membership.
+    /// `None` in the handles of callbacks and of a tunnel's routes, which live for as long as the membership.
     membership: Option<Arc<Membership>>,
 }
 
@@ -39,8 +39,9 @@ impl<H: Handler> Shards<H> {
     }
 
     /// A handle that does not keep the process in the cluster.
-    pub(crate) fn weak(&self) -> Self {
-        Self { membership: None, ..self.clone() }
+    pub(crate) fn weak(host: Arc<Host<H>>) -> Self {
+        let count = host.member.fence.shard_count().expect("the shard count is known once the process has joined");
+        Self { host, count, membership: None }
     }
 
     /// Waits for the first lease. The process leaves the cluster if this is cancelled.

@@ -11,6 +11,8 @@ use tokio::sync::oneshot;
 ///
 /// A hand-over waits until every entry is dropped, for at most the grace. A loss does not wait. Entries of one shard
 /// exist side by side, so put a lock in the state where calls must take turns.
+///
+/// A connection that keeps its entry must drop it on [`Lease::ending`].
 pub struct Entry<S>(Arc<Loaded<S>>);
 
 struct Loaded<S> {

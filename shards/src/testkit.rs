@@ -187,6 +187,16 @@ impl<H: Handler> TestShards<H> {
         self.release(&assignment).await
     }
 
+    /// Waits until the code under test has [given `shard` back](Lease::give_back), or one of its tasks has panicked, and the
+    /// shard is released. Returns the reason that the manager would hear.
+    pub async fn given_back(&self, shard: u32) -> String {
+        let lease = self.assignment(shard).lease.clone();
+        lease.ending().await;
+        let over = self.revoke(shard).await;
+        let refusal = self.shards.host.member.refusal(lease.0.shard, lease.0.epoch);
+        refusal.unwrap_or_else(|| panic!("shard {shard} was not given back: {over}")).to_string()
+    }
+
     /// Takes `shard` away without warning. Waits for `on_lost` and running calls, for at most the grace.
     pub async fn lose(&self, shard: u32) {
         self.shards.host.lose(ShardId(shard), Lost::LeaseEnded);

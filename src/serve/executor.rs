@@ -322,6 +322,7 @@ fn holder_settings(config: &ExecutorConfig, managers: &[Address]) -> holder::Set
         handoff_grace: config.executor.handoff_grace,
         call_deadline_floor: config.lease.times.floor(),
         registration_patience: config.executor.registration_patience,
+        reuse_epochs: true,
         allowance: config.lease.allowance,
         managers: managers.join(", "),
     }

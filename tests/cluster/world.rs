@@ -286,6 +286,7 @@ impl World {
             handoff_grace: self.terms.handoff_grace,
             call_deadline_floor: Duration::from_secs(10),
             registration_patience: 10 * LEASE,
+            reuse_epochs: true,
             allowance: Allowance::default(),
             managers: "the manager".to_owned(),
         }

@@ -288,6 +288,7 @@ pub fn settings(floor: Duration) -> Settings {
         handoff_grace: GRACE,
         call_deadline_floor: floor,
         registration_patience: secs(60),
+        reuse_epochs: true,
         allowance: Allowance::default(),
         managers: "127.0.0.1:7000".to_owned(),
     }

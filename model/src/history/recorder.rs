@@ -181,7 +181,7 @@ impl History {
             Cause::Reaped => ("lease lapsed".to_owned(), heard_at),
             Cause::Replaced => ("restarted".to_owned(), heard_at),
             Cause::Deregistered => ("stopped".to_owned(), Some(now)),
-            Cause::EpochFloor => ("storage had a higher epoch".to_owned(), None),
+            Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
             Cause::Assign | Cause::Rebalance | Cause::Released => {
                 let cause = match word.and_then(|word| word.unfit.as_ref()) {
                     Some(why) => format!("unfit: {why}"),

@@ -286,7 +286,6 @@ impl Holder {
         self.next_call = None;
         self.fenced.clear();
         self.floors.clear();
-        self.abandoned.clear();
         // The next life may join a restored store, where the epochs of these refusals mean nothing.
         self.report.refusals.clear();
         self.shards.assign(&Holdings::default());

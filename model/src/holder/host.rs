@@ -28,14 +28,6 @@ pub enum HostEvent {
         /// Why, for people.
         reason: String,
     },
-    /// Work under this epoch outlasted its sweep and may still write. The shard is opened again only at a higher epoch (E8).
-    /// The host tells this before it ends the sweep.
-    Abandoned {
-        /// Which shard.
-        shard: ShardId,
-        /// The epoch that the work has.
-        epoch: ShardEpoch,
-    },
     /// The host can serve nothing, for this reason. The manager takes its shards back in order.
     Unfit(String),
     /// The host can serve again.
@@ -51,9 +43,7 @@ impl Holder {
 
     pub(super) fn on_host_event(&mut self, now: Tick, event: HostEvent, out: &mut Vec<Effect>) {
         let changed = match event {
-            HostEvent::Accepted { shard, epoch }
-            | HostEvent::Refused { shard, epoch, .. }
-            | HostEvent::Abandoned { shard, epoch }
+            HostEvent::Accepted { shard, epoch } | HostEvent::Refused { shard, epoch, .. }
                 if self.shards.assigned(shard) != Some(epoch) =>
             {
                 false
@@ -62,11 +52,6 @@ impl Holder {
                 self.report.refused_at(shard) != Some(epoch) && self.report.refusals.remove(&shard).is_some()
             }
             HostEvent::Refused { shard, epoch, reason } => self.refuse_shard(shard, epoch, &reason, out),
-            HostEvent::Abandoned { shard, epoch } => {
-                let floor = self.floors.entry(shard).or_insert(epoch);
-                *floor = epoch.max(*floor);
-                self.abandoned.insert(shard, epoch) != Some(epoch)
-            }
             HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
             HostEvent::Fit => self.report.unfit.take().is_some(),
         };
@@ -89,6 +74,26 @@ impl Holder {
         refusals.insert(shard, ShardRefusal { epoch, reason });
         self.lose(self.settings.handoff_grace, |open, _| (open == shard).then_some(Loss::Refused), out);
         true
+    }
+
+    /// E8: a write of an earlier assignment may still be in the network, and storage could not tell it from one of the next.
+    /// So a shard that is assigned at a used epoch stays closed, and that epoch is reported as a floor.
+    pub(super) fn ask_for_unused_epochs(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if self.used.is_empty() {
+            return;
+        }
+        let mut raised = false;
+        for (shard, epoch) in self.shards.closed() {
+            let Some(&used) = self.used.get(&shard).filter(|used| epoch <= **used) else { continue };
+            // A higher epoch would be a new offer of what the host has just refused.
+            if !self.report.rules_out(shard, epoch) && self.floors.get(&shard).is_none_or(|floor| *floor < used) {
+                self.floors.insert(shard, used);
+                raised = true;
+            }
+        }
+        if raised {
+            self.call_at_once(now, out);
+        }
     }
 
     /// E2: tells the host that `which` of its shards are lost, including those that it is handing over.

@@ -43,6 +43,9 @@ pub struct Settings {
     pub registration_patience: Duration,
     /// What clock rates may differ by (R9).
     pub allowance: Allowance,
+    /// Whether a shard that was closed may be opened again under the same epoch (R21). That is safe only if storage checks more
+    /// than the epoch, as it does for agents. Otherwise the holder asks for a higher epoch first (E8).
+    pub reuse_epochs: bool,
     /// Which addresses are tried, as a sentence for people says it (R38).
     pub managers: String,
 }
@@ -95,12 +98,12 @@ pub struct Holder {
     /// Whether the lease was live when it was last looked at.
     live: bool,
     shards: Shards,
-    /// R40: epochs that storage recorded and that the ones held do not exceed.
+    /// R40: epochs that storage recorded or the host has used, and that the ones held do not exceed.
     floors: BTreeMap<ShardId, ShardEpoch>,
     /// Shards whose fencing made it renew at once already, with the epoch: once per epoch, so that it does not spin (case 8).
     fenced: BTreeMap<ShardId, ShardEpoch>,
-    /// Assignments under which the host has left work running: they are not opened again.
-    abandoned: BTreeMap<ShardId, ShardEpoch>,
+    /// The highest epoch at which each shard was closed, in any life. Empty with [`Settings::reuse_epochs`].
+    used: BTreeMap<ShardId, ShardEpoch>,
     report: HostReport,
     /// The call in flight: at most one.
     call: Option<Attempt>,
@@ -143,7 +146,7 @@ impl Holder {
             shards: Shards::default(),
             floors: BTreeMap::new(),
             fenced: BTreeMap::new(),
-            abandoned: BTreeMap::new(),
+            used: BTreeMap::new(),
             report: HostReport::default(),
             call: None,
             attempts: 0,
@@ -190,6 +193,7 @@ impl Holder {
             Event::HostGone => self.host_gone(now, out),
             Event::Shutdown => self.shutdown(now, out),
         }
+        self.ask_for_unused_epochs(now, out);
         self.shards.check();
     }
 

@@ -100,7 +100,6 @@ impl Holder {
         }
         self.shards.assign(shards);
         self.floors.retain(|shard, floor| shards.epoch_of(*shard).is_some_and(|epoch| epoch <= *floor));
-        self.abandoned.retain(|shard, held| shards.epoch_of(*shard) == Some(*held));
         self.fenced.retain(|shard, held| shards.epoch_of(*shard) == Some(*held));
     }
 
@@ -119,6 +118,9 @@ impl Holder {
         if swept.is_empty() {
             return;
         }
+        if !self.settings.reuse_epochs {
+            self.used.extend(closed.iter().map(|(shard, epoch, _)| (*shard, *epoch)));
+        }
         let revision = self.applied();
         out.extend(closed.iter().map(|(shard, _, _)| Effect::CloseShard(*shard)));
         let note = |&(shard, epoch, cause)| Effect::Note(Note::ShardClosed { shard, epoch, revision, cause });
@@ -132,7 +134,8 @@ impl Holder {
         if !self.live || self.phase != Phase::Active {
             return;
         }
-        let barred = |shard, epoch| self.report.rules_out(shard, epoch) || self.abandoned.get(&shard) == Some(&epoch);
+        let is_used = |shard, epoch| self.used.get(&shard).is_some_and(|used| epoch <= *used);
+        let barred = |shard, epoch| self.report.rules_out(shard, epoch) || is_used(shard, epoch);
         let shards = self.shards.open_waiting(barred);
         if shards.is_empty() {
             return;

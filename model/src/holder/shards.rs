@@ -46,6 +46,13 @@ impl Shards {
         self.open.iter().map(|(shard, epoch)| (*shard, *epoch)).chain(draining)
     }
 
+    /// What is assigned and not open.
+    pub(super) fn closed(&self) -> impl Iterator<Item = (ShardId, ShardEpoch)> {
+        // Whatever is open is assigned, so equal sizes leave nothing to look for.
+        let closed = self.assigned.iter().filter(|(shard, _)| !self.open.contains_key(shard));
+        closed.take(self.assigned.len().saturating_sub(self.open.len())).map(|(shard, epoch)| (*shard, *epoch))
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         !self.draining.is_empty()
     }

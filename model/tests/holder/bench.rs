@@ -66,6 +66,7 @@ pub fn settings() -> Settings {
         handoff_grace: GRACE,
         call_deadline_floor: FLOOR,
         registration_patience: PATIENCE,
+        reuse_epochs: true,
         allowance: Allowance::default(),
         managers: "127.0.0.1:7000".to_owned(),
     }

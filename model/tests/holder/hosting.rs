@@ -1,9 +1,9 @@
 //! What a holder hears from its host and tells it, and how a follower answers its sets.
 
 use super::bench::{
-    Bench, GRACE, M1, admission, calls, claim, grant, identity, life, ms, set, settings, shards, sweeps,
+    Bench, GRACE, M1, M2, admission, calls, claim, grant, identity, life, ms, set, settings, shards, sweeps,
 };
-use leasehold_model::holder::{Effect, Event, Holder, HostEvent, Life, Loss, Purpose, Request};
+use leasehold_model::holder::{Effect, Event, Holder, HostEvent, Life, Loss, Purpose, Request, Settings};
 use leasehold_model::host_report::HostReport;
 use leasehold_model::{Refusal, ShardEpoch, ShardId};
 
@@ -26,6 +26,15 @@ fn follower() -> Bench {
     let mut bench = Bench::new(identity());
     bench.holder = Holder::new(settings(), identity(), Life { executor: life(1).executor.into_follower(), ..life(1) });
     bench.step(Event::Started { seed: 7 });
+    bench
+}
+
+/// A holder that does not reuse epochs, with `SHARD` at epoch 5 since revision 10.
+fn library_host() -> Bench {
+    let mut bench = Bench::new(identity());
+    bench.holder = Holder::new(Settings { reuse_epochs: false, ..settings() }, identity(), life(1));
+    bench.step(Event::Started { seed: 7 });
+    bench.answer(Ok(grant(1, set(M1, 10, &[(3, 5)]))));
     bench
 }
 
@@ -80,14 +89,43 @@ fn a_loss_interrupts_a_hand_over_and_says_why() {
 
 /// E8
 #[test]
-fn a_shard_with_abandoned_work_comes_back_only_at_a_higher_epoch() {
-    let mut bench = Bench::holding(&[(3, 5)]);
-    bench.fire(Purpose::Lapse);
-    bench.step(Event::Host(HostEvent::Abandoned { shard: SHARD, epoch: epoch(5) }));
+fn after_a_lapse_a_library_host_opens_a_shard_only_at_a_higher_epoch() {
+    let mut bench = library_host();
+    assert_eq!(calls(&bench.fire(Purpose::Lapse)), 1);
     assert_eq!(bench.renewal().epoch_floors, shards(&[(3, 5)]));
-    bench.answer(Ok(grant(2, set(M1, 10, &[(3, 5)]))));
+    assert_eq!(calls(&bench.answer(Ok(grant(2, set(M1, 10, &[(3, 5)]))))), 0, "the floor has been heard");
     assert_eq!(admission(&bench.swept()), []);
     assert_eq!(admission(&bench.push(set(M1, 11, &[(3, 6)])).1), [Effect::OpenShard(SHARD, epoch(6))]);
+    bench.fire(Purpose::Call);
+    assert_eq!(bench.renewal().epoch_floors, []);
+}
+
+/// E8, R40
+#[test]
+fn a_library_host_opens_no_epoch_that_a_restored_store_repeats() {
+    for (new_life, repeated) in [(false, 4), (false, 5), (true, 4), (true, 5)] {
+        let mut bench = library_host();
+        bench.push(set(M1, 11, &[])).0.unwrap();
+        bench.swept();
+        if new_life {
+            bench.refuse(Refusal::UnknownExecutor);
+            bench.step(Event::NewIdentity(life(2)));
+        }
+        let restored = bench.answer(Ok(grant(1, set(M2, 3, &[(3, repeated)]))));
+        assert!(!restored.contains(&Effect::OpenShard(SHARD, epoch(repeated))));
+        assert_eq!((calls(&restored), &bench.renewal().epoch_floors), (1, &shards(&[(3, 5)])));
+        assert_eq!(admission(&bench.push(set(M2, 4, &[(3, 6)])).1), [Effect::OpenShard(SHARD, epoch(6))]);
+    }
+}
+
+/// E4, E8
+#[test]
+fn a_library_host_asks_for_no_higher_epoch_of_a_shard_that_it_refused() {
+    let mut bench = library_host();
+    bench.step(Event::Host(HostEvent::Refused { shard: SHARD, epoch: epoch(5), reason: "no tenant".to_owned() }));
+    bench.answer(Ok(grant(2, set(M1, 10, &[(3, 5)]))));
+    bench.fire(Purpose::Call);
+    assert_eq!(bench.renewal().epoch_floors, []);
 }
 
 /// R4, R22

@@ -234,7 +234,7 @@ fn a_callback_that_panics_costs_only_its_own_shard() {
 
 /// E8. The host's copy of the lease ends a tenth early, so it lapses while the manager still counts it as the owner.
 #[test]
-fn after_a_lapse_state_is_fresh_and_a_call_that_outlasts_the_grace_forces_a_higher_epoch() {
+fn after_a_lapse_a_shard_is_loaded_afresh_under_a_higher_epoch() {
     cluster(2, async |world| {
         let h1 = world.start_with("h1", Script::default(), |it| it.clock_allowance_ppm(100_000)).await.unwrap();
         h1.holds(2, LEASE).await;
@@ -250,8 +250,28 @@ fn after_a_lapse_state_is_fresh_and_a_call_that_outlasts_the_grace_forces_a_high
         drop(short);
         h1.holds(2, GRACE).await;
         let again = h1.shards.enter_shard(0).unwrap();
-        assert_eq!((again.lease().epoch(), lock(&again).len()), (before.epoch(), 0));
+        assert_eq!((again.lease().epoch(), lock(&again).len()), (before.epoch() + 1, 0));
+        assert_eq!(again.lease().writer(), before.writer());
         assert!(h1.shards.held()[1].epoch() > endless.lease().epoch());
+    });
+}
+
+/// E1, E10.
+#[test]
+fn a_shard_that_is_given_back_is_flushed_and_moves_or_returns_if_nobody_else_takes_it() {
+    cluster(4, async |world| {
+        let (h1, h2) = two(world, Script { flush: GRACE / 2, ..Script::default() }).await;
+        let (lease, kept) = (h1.shards.held().remove(0), h1.shards.held().remove(1));
+        lease.give_back("its cache is damaged");
+        assert!(h1.shards.enter_shard(lease.shard()).is_err());
+        until("h2 has the shard", GRACE, || h2.held().contains(&lease.shard())).await;
+        assert!(world.journal.only("h1", Step::Flushed).at <= world.journal.only("h2", Step::Begin).at);
+        assert!(kept.admits() && lease.over().await == Over::HandedOver);
+        assert!(world.explain(lease.shard()).await.contains("its cache is damaged"));
+
+        h2.shards.leave().await.unwrap();
+        h1.holds(4, LEASE).await;
+        assert!(h1.shards.enter_shard(lease.shard()).unwrap().lease().epoch() > lease.epoch());
     });
 }
 

@@ -3,6 +3,7 @@
 mod calls;
 mod cases;
 mod joining;
+mod long_work;
 mod packaging;
 mod recipes;
 mod service;

@@ -20,6 +20,7 @@ pub enum Step {
     /// `on_revoked` ended with a write that the database refused.
     FlushRefused,
     Lost(Lost),
+    TaskEnded,
 }
 
 #[derive(Debug, Clone)]
@@ -74,7 +75,7 @@ impl Service {
         lock(&self.script)
     }
 
-    fn log(&self, lease: &Lease, step: Step) -> Script {
+    pub fn log(&self, lease: &Lease, step: Step) -> Script {
         lock(&self.journal.lines).push(Line { host: self.name, lease: lease.clone(), step, at: Instant::now() });
         let script = self.script().clone();
         assert!(script.panic != Some((lease.shard(), step)), "a bug in the service");

@@ -94,7 +94,7 @@ bugs! {
     RefusalLetsGo, "refusal", HandOff => "a refused shard leaves the claim before its host has let go (E1)",
     BalanceIgnoresRefusals, "refusal and failover", L1 => "a shard is released for the sake of a host that has refused it (E4)",
     GivesToUnfit, "unfit", L1 => "a host that is unfit is still given shards (E4)",
-    OverrunUnreported, "overrun", E8 => "a host ends a sweep while its work goes on, and does not say so (E8)",
+    HostReusesEpoch, "follower lapse", E8 => "a host loads a shard again under the epoch at which it lost it (E8)",
     KeepaliveAnchoredAtReceipt, "late leader", OneLeader => "the leader's own lease is counted from when its keepalive was answered",
     GateStaysOpen, "late leader", OneLeader => "a leader's gate stays open until somebody notices that its lease is over",
     QuotaShareFreedEarly, "rate", Q1 => "a lowered share is given away before it is confirmed (Q1)",

@@ -22,7 +22,7 @@ pub(crate) fn life(executor: ExecutorId) -> Life {
 }
 
 /// The holder of a new process at the address numbered `at`.
-pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId) -> Holder {
+pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId, reuse_epochs: bool) -> Holder {
     let identity = Identity {
         cluster: ClusterName::new("model").expect("a valid name"),
         name: ExecutorName::new(name).expect("a valid name"),
@@ -37,6 +37,7 @@ pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId) -> Holder {
         handoff_grace: UNIT,
         call_deadline_floor: UNIT,
         registration_patience: UNIT * 1000,
+        reuse_epochs,
         allowance: Allowance::default(),
         managers: "managers".to_owned(),
     };
@@ -55,8 +56,9 @@ impl State {
     pub(crate) fn start_executor(&mut self, protocol: &Protocol, at: usize) {
         let name = if protocol.scenario.same_name { "executor".to_owned() } else { format!("executor-{at}") };
         let id = self.next_life(protocol, at);
+        let reuse_epochs = !protocol.scenario.followers || protocol.bug == Some(Bug::HostReusesEpoch);
         self.executors[at] = Some(Part::new(Process {
-            holder: new_holder(name, at, id),
+            holder: new_holder(name, at, id, reuse_epochs),
             host: Default::default(),
             fence: FenceImage::default(),
             timers: BTreeMap::new(),
@@ -86,6 +88,7 @@ impl State {
             let mut effects = Vec::new();
             process.holder.step(now, event, &mut effects);
             for effect in effects {
+                process.host.watch(protocol, &effect);
                 match effect {
                     Effect::AskIdentity => events.push(Event::NewIdentity(life(self.next_life(protocol, at)))),
                     Effect::Recover { id, shards } => {

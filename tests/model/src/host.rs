@@ -1,11 +1,9 @@
-//! The host behind a follower: it may be unfit, be unable to serve a shard, or leave work running past the grace.
+//! The host behind a follower: it may be unfit or unable to serve a shard, and its writes may arrive at any later time.
 
 use crate::action::Action;
-use crate::bug::Bug;
-use crate::mark::Mark;
 use crate::protocol::Protocol;
 use crate::state::{Process, State};
-use leasehold_model::holder::{Event, HostEvent, WorkId};
+use leasehold_model::holder::{Effect, Event, HostEvent};
 use leasehold_model::{ShardEpoch, ShardId};
 use std::collections::BTreeSet;
 
@@ -14,8 +12,8 @@ use std::collections::BTreeSet;
 pub(crate) struct Host {
     unfit: bool,
     cannot: BTreeSet<ShardId>,
-    /// Assignments whose work never ended.
-    pub abandoned: BTreeSet<(ShardId, ShardEpoch)>,
+    /// Assignments that have ended. A write of each may still be in the network.
+    pub ended: BTreeSet<(ShardId, ShardEpoch)>,
 }
 
 /// Something that happens to a host.
@@ -25,13 +23,18 @@ pub enum Change {
     Fitness,
     /// It becomes unable to serve this shard, or able again.
     Ability(ShardId),
-    /// Its work outlasts the grace of this sweep, which ends without it.
-    Overrun(WorkId),
 }
 
 impl Host {
     pub fn can_serve(&self, shard: ShardId) -> bool {
         !self.unfit && !self.cannot.contains(&shard)
+    }
+
+    /// Notes the assignments that `effect` ends.
+    pub fn watch(&mut self, protocol: &Protocol, effect: &Effect) {
+        if let (true, Effect::Sweep { shards, .. }) = (protocol.scenario.followers, effect) {
+            self.ended.extend(shards);
+        }
     }
 
     /// What it says to an assignment.
@@ -46,7 +49,7 @@ impl Host {
 
 impl Process {
     /// Applies `change` to the host. Returns what the host tells its holder.
-    fn change_host(&mut self, bug: Option<Bug>, change: Change) -> Vec<Event> {
+    fn change_host(&mut self, change: Change) -> Vec<Event> {
         let host = &mut self.host;
         match change {
             Change::Fitness => {
@@ -57,29 +60,18 @@ impl Process {
                 host.cannot = &host.cannot ^ &BTreeSet::from([shard]);
                 self.fence.epochs.get(&shard).map(|epoch| host.answer(shard, *epoch)).into_iter().collect()
             }
-            Change::Overrun(id) => {
-                self.void.remove(&id);
-                let shards = self.sweeps.remove(&id).expect("it is under way");
-                host.abandoned.extend(&shards);
-                let told = shards.into_iter().filter(|_| bug != Some(Bug::OverrunUnreported));
-                let told = told.map(|(shard, epoch)| Event::Host(HostEvent::Abandoned { shard, epoch }));
-                told.chain([Event::Swept(id)]).collect()
-            }
         }
     }
 }
 
 impl State {
     pub(crate) fn host_actions(&self, out: &mut Vec<Action>) {
-        for (at, process) in self.running_executors() {
+        for (at, _) in self.running_executors() {
             if self.budget.fitness_changes > 0 {
                 out.push(Action::Host(at, Change::Fitness));
             }
             if self.budget.ability_changes > 0 {
                 out.extend(self.store.state.shard_count.shards().map(|shard| Action::Host(at, Change::Ability(shard))));
-            }
-            if self.budget.overruns > 0 {
-                out.extend(process.sweeps.keys().map(|id| Action::Host(at, Change::Overrun(*id))));
             }
         }
     }
@@ -88,14 +80,10 @@ impl State {
         let budget = match change {
             Change::Fitness => &mut self.budget.fitness_changes,
             Change::Ability(_) => &mut self.budget.ability_changes,
-            Change::Overrun(_) => {
-                self.marks.add(Mark::Overrun);
-                &mut self.budget.overruns
-            }
         };
         // An opening has no budget.
         *budget = budget.saturating_sub(1);
-        for event in self.edit(at, |process| process.change_host(protocol.bug, change)).unwrap_or_default() {
+        for event in self.edit(at, |process| process.change_host(change)).unwrap_or_default() {
             self.tell(protocol, at, event);
         }
     }

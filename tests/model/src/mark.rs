@@ -63,7 +63,6 @@ marks! {
     Refused => "a host refused a shard",
     RefusedByAll => "the leader heard that every host refuses a shard",
     Unfit => "the leader heard that a host is unfit",
-    Overrun => "a host left work running past the grace",
     QuotaShared => "both executors held some of a resource",
     QuotaUsedUp => "all of a resource was held or spent",
     Deficit => "a limit was lowered below what was out",

@@ -24,7 +24,6 @@ pub struct Budget {
     pub wipes: u8,
     pub fitness_changes: u8,
     pub ability_changes: u8,
-    pub overruns: u8,
     pub heals: u8,
 }
 
@@ -44,7 +43,6 @@ const NONE: Budget = Budget {
     wipes: 0,
     fitness_changes: 0,
     ability_changes: 0,
-    overruns: 0,
     heals: 1,
 };
 

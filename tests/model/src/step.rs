@@ -49,8 +49,10 @@ impl State {
         };
         let sound = Protocol::new(*scenario, None);
         state.start_manager(&sound, 0).expect("nothing is broken yet");
+        // This bug is a setting of the holder, so it must be there from the start.
+        let starting = if protocol.bug == Some(Bug::HostReusesEpoch) { protocol } else { &sound };
         for at in 0..scenario.executors.1 {
-            state.start_executor(&sound, at);
+            state.start_executor(starting, at);
         }
         assert!(state.calm(&sound), "{}: the world does not come to rest: {:?}", scenario.name, state.breach);
         let mut late = Vec::new();
@@ -284,7 +286,7 @@ impl State {
                 {
                     return fail(Rule::S5, format!("{life} admits shard {shard} at epoch {epoch}, stored is {row:?}"));
                 }
-                if process.host.abandoned.contains(&(shard, epoch)) {
+                if process.host.ended.contains(&(shard, epoch)) {
                     return fail(Rule::E8, format!("executor {at} admits shard {shard} at epoch {epoch} again"));
                 }
                 if let Some(other) = self.sweeps_elsewhere(at, shard) {

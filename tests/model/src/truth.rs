@@ -32,7 +32,7 @@ pub enum Rule {
     OneLeader,
     /// A shard is admitted while its last owner, whose lease runs, is still stopping its agents (R20, R26).
     HandOff,
-    /// A shard is admitted again at an epoch under which earlier work still runs.
+    /// A shard is admitted again at an epoch under which its host has served it before.
     E8,
     /// More of a resource can be used than its limit, or than the store counts.
     Q1,
@@ -74,7 +74,7 @@ impl Rule {
             Self::Outcome => "no leader misjudges how a write of its own ended",
             Self::OneLeader => "R7: one process at most leads, by the clocks of all",
             Self::HandOff => "R20, R26: the last owner's agents have stopped before the next one admits",
-            Self::E8 => "E8: work that outlasts the grace never shares an epoch with the next assignment",
+            Self::E8 => "E8: a host never loads a shard twice under one epoch",
             Self::Q1 => "Q1: what can be used is counted in the store, and never above the limit",
             Self::Q3 => "Q3: nothing is spent or held after the lease's end",
             Self::Q4 => "Q4: only what a removed executor did not spend comes back",

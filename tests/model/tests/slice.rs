@@ -51,7 +51,7 @@ fn planted_bugs_are_found_by_the_invariant_that_they_break() {
         Bug::TellsBeforeStored,
         Bug::DoubtIsFailure,
         Bug::EqualEpochClaims,
-        Bug::OverrunUnreported,
+        Bug::HostReusesEpoch,
         Bug::KeepaliveAnchoredAtReceipt,
     ] {
         let report = explore(bug.scenario(), Some(bug), 100_000);

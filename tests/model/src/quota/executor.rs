@@ -37,7 +37,7 @@ impl Process {
 impl Cluster {
     pub fn start_process(&mut self, at: usize, name: usize, delivery: Delivery) {
         self.lives += 1;
-        let holder = new_holder(format!("executor-{name}"), at, ExecutorId::from_u128(self.lives.into()));
+        let holder = new_holder(format!("executor-{name}"), at, ExecutorId::from_u128(self.lives.into()), true);
         self.processes[at] = Some(Process {
             holder,
             accounts: Accounts::default(),

@@ -37,13 +37,13 @@ pub(super) const ALL: &[Scenario] = &[
         ..FOLLOWERS
     },
     Scenario {
-        name: "overrun",
-        text: "a lease lapses and is revived while the host's work outlasts the grace",
+        name: "follower lapse",
+        text: "a lease lapses and is revived while a write of the host is still in the network",
         executors: (1, 1),
         horizon: 4,
         messages: 2,
-        budget: Budget { overruns: 1, ..NONE },
-        reach: &[Mark::Overrun, Mark::Revived, Mark::Floor, Mark::Healed],
+        budget: NONE,
+        reach: &[Mark::Revived, Mark::Floor, Mark::Healed],
         ..FOLLOWERS
     },
     Scenario {

@@ -62,11 +62,13 @@ async fn serve(front: Arc<ExecutorFront>, orders: tokio::sync::watch::Receiver<O
     }
 }
 
-fn holder_settings() -> holder::Settings {
+fn holder_settings(site: &Site) -> holder::Settings {
     holder::Settings {
         handoff_grace: GRACE,
         call_deadline_floor: Duration::from_millis(500),
         registration_patience: Duration::from_secs(60),
+        // Followers without a tunnel stand for library hosts.
+        reuse_epochs: !site.followers || site.tunnels,
         allowance: Allowance::from_ppm(if bugs::is(Around::NoAllowance) { 0 } else { ALLOWANCE_PPM })
             .expect("at most 10 %"),
         managers: "the simulated managers".to_owned(),
@@ -95,7 +97,7 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
     let faults = Faults { orders, process: Arc::clone(&process), world, gained: Arc::default() };
     let reporter = faults.clone();
     let parts = ExecutorParts {
-        settings: holder_settings(),
+        settings: holder_settings(site),
         identity: holder::Identity {
             cluster: cluster(),
             name,
