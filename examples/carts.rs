@@ -3,23 +3,25 @@
 //! Usage: `carts MANAGERS ADDRESS DATABASE_URL`. Then `PUT /carts/alice/milk` and `GET /carts/alice`.
 
 use axum::extract::{Path, State};
-use axum::routing::{get, put};
-use axum::{Json, Router, http::StatusCode, response::Result};
+use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routing::put};
 use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
-use std::collections::{BTreeSet, HashMap};
-use std::time::Duration;
+use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
+    CREATE TABLE IF NOT EXISTS cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
     CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
     CREATE TABLE IF NOT EXISTS cart_item (id bigserial, shard bigint, epoch bigint, writer text, cart text, item text,
         PRIMARY KEY (shard, cart, item))";
-const CLAIM: &str = "INSERT INTO shard_epoch AS old VALUES ($1, $2, $3) ON CONFLICT (shard)
-    DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
-const ADD: &str =
-    "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine FROM shard_epoch WHERE shard = $1 FOR SHARE),
+const COUNT: &str = "INSERT INTO cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
+    WHERE old.shard_count = $1";
+const CLAIM: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
+    FROM set_config('transaction_isolation', 'read committed', true), pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
+    ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+const ADD: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
+        FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch WHERE shard = $1 FOR SHARE OF shard_epoch),
     added AS (INSERT INTO cart_item (shard, epoch, writer, cart, item)
         SELECT $1, $2, $3, $4, $5 FROM owner WHERE mine ON CONFLICT DO NOTHING)
     SELECT epoch, mine FROM owner";
@@ -78,29 +80,40 @@ async fn add(State(shards): State<Shards<Carts>>, Path((cart, item)): Path<(Stri
     Ok(format!("stored in {lease}\n"))
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let arguments: Vec<String> = std::env::args().collect();
-    let [_, managers, address, database] = &arguments[..] else {
-        return Err("usage: carts MANAGERS ADDRESS DATABASE_URL".into());
-    };
+/// Serves until `stop` is ready, then hands over.
+pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Future) -> Result<(), Box<dyn Error>> {
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
     let listener = tokio::net::TcpListener::bind(address).await?;
     let identity = std::env::temp_dir().join(format!("carts-{address}.identity"));
-    let shards = leasehold_shards::join(managers).address(address).identity_file(identity).start(Carts(pool)).await?;
-
-    let mut terminate = signal(SignalKind::terminate())?;
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = tokio::signal::ctrl_c() => {} }
-    };
+    let mut builder = leasehold_shards::join(managers).address(address).identity_file(identity);
+    // Rows are stored by shard, so another shard count would not find them. The first start records the count.
+    if let Some(count) = sqlx::query_scalar("SELECT shard_count FROM cluster").fetch_optional(&pool).await? {
+        builder = builder.shard_count(i32::cast_unsigned(count));
+    }
+    let shards = builder.start(Carts(pool.clone())).await?;
+    if sqlx::query(COUNT).bind(shards.shard_count().cast_signed()).execute(&pool).await?.rows_affected() == 0 {
+        return Err("the database belongs to a cluster with another shard count".into());
+    }
     let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
     let (close, closed) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, routes.with_state(shards.clone()));
     let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
-
     shards.run_until(stop).await?; // hands every shard over while the server still answers
     tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
     drop(close);
     Ok(tokio::time::timeout(PATIENCE, server).await???)
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, managers, address, database] = &arguments[..] else {
+        return Err("usage: carts MANAGERS ADDRESS DATABASE_URL".into());
+    };
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
+    serve(managers, address, database, stop).await
 }

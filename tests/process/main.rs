@@ -11,6 +11,7 @@ mod distributed;
 mod distributed_refusals;
 mod embedded;
 mod failing_calls;
+mod examples;
 mod first_steps;
 mod full_disk;
 mod gateways;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 /// What happens to what is said from now on, on every connection that is there; on later ones everything passes, but for
-/// [`StopRequests`](Relay::StopRequests).
+/// [`StopRequests`](Relay::StopRequests) and [`HoldRequestsWith`](Relay::HoldRequestsWith).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relay {
     /// It is passed on.
@@ -17,6 +17,8 @@ pub enum Relay {
     HoldRequests,
     /// The same, and on later connections too.
     StopRequests,
+    /// Only requests that contain this text are held, on later connections too.
+    HoldRequestsWith(&'static str),
     /// Answers are held until something else is set.
     HoldAnswers,
     /// The first answer is thrown away, and its connection cut.
@@ -35,7 +37,11 @@ struct State {
 impl State {
     fn relay(&self, connection: usize) -> Relay {
         let (relay, connections) = *self.relay.lock().unwrap_or_else(PoisonError::into_inner);
-        if connection < connections || relay == Relay::StopRequests { relay } else { Relay::Pass }
+        if connection < connections || matches!(relay, Relay::StopRequests | Relay::HoldRequestsWith(_)) {
+            relay
+        } else {
+            Relay::Pass
+        }
     }
 }
 
@@ -119,10 +125,16 @@ fn relay((mut from, mut to): (TcpStream, TcpStream), (state, number): (&State, u
             let _ = to.shutdown(Shutdown::Both);
             return;
         }
-        let held = is(hold);
+        let holds = || match (hold, state.relay(number)) {
+            (Relay::HoldRequests, Relay::HoldRequestsWith(text)) => {
+                String::from_utf8_lossy(&buffer[..length]).contains(text)
+            }
+            _ => is(hold),
+        };
+        let held = holds();
         if held {
             state.held.fetch_add(1, Ordering::SeqCst);
-            while is(hold) {
+            while holds() {
                 thread::sleep(Duration::from_millis(2));
             }
         }

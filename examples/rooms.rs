@@ -1,0 +1,200 @@
+//! Chat rooms over WebSocket. Messages are buffered in memory and archived in PostgreSQL every few seconds.
+//!
+//! It shows long work in a hand-over: each connection and each shard's loop is started by `Lease::spawn` and ends on
+//! `Lease::ending`. Then `on_revoked` saves the rest. A planned move loses no message; a crash loses the buffer.
+//!
+//! Usage: `rooms MANAGERS ADDRESS DATABASE_URL`. Then connect to `ws://ADDRESS/lobby`.
+
+use axum::http::Response;
+use futures::{SinkExt, StreamExt};
+use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal, Shards, WriteError};
+use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Mutex, broadcast};
+use tokio::time::{sleep, timeout};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, frame::coding::CloseCode};
+use tokio_tungstenite::tungstenite::{self, Message, handshake::server::Request};
+use tokio_tungstenite::{WebSocketStream, accept_hdr_async};
+
+const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
+    CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
+    CREATE TABLE IF NOT EXISTS message (shard bigint, epoch bigint, writer text, number bigint, room text, body text,
+        PRIMARY KEY (shard, epoch, writer, number))";
+const CLAIM: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
+    FROM set_config('transaction_isolation', 'read committed', true), pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
+    ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+const SAVE: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
+        FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch WHERE shard = $1 FOR SHARE OF shard_epoch),
+    saved AS (INSERT INTO message SELECT $1, $2, $3, batch.*
+        FROM owner, unnest($4::bigint[], $5::text[], $6::text[]) AS batch WHERE mine ON CONFLICT DO NOTHING)
+    SELECT epoch, mine FROM owner";
+const SAVE_EVERY: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
+/// A client that falls this many of its shard's messages behind is disconnected.
+const BACKLOG: usize = 1024;
+
+/// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
+fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
+    sqlx::query(sql).bind(i64::from(lease.shard())).bind(lease.epoch().cast_signed()).bind(lease.writer().to_owned())
+}
+
+#[derive(Clone)]
+struct Post {
+    room: String,
+    body: String,
+}
+
+/// The rooms of one shard.
+struct Chat {
+    live: broadcast::Sender<Post>,
+    buffer: Mutex<Buffer>,
+}
+
+#[derive(Default)]
+struct Buffer {
+    last_number: i64,
+    unsaved: BTreeMap<i64, Post>,
+}
+
+impl Chat {
+    async fn post(&self, room: &str, body: &str) {
+        // PostgreSQL's text cannot hold NUL.
+        let post = Post { room: room.to_owned(), body: body.replace('\0', "") };
+        let mut buffer = self.buffer.lock().await;
+        let number = buffer.last_number + 1;
+        buffer.last_number = number;
+        buffer.unsaved.insert(number, post.clone());
+        self.live.send(post).ok();
+    }
+
+    /// Safe to abort and to repeat: a message stays in the buffer until it is stored, and its number stores it only once.
+    async fn save(&self, lease: &Lease, pool: &PgPool) -> Result<(), WriteError<sqlx::Error>> {
+        let batch = self.buffer.lock().await.unsaved.clone();
+        let Some(&last) = batch.keys().last() else { return Ok(()) };
+        let (numbers, rooms, bodies): (Vec<_>, Vec<_>, Vec<_>) =
+            batch.into_iter().map(|(number, post)| (number, post.room, post.body)).collect();
+        let owner = lease.write(query(SAVE, lease).bind(numbers).bind(rooms).bind(bodies).fetch_one(pool)).await?;
+        if !owner.get::<bool, _>("mine") {
+            lease.fenced(owner.get::<i64, _>("epoch").cast_unsigned());
+            return Err(WriteError::Over(lease.over().await));
+        }
+        self.buffer.lock().await.unsaved.retain(|number, _| *number > last);
+        Ok(())
+    }
+}
+
+struct Rooms(PgPool);
+
+impl Handler for Rooms {
+    type State = Arc<Chat>;
+
+    async fn on_assigned(&self, lease: &Lease) -> Result<Arc<Chat>, Refusal> {
+        if query(CLAIM, lease).execute(&self.0).await?.rows_affected() == 0 {
+            let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.0).await?;
+            return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
+        }
+        let chat = Arc::new(Chat { live: broadcast::Sender::new(BACKLOG), buffer: Mutex::default() });
+        lease.spawn(archive(Arc::clone(&chat), lease.clone(), self.0.clone()));
+        Ok(chat)
+    }
+
+    /// Every connection and the loop have ended, so the buffer cannot grow. The grace limits the retries.
+    async fn on_revoked(&self, lease: &Lease, chat: Arc<Chat>) {
+        while let Err(WriteError::Failed(error)) = chat.save(lease, &self.0).await {
+            eprintln!("cannot save {lease}: {error}");
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn on_lost(&self, lease: &Lease, why: Lost) {
+        eprintln!("lost {lease} and its unsaved messages: {why}");
+    }
+}
+
+/// A shard's background loop.
+async fn archive(chat: Arc<Chat>, lease: Lease, pool: PgPool) {
+    while timeout(SAVE_EVERY, lease.ending()).await.is_err() {
+        if let Err(error) = chat.save(&lease, &pool).await {
+            eprintln!("cannot save {lease}: {error}");
+        }
+    }
+}
+
+/// Accepts a WebSocket if the room is served here. Otherwise the answer is 421 with the owner, or 503.
+#[allow(clippy::result_large_err, reason = "tungstenite sets the callback's error type")]
+async fn accept(shards: Shards<Rooms>, stream: TcpStream) {
+    let mut admitted = None;
+    let enter = |request: &Request, response| {
+        let room = request.uri().path().trim_start_matches('/');
+        let chat = shards.enter(room).map_err(|not_mine| Response::<String>::from(not_mine).map(Some))?;
+        admitted = Some((chat, room.to_owned()));
+        Ok(response)
+    };
+    let socket = timeout(HANDSHAKE_LIMIT, accept_hdr_async(stream, enter)).await;
+    if let (Ok(Ok(socket)), Some((chat, room))) = (socket, admitted) {
+        chat.lease().clone().spawn(async move { drop(talk(chat, &room, socket).await) });
+    }
+}
+
+/// One connection. If the client does not answer the close frame, this is aborted at half the grace.
+async fn talk(chat: Entry<Arc<Chat>>, room: &str, mut socket: WebSocketStream<TcpStream>) -> tungstenite::Result<()> {
+    let (mut posts, mut closing) = (chat.live.subscribe(), false);
+    loop {
+        tokio::select! {
+            // The client connects again and reaches the next owner. What it has sent until it hears this is still read.
+            () = chat.lease().ending(), if !closing => {
+                closing = true;
+                socket.close(Some(CloseFrame { code: CloseCode::Restart, reason: "the room is moving".into() })).await?;
+            }
+            received = socket.next() => match received.transpose()? {
+                Some(Message::Text(body)) => chat.post(room, &body).await,
+                Some(_) => {}
+                None => return Ok(()),
+            },
+            post = posts.recv(), if !closing => match post {
+                Ok(post) if post.room == room => socket.send(Message::text(post.body)).await?,
+                Ok(_) => {}
+                Err(_) => return Ok(()),
+            },
+        }
+    }
+}
+
+/// Serves until `stop` is ready, then hands over.
+pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Future) -> Result<(), Box<dyn Error>> {
+    let pool = PgPool::connect(database).await?;
+    sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+    let listener = TcpListener::bind(address).await?;
+    let shards = leasehold_shards::join(managers).address(address).start(Rooms(pool)).await?;
+    let listen = async {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(accept(shards.clone(), stream))),
+                Err(_) => sleep(RETRY_AFTER).await,
+            }
+        }
+    };
+    tokio::select! {
+        left = shards.run_until(stop) => Ok(left?),
+        never = listen => never,
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, managers, address, database] = &arguments[..] else {
+        return Err("usage: rooms MANAGERS ADDRESS DATABASE_URL".into());
+    };
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
+    serve(managers, address, database, stop).await
+}
