@@ -22,7 +22,6 @@ use actix::{
 };
 use leasehold_actors::holder::message::{CurrentLife, Fenced, Recover};
 use leasehold_actors::planted::{self, Bug};
-use leasehold_actors::quotas::Quotas;
 use leasehold_model::fence::{Admitted, Closed};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
@@ -112,8 +111,6 @@ struct Slot {
 /// The host.
 pub struct AgentHost {
     parts: HostParts,
-    /// For its agents, which look up the kinds of quotas.
-    quotas: Option<Quotas>,
     slots: HashMap<AgentId, Slot>,
     /// What the `LeaseHolder` said is held, by `Recover` and `Sweep`.
     held: BTreeMap<ShardId, ShardEpoch>,
@@ -143,20 +140,12 @@ pub struct AgentHost {
 }
 
 impl AgentHost {
-    /// Says where its agents look up the kinds of quotas.
-    #[must_use]
-    pub(crate) fn with_quotas(mut self, quotas: Quotas) -> Self {
-        self.quotas = Some(quotas);
-        self
-    }
-
     /// A host without agents.
     #[must_use]
     pub fn new(parts: HostParts) -> Self {
         let opening = Arc::new(Semaphore::new(parts.limits.recoveries.max(1)));
         Self {
             parts,
-            quotas: None,
             slots: HashMap::new(),
             held: BTreeMap::new(),
             latched: BTreeMap::new(),
@@ -289,7 +278,7 @@ impl AgentHost {
         let obituary = Obituary { host: ctx.address().recipient(), stopped };
         let around = self.parts.around.clone();
         let agent = Agent::new(core, identity, around, ctx.address().recipient(), obituary);
-        let addr = agent.with_durability(durability).with_quotas(self.quotas.clone()).start();
+        let addr = agent.with_durability(durability).start();
         Slot {
             addr,
             instance,

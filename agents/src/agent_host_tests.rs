@@ -229,7 +229,6 @@ impl Rig {
             fenced: holder.clone().start().recipient(),
             limits,
         })
-        .with_quotas(manager.quotas())
         .start();
         Self { host, keeper, clock, store, pulse, holder, metrics, life, epoch: epoch(n), manager }
     }

@@ -154,8 +154,7 @@ impl ExecutorParts {
         let store_timeout = limits.store_timeout;
         let around = Surroundings { fence, clock, store, archiver, store_timeout, metrics, pulse, quotas: reserver };
         let fenced = holder.clone().recipient();
-        context
-            .run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }).with_quotas(quotas.clone()));
+        context.run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }));
         Ok(Executor { holder, exit, quotas, front })
     }
 }

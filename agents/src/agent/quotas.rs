@@ -4,7 +4,6 @@ use super::Agent;
 use crate::agent_core::{Event, JobId};
 use crate::quotas::{Attempt, Costs, Held};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use leasehold_actors::quotas::Quotas;
 use leasehold_model::Tick;
 use leasehold_model::quota::Kind;
 use std::collections::BTreeMap;
@@ -18,8 +17,6 @@ pub(super) struct CallQuotas {
     deadline: Option<watch::Sender<Tick>>,
     /// What is reserved and not passed to a decider.
     held: Option<(JobId, Held)>,
-    /// Tells which quotas are capacities.
-    definitions: Option<Quotas>,
 }
 
 impl CallQuotas {
@@ -32,17 +29,9 @@ impl CallQuotas {
 }
 
 impl Agent {
-    /// Says where it looks up the kinds of quotas.
-    #[must_use]
-    pub(crate) fn with_quotas(mut self, quotas: Option<Quotas>) -> Self {
-        self.quotas.definitions = quotas;
-        self
-    }
-
     /// Tells the core what an attempt has used of capacities.
     pub(super) fn count_charges(&mut self, mut used: BTreeMap<String, u64>, ctx: &mut Context<Self>) {
-        let kind = |resource: &str| Some(self.quotas.definitions.as_ref()?.limit(resource)?.kind());
-        used.retain(|resource, _| kind(resource) == Some(Kind::Capacity));
+        used.retain(|resource, _| self.around.quotas.kind(resource) == Some(Kind::Capacity));
         if !used.is_empty() {
             self.happen(Event::Charged(used), ctx);
         }

@@ -86,6 +86,11 @@ impl Reserver {
         Self::new(Quotas::new(Arc::clone(&clock)), clock)
     }
 
+    /// What the quota `name` limits, if this process has heard of it.
+    pub(crate) fn kind(&self, name: &str) -> Option<Kind> {
+        self.quotas.limit(name).map(Limit::kind)
+    }
+
     /// Reserves all of `costs` or nothing, and returns in time to answer by `deadline`. Dropping the future, or the
     /// deadline's sender, gives the place up at once.
     pub(crate) async fn reserve(
@@ -111,7 +116,7 @@ impl Reserver {
         };
         let Cost { resource, amount } = &key.1[waiter.waits_for.load(Ordering::Relaxed)];
         let error = error.unwrap_or_else(|| self.quotas.exhausted(resource, *amount));
-        let (kind, spent) = (self.quotas.limit(resource).map(Limit::kind), self.quotas.is_spent(resource, *amount));
+        let (kind, spent) = (self.kind(resource), self.quotas.is_spent(resource, *amount));
         if may_return {
             self.keep_place(key, waiter);
         }
@@ -125,7 +130,7 @@ impl Reserver {
         let mut order: Vec<usize> = (0..costs.len()).collect();
         order.sort_by_cached_key(|at| {
             let resource = &costs[*at].resource;
-            let rank = match quotas.limit(resource).map(Limit::kind) {
+            let rank = match self.kind(resource) {
                 None => 0,
                 Some(Kind::Capacity) => 1,
                 Some(Kind::Concurrency) => 2,
