@@ -264,7 +264,7 @@ impl Draft {
     }
 
     fn register(&mut self, id: ExecutorId, row: &Executor, replaces: Option<ExecutorId>) -> Result<Outcome, Refusal> {
-        if let Some(known) = self.state.executors.get(&id) {
+        if let Some(known) = self.state.executor(id) {
             if known.key_hash != row.key_hash {
                 return Err(Refusal::BadCredential(Credential::LeaseKey));
             }
@@ -317,32 +317,30 @@ impl Draft {
         }
     }
 
-    /// Frees what the removed held, in one pass over the shards however many they are.
+    /// Removes executors and frees what they held.
     fn remove(&mut self, ids: &[ExecutorId], cause: Cause) -> Outcome {
-        for (id, row) in ids.iter().filter_map(|id| self.state.executors.get_key_value(id)) {
-            self.state.records.quotas.remove_executor(*id, row, self.next);
+        let (mut outcome, mut freed) = (Outcome::Unchanged, BTreeSet::new());
+        for &id in ids {
+            let Some(row) = self.state.executors.remove(id) else { continue };
+            self.state.records.quotas.remove_executor(id, &row, self.next);
+            self.changes.executors.remove(&id);
+            self.changes.touched.remove(&id);
+            self.changes.removed.insert(id);
+            let held = self.state.held_by(id);
+            freed.extend(held.owned.iter().chain(&held.releasing).copied());
+            outcome = Outcome::Changed;
         }
-        let gone: BTreeSet<ExecutorId> =
-            ids.iter().copied().filter(|id| self.state.executors.remove(id).is_some()).collect();
-        if gone.is_empty() {
-            return Outcome::Unchanged;
+        if outcome == Outcome::Changed {
+            self.state.prune_life_drains();
         }
-        for id in &gone {
-            self.changes.executors.remove(id);
-            self.changes.touched.remove(id);
-        }
-        self.changes.removed.extend(&gone);
-        self.state.prune_life_drains();
-        let held = |row: &Shard| row.state.executor().is_some_and(|id| gone.contains(&id));
-        let freed: Vec<ShardId> = self.state.shards().filter(|(_, row)| held(row)).map(|(shard, _)| shard).collect();
         for shard in freed {
             self.set(shard, |row| row.state = ShardState::Unassigned, cause);
         }
-        Outcome::Changed
+        outcome
     }
 
     fn amend(&mut self, id: ExecutorId, change: impl FnOnce(&mut Executor)) -> Result<Outcome, Refusal> {
-        let before = self.state.executors.get(&id).ok_or(Refusal::UnknownExecutor)?;
+        let before = self.state.executor(id).ok_or(Refusal::UnknownExecutor)?;
         let mut after = Executor::clone(before);
         change(&mut after);
         if after == **before {
@@ -423,11 +421,11 @@ impl Draft {
     }
 
     fn set(&mut self, shard: ShardId, change: impl FnOnce(&mut Shard), cause: Cause) {
-        let row = self.state.shards.at_mut(shard).expect("the shard was found by the caller");
-        let from = *row;
-        change(row);
-        assert!(row.epoch >= from.epoch, "S3: shard {shard} went from epoch {} to {}", from.epoch, row.epoch);
-        let to = *row;
+        let from = *self.state.shard(shard).expect("the shard was found by the caller");
+        let mut to = from;
+        change(&mut to);
+        assert!(to.epoch >= from.epoch, "S3: shard {shard} went from epoch {} to {}", from.epoch, to.epoch);
+        self.state.shards.replace(shard, to);
         if let ShardState::Owned(owner) = to.state {
             let separate = from.state == to.state || to.epoch > from.epoch || planted::is(planted::Bug::EpochKept);
             assert!(separate, "S2: shard {shard} to {owner} at {}", to.epoch);

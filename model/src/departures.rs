@@ -52,7 +52,7 @@ impl ClusterState {
 
     /// Drops the marks of lives that are gone, also of those that an older manager removed.
     pub(crate) fn prune_life_drains(&mut self) {
-        for (id, _) in self.records.life_drains.clone().iter().filter(|(id, _)| !self.executors.contains_key(id)) {
+        for (id, _) in self.records.life_drains.clone().iter().filter(|(id, _)| !self.executors.contains(**id)) {
             self.records.life_drains.remove(id);
         }
     }

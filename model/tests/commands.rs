@@ -173,6 +173,18 @@ impl History {
         new.check().unwrap();
         assert_eq!(new.revision, if changes.is_empty() { old.revision } else { old.revision.next() });
         assert_eq!(&replay(old, new.revision, changes), new, "the changes are what changed: {changes:?}");
+        let differs = |id: &ExecutorId| old.executor(*id) != new.executor(*id);
+        assert!(new.executors_changed_since(old).eq((0..7).map(id).filter(differs)));
+        assert!(
+            new.shards_changed_since(old)
+                .eq(new.shards().filter(|(it, row)| old.shard(*it) != Some(row)).map(|it| it.0))
+        );
+        for (executor, row) in new.executors() {
+            let owned = new.shards().filter(|(_, row)| row.state.owner() == Some(executor));
+            assert!(new.holdings([executor])[&executor].iter().eq(owned.map(|(shard, row)| (shard, row.epoch))));
+            assert_eq!(new.named(&row.name).map(|it| it.0) == Some(executor), !row.superseded);
+        }
+        assert_eq!(new.totals(), replay(old, new.revision, changes).totals());
         changes.moves.iter().for_each(|change| self.take(change));
         let everybody = || old.executors().chain(new.executors()).map(|(id, _)| id);
         let (before, after) = (old.holdings(everybody()), new.holdings(everybody()));

@@ -86,7 +86,7 @@ impl ClusterState {
         let changed = match change {
             Change::Join(id, row) => members.join(*id, Gateway { membership: revision, ..row.clone() })?,
             Change::AwaitTunnel { executor, key_hash, secret_hash } => {
-                let row = self.executors.get(executor).ok_or(Refusal::UnknownExecutor)?;
+                let row = self.executors.get(*executor).ok_or(Refusal::UnknownExecutor)?;
                 check_key(row.key_hash, *key_hash)?;
                 let (name, number, state) = (row.name.clone(), TunnelNumber(0), TunnelState::Awaited);
                 let record = TunnelRecord { name, secret_hash: *secret_hash, number, state, address: None };

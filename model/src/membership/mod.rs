@@ -64,7 +64,7 @@ pub struct Members {
 impl Members {
     /// Whether the cluster uses no tunnels.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.gateways.is_empty() && self.tunnels.is_empty()
     }
 }

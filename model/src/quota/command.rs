@@ -101,10 +101,10 @@ impl QuotaCommand {
                 }
             }
             Self::Allot(name, updates) => {
-                ledger.allot(name, updates.iter().filter(|it| executors.contains_key(&it.executor)), next);
+                ledger.allot(name, updates.iter().filter(|it| executors.contains(it.executor)), next);
             }
             Self::SetShares(name, shares) => {
-                ledger.set_shares(name, shares.iter().filter(|(id, _)| executors.contains_key(id)));
+                ledger.set_shares(name, shares.iter().filter(|(id, _)| executors.contains(*id)));
             }
             Self::SaveBucket { resource, tokens, debt } => {
                 let row = ledger.row(resource)?;

@@ -1,5 +1,11 @@
 //! The stored state of a cluster. Changed only by [`crate::command`]; checked after every change.
 
+mod executors;
+mod shards;
+
+pub(crate) use shards::Held;
+pub use shards::Shards;
+
 use crate::command::Changes;
 use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId,
@@ -9,8 +15,9 @@ use crate::oplog_store::OplogStoreRef;
 use crate::records::Records;
 use crate::set::Holdings;
 use crate::time::Ttl;
+use executors::Executors;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Who has a shard.
@@ -97,39 +104,7 @@ impl Executor {
 /// How many shards share one copy-on-write chunk (and one key, in stores that keep chunks).
 pub const CHUNK: usize = 1024;
 
-/// All shards in copy-on-write chunks: a copy of the state shares what did not change.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Shards(Vec<Arc<Vec<Shard>>>);
-
-impl Shards {
-    fn new(count: ShardCount) -> Self {
-        let count = count.get() as usize;
-        let full = Arc::new(vec![Shard::NEW; CHUNK.min(count)]);
-        let chunks = count.div_ceil(CHUNK);
-        let chunk = |at: usize| {
-            let len = CHUNK.min(count - at * CHUNK);
-            if len == full.len() { Arc::clone(&full) } else { Arc::new(vec![Shard::NEW; len]) }
-        };
-        Self((0..chunks).map(chunk).collect())
-    }
-
-    /// The row of `shard`, if there is such a shard.
-    #[must_use]
-    pub fn at(&self, shard: ShardId) -> Option<&Shard> {
-        self.0.get(shard.index() / CHUNK)?.get(shard.index() % CHUNK)
-    }
-
-    pub(crate) fn at_mut(&mut self, shard: ShardId) -> Option<&mut Shard> {
-        Arc::make_mut(self.0.get_mut(shard.index() / CHUNK)?).get_mut(shard.index() % CHUNK)
-    }
-
-    /// Every shard, ascending.
-    pub fn iter(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
-        (0u32..).map(ShardId).zip(self.0.iter().flat_map(|chunk| chunk.iter()))
-    }
-}
-
-/// The committed state of one cluster.
+/// The committed state of one cluster. A copy costs next to nothing, and a change costs what it changes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterState {
     /// The cluster's name.
@@ -139,7 +114,7 @@ pub struct ClusterState {
     /// Counts commits.
     pub revision: Revision,
     pub(crate) shards: Shards,
-    pub(crate) executors: BTreeMap<ExecutorId, Arc<Executor>>,
+    pub(crate) executors: Executors,
     pub(crate) oplog_store: Option<Arc<OplogStoreRef>>,
     pub(crate) records: Records,
 }
@@ -163,7 +138,7 @@ impl ClusterState {
             shard_count,
             revision: Revision(0),
             shards: Shards::new(shard_count),
-            executors: BTreeMap::new(),
+            executors: Executors::default(),
             oplog_store: None,
             records: Records::default(),
         }
@@ -214,55 +189,51 @@ impl ClusterState {
     /// The row of an executor.
     #[must_use]
     pub fn executor(&self, id: ExecutorId) -> Option<&Arc<Executor>> {
-        self.executors.get(&id)
+        self.executors.get(id)
     }
 
     /// Every executor, ascending by id.
     pub fn executors(&self) -> impl ExactSizeIterator<Item = (ExecutorId, &Arc<Executor>)> {
-        self.executors.iter().map(|(id, executor)| (*id, executor))
+        self.executors.iter()
     }
 
     /// The life that has `name` now: registered under it and not superseded.
     #[must_use]
     pub fn named(&self, name: &ExecutorName) -> Option<(ExecutorId, &Arc<Executor>)> {
-        self.executors().find(|(_, executor)| executor.name == *name && !executor.superseded)
+        let id = self.executors.named(name).next()?;
+        Some((id, self.executor(id)?))
     }
 
-    /// What each of `of` owns (R25: a shard being released is in nobody's set). Two passes over all shards.
+    /// What `id` owns, and what it is releasing.
+    pub(crate) fn held_by(&self, id: ExecutorId) -> &Held {
+        self.shards.held_by(id)
+    }
+
+    /// What each of `of` owns (R25: a shard being released is in nobody's set).
     #[must_use]
     pub fn holdings(&self, of: impl IntoIterator<Item = ExecutorId>) -> BTreeMap<ExecutorId, Holdings> {
-        let of: Vec<ExecutorId> = of.into_iter().collect();
-        let mut counts: HashMap<ExecutorId, usize> = of.iter().map(|id| (*id, 0)).collect();
-        let owned = || self.shards().filter_map(|(shard, row)| Some((shard, row.epoch, row.state.owner()?)));
-        for (.., owner) in owned() {
-            if let Some(count) = counts.get_mut(&owner) {
-                *count += 1;
-            }
-        }
-        // Each list is made in its final size: growing lists leave holes that a manager would keep for good.
-        let mut lists: HashMap<ExecutorId, Vec<_>> =
-            of.iter().map(|id| (*id, Vec::with_capacity(counts[id]))).collect();
-        for (shard, epoch, owner) in owned() {
-            if let Some(list) = lists.get_mut(&owner) {
-                list.push((shard, epoch));
-            }
-        }
-        let sorted = |list| Holdings::new(list).expect("shards ascend and owned shards have an epoch");
-        of.into_iter().filter_map(|id| Some((id, sorted(lists.remove(&id)?)))).collect()
+        of.into_iter().map(|id| (id, self.set_of(id))).collect()
+    }
+
+    pub(crate) fn set_of(&self, id: ExecutorId) -> Holdings {
+        let with_epoch = |shard: &ShardId| (*shard, self.shard(*shard).expect("an indexed shard exists").epoch);
+        Holdings::new(self.held_by(id).owned.iter().map(with_epoch).collect()).expect("owned shards have an epoch")
     }
 
     /// How many shards are in which state.
     #[must_use]
-    pub fn totals(&self) -> ShardTotals {
-        let mut totals = ShardTotals::default();
-        for (_, row) in self.shards() {
-            match row.state {
-                ShardState::Owned(_) => totals.owned += 1,
-                ShardState::Releasing { .. } => totals.releasing += 1,
-                ShardState::Unassigned => totals.unassigned += 1,
-            }
-        }
-        totals
+    pub const fn totals(&self) -> ShardTotals {
+        self.shards.totals()
+    }
+
+    /// The shards whose rows differ from those in `before`, an earlier state of this cluster. Ascending.
+    pub fn shards_changed_since(&self, before: &Self) -> impl Iterator<Item = ShardId> {
+        self.shards.changed_since(&before.shards)
+    }
+
+    /// The executors that were added, changed or removed since `before`. Ascending.
+    pub fn executors_changed_since(&self, before: &Self) -> impl Iterator<Item = ExecutorId> {
+        self.executors.changed_since(&before.executors)
     }
 
     /// `id` as callers see it.
@@ -282,40 +253,24 @@ impl ClusterState {
     /// # Errors
     /// The first broken invariant, with ids and numbers.
     pub fn check(&self) -> Result<(), Broken> {
-        // One hash for each shard instead of a descent.
-        let registered: HashSet<ExecutorId> = self.executors.keys().copied().collect();
-        for (shard, row) in self.shards() {
-            self.check_shard(shard, row, |executor| registered.contains(executor))?;
-        }
-        self.check_names(|_| true)
+        self.shards().try_for_each(|(shard, row)| self.check_shard(shard, row))?;
+        self.executors().try_for_each(|(_, row)| self.check_name(&row.name))
     }
 
-    /// The same after a write, for the price of what it changed: what it did not touch held before. Only after a removal is every
-    /// shard looked at, since any of them could have been the removed one's; finding those took a pass as well.
+    /// The same after a write, for the price of what it changed: what it did not touch held before.
     pub(crate) fn check_changes(&self, changes: &Changes) -> Result<(), Broken> {
-        if !changes.removed.is_empty() {
-            return self.check();
+        let left_behind = changes.removed.iter().map(|id| self.held_by(*id));
+        let left_behind = left_behind.flat_map(|held| held.owned.iter().chain(&held.releasing));
+        for shard in changes.shards.keys().chain(left_behind) {
+            self.check_shard(*shard, self.shard(*shard).expect("a changed shard exists"))?;
         }
-        for shard in changes.shards.keys() {
-            let row = self.shard(*shard).expect("a changed shard exists");
-            self.check_shard(*shard, row, |executor| self.executors.contains_key(executor))?;
-        }
-        if changes.executors.is_empty() {
-            return Ok(());
-        }
-        let named: HashSet<&ExecutorName> = changes.executors.values().map(|row| &row.name).collect();
-        self.check_names(|name| named.contains(name))
+        changes.executors.values().try_for_each(|row| self.check_name(&row.name))
     }
 
-    fn check_shard(
-        &self,
-        shard: ShardId,
-        row: &Shard,
-        is_registered: impl Fn(&ExecutorId) -> bool,
-    ) -> Result<(), Broken> {
+    fn check_shard(&self, shard: ShardId, row: &Shard) -> Result<(), Broken> {
         let broken = |invariant, evidence| Err(Broken { invariant, evidence });
         if let Some(executor) = row.state.executor() {
-            if !is_registered(&executor) {
+            if !self.executors.contains(executor) {
                 return broken("a shard's executor is registered", format!("shard {shard}: {executor}"));
             }
             if row.epoch == ShardEpoch::NEVER_OWNED {
@@ -333,19 +288,14 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Looks only at the names that `concern` the caller.
-    fn check_names(&self, concern: impl Fn(&ExecutorName) -> bool) -> Result<(), Broken> {
-        let mut current: HashMap<&ExecutorName, ExecutorId> = HashMap::new();
-        for (id, executor) in self.executors() {
-            if !executor.superseded
-                && concern(&executor.name)
-                && let Some(other) = current.insert(&executor.name, id)
-            {
-                let evidence = format!("{}: {other} and {id}", executor.name);
-                return Err(Broken { invariant: "one life per name", evidence });
+    fn check_name(&self, name: &ExecutorName) -> Result<(), Broken> {
+        let mut lives = self.executors.named(name);
+        match (lives.next(), lives.next()) {
+            (Some(one), Some(other)) => {
+                Err(Broken { invariant: "one life per name", evidence: format!("{name}: {one} and {other}") })
             }
+            (None | Some(_), _) => Ok(()),
         }
-        Ok(())
     }
 }
 
@@ -368,11 +318,10 @@ impl StateRows {
     /// When there is no such shard.
     pub fn shard(&mut self, shard: ShardId, row: Shard) -> Result<(), Broken> {
         let count = self.0.shard_count;
-        *self.0.shards.at_mut(shard).ok_or_else(|| Broken {
+        self.0.shards.replace(shard, row).map(drop).ok_or_else(|| Broken {
             invariant: "every shard is below shard_count",
             evidence: format!("shard {shard} of {count}"),
-        })? = row;
-        Ok(())
+        })
     }
 
     /// Takes the row of an executor.
@@ -383,7 +332,7 @@ impl StateRows {
     /// Whether an executor with this id was taken.
     #[must_use]
     pub fn has_executor(&self, id: ExecutorId) -> bool {
-        self.0.executors.contains_key(&id)
+        self.0.executors.contains(id)
     }
 
     /// The state.
@@ -454,14 +403,14 @@ mod tests {
         ];
         for (row, invariant) in rows {
             let (mut state, mut changes) = (sound(), Changes::default());
-            *state.shards.at_mut(ShardId(2)).unwrap() = row;
+            state.shards.replace(ShardId(2), row);
             changes.shards.insert(ShardId(2), row);
             assert_eq!(state.check_changes(&changes), state.check());
             assert_eq!(state.check_changes(&changes).unwrap_err().invariant, invariant);
         }
         let (mut state, mut changes) = (sound(), Changes::default());
         changes.executors.insert(ExecutorId::from_u128(2), executor("a"));
-        state.executors.extend(changes.executors.clone());
+        state.executors.insert(ExecutorId::from_u128(2), executor("a"));
         assert_eq!(state.check_changes(&changes), state.check());
         assert_eq!(state.check_changes(&changes).unwrap_err().invariant, "one life per name");
     }
@@ -469,9 +418,9 @@ mod tests {
     #[test]
     fn a_shard_left_behind_by_a_removed_executor_is_found() {
         let (mut state, mut changes) = (sound(), Changes::default());
-        *state.shards.at_mut(ShardId(3)).unwrap() = owned(2, ShardState::Owned(KNOWN));
+        state.shards.replace(ShardId(3), owned(2, ShardState::Owned(KNOWN)));
         assert_eq!(state.check_changes(&changes), Ok(()), "nothing changed");
-        state.executors.remove(&KNOWN);
+        state.executors.remove(KNOWN);
         changes.removed.insert(KNOWN);
         assert_eq!(state.check_changes(&changes), state.check());
         assert!(state.check_changes(&changes).is_err());
