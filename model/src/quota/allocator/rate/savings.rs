@@ -3,11 +3,11 @@
 //! The stored tokens are a floor: the leader lowers them in the store before it hands them out.
 
 use super::{Context, RatePool, window};
-use crate::quota::{NANO, QuotaCommand, Share, sum};
+use crate::quota::{Limit, QuotaCommand, Share, sum};
 use crate::time::Tick;
 
 /// A burst that refills within this many seconds is not worth writes.
-const QUICK_REFILL_S: u64 = 120;
+const QUICK_REFILL_S: u64 = 60;
 /// The floor moves in steps of the burst divided by this.
 const STEPS: u64 = 10;
 
@@ -28,7 +28,8 @@ impl RatePool {
     }
 
     fn tokens_to_save(&mut self, context: &Context<'_>, stored: u64) -> u64 {
-        if u128::from(self.whole.burst) * u128::from(NANO) <= u128::from(self.whole.rate) * u128::from(QUICK_REFILL_S) {
+        let limit = context.resource.definition.limit;
+        if matches!(limit, Limit::Rate { rate, burst } if burst * rate.seconds() <= rate.amount * QUICK_REFILL_S) {
             return 0;
         }
         let (now, demand) = (context.now, sum(self.users.values().map(|user| user.demand.total)));
