@@ -200,6 +200,12 @@ impl Draft {
         &self.state
     }
 
+    /// What was changed so far.
+    #[must_use]
+    pub const fn changes(&self) -> &Changes {
+        &self.changes
+    }
+
     /// The state after the write and what it changes.
     ///
     /// # Panics

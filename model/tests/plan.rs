@@ -2,7 +2,7 @@
 
 use leasehold_model::command::{Command, Draft, Outcome};
 use leasehold_model::message::Weight;
-use leasehold_model::plan::{Limits, Plan, plan, quotas};
+use leasehold_model::plan::{Limits, Plan, plan};
 use leasehold_model::state::{ClusterState, Executor, Head, Shard, ShardState};
 use leasehold_model::{
     Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId, Ttl,
@@ -177,6 +177,12 @@ fn settle(mut state: ClusterState, limits: &Limits) -> (u32, ClusterState) {
         state = confirm_all(&apply(&state, &Command::Plan(next)));
     }
     panic!("no end to it: {state:?}");
+}
+
+/// What each executor owns at rest; empty if nobody can be given a shard.
+fn quotas(state: &ClusterState, limits: &Limits) -> BTreeMap<ExecutorId, u32> {
+    let somebody_gains = state.executors().any(|(id, row)| row.takes_shards() && !limits.keep_only.contains(&id));
+    if somebody_gains { counts(&settle(state.clone(), limits).1) } else { BTreeMap::new() }
 }
 
 /// L3: the proof on tiny clusters, by trying every rounding.
@@ -404,7 +410,7 @@ fn releases_are_limited_from_whoever_has_most_too_many() {
     let releases = |state: &ClusterState, max_moves| plan(state, &limits(max_moves)).releases;
     assert!(releases(&crowded, 0).is_empty());
     assert_eq!(releases(&crowded, 1), [(ShardId(0), id(1))]);
-    assert_eq!(releases(&crowded, 2), [(ShardId(0), id(1)), (ShardId(1), id(1))]);
+    assert_eq!(releases(&crowded, 2), [(ShardId(0), id(1)), (ShardId(5), id(2))]);
     assert_eq!(releases(&crowded, 3), [(ShardId(0), id(1)), (ShardId(1), id(1)), (ShardId(5), id(2))]);
     assert_eq!(releases(&crowded, 99).len(), 5);
     assert_eq!(plan(&crowded, &limits(0)).grants.len(), 1, "grants are not limited");

@@ -1,12 +1,12 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
-use super::history::SharedHistory;
+use super::history::{LOADING, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
-    Abandon, AreYouThere, AskOverview, AskStatus, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
-    SetOplogStore, Stop,
+    Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
+    SetOplogStore, Snapshot, Stop,
 };
 use actix::prelude::*;
 use async_trait::async_trait;
@@ -80,7 +80,15 @@ impl ManagerHandle {
     /// `NOT_LEADER` or `OVERLOADED`.
     pub async fn overview(&self) -> Result<Overview, CallError> {
         let _room = self.room()?;
-        self.leader.send(AskOverview).await.map_err(closed)
+        let Snapshot { view, gateways, wall_ms } = self.leader.send(AskSnapshot).await.map_err(closed)?;
+        // Read first: a history that is loaded while the overview is made may not be in it.
+        let is_loaded = self.history.is_loaded();
+        let mut overview = view.overview(wall_ms, || self.history.lock());
+        gateways.report(view.now(), overview.state.members(), &mut overview.report);
+        if !is_loaded {
+            overview.report.block_restarts(LOADING);
+        }
+        Ok(overview)
     }
 
     /// Waits until the leader has answered, behind what waits for it already, or is over.
@@ -219,7 +227,7 @@ impl ManagerApi for ManagerHandle {
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         let _room = self.room()?;
-        self.leader.send(AskStatus).await.map_err(closed)
+        Ok(self.leader.send(AskSnapshot).await.map_err(closed)?.view.status())
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {

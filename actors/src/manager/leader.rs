@@ -13,7 +13,7 @@ pub(super) mod quotas;
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
-use super::history::{LOADING, SharedHistory};
+use super::history::SharedHistory;
 use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce};
 use super::{Settings, roomy};
@@ -25,8 +25,9 @@ use leasehold_model::command::Changes;
 use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::{self, Effect, Event, Overview, Published, RenewalFacts, Reply, RequestId};
-use leasehold_model::message::{ClusterStatus, Deregistration, Push, Registration, Renewal, ShardExplanation};
+use leasehold_model::leader::{self, Effect, Event, Published, RenewalFacts, Reply, RequestId, View};
+use leasehold_model::membership::Tracker;
+use leasehold_model::message::{Deregistration, Push, Registration, Renewal, ShardExplanation};
 use leasehold_model::quota::{Granted, QuotaReport};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
@@ -84,15 +85,20 @@ pub struct SetDraining {
     pub reply: DoneReply,
 }
 
-/// A short account of the cluster.
+/// A snapshot, from which whoever asks makes the status on its own thread.
 #[derive(Debug, Message)]
-#[rtype(result = "ClusterStatus")]
-pub struct AskStatus;
+#[rtype(result = "Snapshot")]
+pub struct AskSnapshot;
 
-/// The status with its details.
-#[derive(Debug, Message)]
-#[rtype(result = "Overview")]
-pub struct AskOverview;
+/// The leader at one moment.
+pub struct Snapshot {
+    /// Executors and shards.
+    pub view: View,
+    /// The leases of gateways.
+    pub gateways: Tracker,
+    /// Unix milliseconds.
+    pub wall_ms: i64,
+}
 
 /// An operator moves the cluster to another oplog store.
 #[derive(Debug, Message)]
@@ -452,22 +458,11 @@ impl Handler<SetDraining> for Leader {
     }
 }
 
-impl Handler<AskStatus> for Leader {
-    type Result = MessageResult<AskStatus>;
-    fn handle(&mut self, _: AskStatus, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.core.status(self.clock.now()))
-    }
-}
-
-impl Handler<AskOverview> for Leader {
-    type Result = MessageResult<AskOverview>;
-    fn handle(&mut self, _: AskOverview, _: &mut Self::Context) -> Self::Result {
-        let mut overview = self.core.overview(self.clock.now(), self.clock.wall_ms(), &self.history.lock());
-        self.membership.tracker.report(self.clock.now(), overview.state.members(), &mut overview.report);
-        if !self.history.is_loaded() {
-            overview.report.block_restarts(LOADING);
-        }
-        MessageResult(overview)
+impl Handler<AskSnapshot> for Leader {
+    type Result = MessageResult<AskSnapshot>;
+    fn handle(&mut self, _: AskSnapshot, _: &mut Self::Context) -> Self::Result {
+        let (view, gateways) = (self.core.view(self.clock.now()), self.membership.tracker.clone());
+        MessageResult(Snapshot { view, gateways, wall_ms: self.clock.wall_ms() })
     }
 }
 

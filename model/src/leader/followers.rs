@@ -33,7 +33,7 @@ impl Leader {
         number: u64,
         predecessor: ExecutorId,
     ) -> Result<(), Refusal> {
-        if let Some(record) = self.standings.get_mut(&predecessor) {
+        if let Some(record) = self.records.get_mut(predecessor) {
             record.challenger.take_if(|(challenger, _)| *challenger != id);
             let (_, first) = *record.challenger.get_or_insert((id, number));
             if number > first {

@@ -3,41 +3,41 @@
 //! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The shell (the
 //! `Leader` actor) performs them and brings results back as events.
 
+mod delivery;
 mod event;
+mod fleet;
 mod followers;
 mod handovers;
 mod hosts;
+mod last_words;
 mod missing;
 mod note;
-mod overview;
 mod pass;
-mod programs;
 mod quotas;
+mod records;
 mod registration;
 mod renewal;
-mod standing;
+mod search;
 mod standstill;
-mod view;
+mod views;
 
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, RenewalFacts, Reply, RequestId};
 pub use note::Note;
-pub use overview::Overview;
-pub(crate) use view::millis;
-pub use view::{Published, routing_table};
+pub(crate) use views::millis;
+pub use views::{Overview, Published, View, routing_table};
 
 use crate::command::{Command, Outcome};
 use crate::extras::RegistrationExtras;
 use crate::ids::{ExecutorId, ExecutorName, LeaseKeyHash, ManagerId};
+use crate::plan::Planner;
 use crate::program::Program;
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::refusal::Refusal;
-use crate::set::ShardSet;
 use crate::state::{ClusterState, Executor};
 use crate::time::{Tick, Ttl};
-use registration::Knocking;
-use standing::{Departed, ExecutorRecord};
-use std::collections::{BTreeMap, BTreeSet};
+use records::Records;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,11 +106,10 @@ pub struct Leader {
     /// When it took over, or last woke after having stood still.
     woke: Tick,
     state: Arc<ClusterState>,
-    /// Boxed: a map that grows in order is half empty, and pays for its room by the size of a value.
-    standings: BTreeMap<ExecutorId, Box<ExecutorRecord>>,
-    departed: Departed,
+    records: Records,
+    planner: Planner,
     missing: missing::Missing,
-    knocking: BTreeMap<RequestId, Knocking>,
+    registrations: registration::Registrations,
     /// Requests that wait for a confirmation that has not begun.
     waiting: Vec<Waiting>,
     /// Requests that the confirmation in flight serves; `None` when there is none.
@@ -119,16 +118,13 @@ pub struct Leader {
     next_batch: u64,
     pass: pass::Pass,
     refused: hosts::Refused,
-    /// As of the last [`Event::Gone`].
-    gone: BTreeSet<ExecutorId>,
     handovers: handovers::Handovers,
     quotas: Allocator,
     /// When leases and passes need the timer.
     due: Tick,
     /// When the timer fires: at `due`, or earlier for quotas.
     armed: Tick,
-    /// Where looking for executors goes on, if there were too many to look for at once.
-    sought_up_to: Option<ExecutorId>,
+    search: search::Search,
     over: bool,
 }
 
@@ -149,27 +145,25 @@ impl Leader {
             active: now,
             woke: now,
             state: Arc::clone(&state),
-            standings: BTreeMap::new(),
-            departed: Departed::default(),
+            records: Records::default(),
+            planner: Planner::new(&state),
             missing: missing::Missing::default(),
-            knocking: BTreeMap::new(),
+            registrations: registration::Registrations::default(),
             waiting: Vec::new(),
             confirming: None,
             batches: BTreeMap::new(),
             next_batch: 0,
             pass: pass::Pass::default(),
             refused: hosts::Refused::default(),
-            gone: BTreeSet::new(),
             handovers: handovers::Handovers::default(),
             due: Tick::NEVER,
             armed: Tick::NEVER,
-            sought_up_to: None,
+            search: search::Search::default(),
             over: false,
         };
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
-        let all: BTreeSet<ExecutorId> = state.executors().map(|(id, _)| id).collect();
-        leader.enter(&all, now, out);
-        leader.refresh_sets(&all, now, out);
+        state.executors().for_each(|(id, row)| leader.enter(id, row, now, out));
+        state.executors().for_each(|(id, _)| leader.push_set(id, now, out));
         leader.arm(now.plus(leader.settings.pass_interval()), out);
         leader.want_pass(now, out);
         leader
@@ -291,8 +285,9 @@ impl Leader {
         self.confirm_now(out);
         self.look_around(now, out);
         self.quotas.review_all();
+        self.planner.wake_all();
         self.want_pass(now, out);
-        let next = self.next_deadline(now).min(now.plus(self.settings.pass_interval()));
+        let next = self.records.next_deadline(now).min(now.plus(self.settings.pass_interval()));
         self.arm(next, out);
     }
 
@@ -324,6 +319,9 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let Some(purpose) = self.batches.remove(&batch) else { return };
+        if let Purpose::Register(_, id, name, _) = &purpose {
+            self.registrations.written(*id, name);
+        }
         match result {
             Ok(committed) => {
                 self.pass.refused = None;
@@ -357,8 +355,8 @@ impl Leader {
                 if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
                     out.push(Effect::Note(Note::StaysDrained(id)));
                 }
-                if let Some(standing) = self.standings.get_mut(&id) {
-                    standing.heard_at = Some(now);
+                if let Some(record) = self.records.get_mut(id) {
+                    record.heard_at = Some(now);
                 }
                 self.hear_program(id, &extras.program);
                 self.hear_report(id, extras.report, out);
@@ -410,24 +408,51 @@ impl Leader {
         self.track_missing(now, &committed.state, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
         self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
-        self.state = Arc::clone(&committed.state);
-        let changes = &committed.changes;
-        for id in &changes.removed {
-            if let Some(standing) = self.standings.remove(id) {
-                out.push(Effect::CloseSession(*id));
-                for Waiting { request, .. } in standing.parked {
-                    Self::refuse(request, Refusal::UnknownExecutor, out);
-                }
+        let (before, changes) = (std::mem::replace(&mut self.state, Arc::clone(&committed.state)), &committed.changes);
+        self.pass.observe(changes);
+        self.planner.observe(changes);
+        for (id, ..) in self.state.members().tunnels.changes_since(&before.members().tunnels) {
+            self.planner.touch(*id);
+            if !self.state.lacks_tunnel(*id) {
+                self.records.gone.remove(id);
             }
-            self.departed.add(*id);
         }
-        let came: BTreeSet<ExecutorId> =
-            changes.executors.keys().filter(|id| !self.standings.contains_key(id)).copied().collect();
-        self.enter(&came, now, out);
+        changes.removed.iter().for_each(|id| self.leave(*id, out));
+        for (id, row) in changes.executors.iter() {
+            self.enter(*id, row, now, out);
+        }
         out.push(Effect::Publish(Arc::clone(&self.state), Arc::clone(changes)));
         if !changes.shards.is_empty() {
-            self.refresh_sets(&changes.touched, now, out);
+            changes.touched.iter().for_each(|id| self.push_set(*id, now, out));
         }
+    }
+
+    /// A new executor has its stored lease in full from now (R6, R39), and a session.
+    fn enter(&mut self, id: ExecutorId, row: &Executor, now: Tick, out: &mut Vec<Effect>) {
+        if self.records.get(id).is_some() {
+            return;
+        }
+        if !id.is_follower() {
+            self.search.dialled.insert(id);
+            out.push(Effect::OpenSession(id, row.address.clone()));
+        }
+        if row.lease_length != self.settings.lease {
+            self.pass.other_lengths.set(id, now);
+        }
+        let deadline = now.plus(row.lease_length.as_duration());
+        self.records.add(id, deadline);
+        self.arm(deadline, out);
+    }
+
+    fn leave(&mut self, id: ExecutorId, out: &mut Vec<Effect>) {
+        if let Some(mut record) = self.records.remove(id) {
+            out.push(Effect::CloseSession(id));
+            for Waiting { request, .. } in record.take_parked() {
+                Self::refuse(request, Refusal::UnknownExecutor, out);
+            }
+        }
+        self.search.forget(id);
+        self.registrations.depart(id);
     }
 
     fn end(&mut self, why: String, out: &mut Vec<Effect>) {
@@ -446,21 +471,11 @@ impl Leader {
         quotas::reply_to_all(self.quotas.dismiss_waiting(), out);
         out.extend(writing.into_iter().map(|request| Effect::Reply(request, unknown.clone())));
         let waiting = std::mem::take(&mut self.waiting).into_iter().chain(self.confirming.take().into_iter().flatten());
-        let knocking = std::mem::take(&mut self.knocking).into_keys();
-        let parked = self.standings.values_mut().flat_map(|standing| std::mem::take(&mut standing.parked));
-        let requests = waiting.chain(parked).map(|waiting| waiting.request).chain(knocking);
+        let reaping: Vec<_> = self.records.iter().filter(|(_, record)| record.is_reaping()).map(|it| it.0).collect();
+        let parked = reaping.into_iter().filter_map(|id| Some(self.records.get_mut(id)?.take_parked())).flatten();
+        let requests = waiting.chain(parked).map(|waiting| waiting.request).chain(self.registrations.take_probing());
         let not_leader = Reply::Refused(Refusal::NotLeader { leader: None });
         out.extend(requests.map(|request| Effect::Reply(request, not_leader.clone())));
         out.push(Effect::EndLeadership(why));
-    }
-
-    /// The full set of `id` as committed.
-    fn set_of(&self, id: ExecutorId) -> ShardSet {
-        ShardSet {
-            manager: self.manager,
-            revision: self.state.revision,
-            shard_count: self.state.shard_count,
-            shards: self.standings.get(&id).map(|standing| standing.set.clone()).unwrap_or_default(),
-        }
     }
 }

@@ -1,14 +1,15 @@
 //! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed.
 
+use super::records::Phase;
 use super::{Effect, Leader, Note, Purpose};
-use crate::command::{Command, Draft};
+use crate::command::{Changes, Command, Draft};
+use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
-use crate::plan::Limits;
+use crate::plan::Plan;
 use crate::planted;
-use crate::state::ShardState;
-use crate::time::{Tick, Ttl};
-use std::cmp::Ordering;
+use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long after a failed commit a pass is tried again.
@@ -27,6 +28,10 @@ pub(super) struct Pass {
     not_before: Tick,
     /// Epochs recorded by storage, to be minted above (R40).
     floors: BTreeMap<ShardId, ShardEpoch>,
+    /// Shards that their holders have proven to have let go, each with the revision that the claim named (R26).
+    let_go: BTreeMap<ShardId, (ExecutorId, Revision)>,
+    /// Executors whose stored lease length may differ from the configured one, and when to look again (R6).
+    pub other_lengths: Deadlines<ExecutorId>,
     /// What the store said when the last pass failed; `None` when it did not.
     pub trouble: Option<String>,
     /// What the store said when it last refused a write that somebody had asked for, and when; `None` once it took one.
@@ -38,6 +43,27 @@ impl Pass {
     pub fn floor(&mut self, shard: ShardId, floor: ShardEpoch) {
         let greatest = self.floors.entry(shard).or_default();
         *greatest = floor.max(*greatest);
+    }
+
+    /// Notes a proof of release until it is committed. Returns whether it is new.
+    pub fn let_go(&mut self, id: ExecutorId, shard: ShardId, applied: Revision) -> bool {
+        self.let_go.insert(shard, (id, applied)).is_none()
+    }
+
+    /// A proof is about one release. It ends when its shard changes hands.
+    pub fn observe(&mut self, changes: &Changes) {
+        for step in changes.moves.iter().filter(|step| step.from.state != step.to.state) {
+            self.let_go.remove(&step.shard);
+        }
+    }
+
+    /// R26: the releases that are proven, by executor and by the revision that its claim named.
+    fn confirmed_releases(&self) -> impl Iterator<Item = Command> + use<> {
+        let mut by_claim: BTreeMap<_, Vec<ShardId>> = BTreeMap::new();
+        for (shard, claim) in &self.let_go {
+            by_claim.entry(*claim).or_default().push(*shard);
+        }
+        by_claim.into_iter().map(|((executor, applied), shards)| Command::ConfirmRelease { executor, applied, shards })
     }
 }
 
@@ -62,9 +88,10 @@ impl Leader {
         }
         let mut news = Vec::new();
         for id in &lapsed {
-            let Some(standing) = self.standings.get_mut(id) else { continue };
-            standing.reaping = true;
-            if standing.lapse_noted.replace(standing.deadline) != Some(standing.deadline) {
+            let Some(record) = self.records.get_mut(*id) else { continue };
+            record.phase = Phase::Reaping(record.take_parked());
+            let deadline = record.deadline();
+            if record.lapse_noted.replace(deadline) != Some(deadline) {
                 news.push(*id);
             }
         }
@@ -76,20 +103,20 @@ impl Leader {
         self.commit(Purpose::Reap(lapsed), commands, out);
     }
 
-    /// Who has let its lease end. Nobody has that renews in vain because the store is slow to confirm (L2).
+    /// Those whose lease has ended. Skips executors whose renewal awaits the store's confirmation (L2).
     fn lapsed(&self, now: Tick) -> Vec<ExecutorId> {
-        let asking = self.asking(now);
-        let silent = |id: &ExecutorId| !asking.contains(id) || planted::is(planted::Bug::ReapsWhoAsks);
-        let ended = self.standings.iter().filter(|(_, standing)| standing.deadline <= now).map(|(id, _)| *id);
-        ended.filter(silent).collect()
+        let ended: BTreeSet<_> = self.records.ended(now).collect();
+        if ended.is_empty() || planted::is(planted::Bug::ReapsWhoAsks) {
+            return ended.into_iter().collect();
+        }
+        ended.difference(&self.asking(now)).copied().collect()
     }
 
     /// The write that reaps failed: renewals that came meanwhile are decided now.
     pub(super) fn unpark(&mut self, ids: &[ExecutorId], out: &mut Vec<Effect>) {
         for id in ids {
-            let Some(standing) = self.standings.get_mut(id) else { continue };
-            standing.reaping = false;
-            for waiting in std::mem::take(&mut standing.parked) {
+            let Some(record) = self.records.get_mut(*id) else { continue };
+            for waiting in record.take_parked() {
                 self.go_on_waiting(waiting, out);
             }
         }
@@ -98,16 +125,10 @@ impl Leader {
     pub(super) fn plan(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let mut commands = self.lease_lengths(now);
         commands.extend(self.floors());
-        commands.extend(self.confirmed_releases());
+        commands.extend(self.pass.confirmed_releases());
         let (mut released, mut granted) = (0, 0);
         if self.settled(now, out) {
-            let mut draft = Draft::on(&self.state);
-            for command in &commands {
-                // A refused command is refused again, and reported, when the batch is applied for good.
-                let _ = draft.apply(command);
-            }
-            let limits = self.limits(now);
-            let plan = self.place(now, draft.state(), limits, out);
+            let plan = self.place_after(now, &commands, out);
             (released, granted) = (plan.releases.len(), plan.grants.len());
             if released + granted > 0 {
                 commands.push(Command::Plan(plan));
@@ -122,17 +143,41 @@ impl Leader {
         self.commit(Purpose::Pass { released, granted }, commands, out);
     }
 
+    /// Plans on the state that `commands` will leave, so that one write both frees and grants a shard.
+    fn place_after(&mut self, now: Tick, commands: &[Command], out: &mut Vec<Effect>) -> Plan {
+        if commands.is_empty() {
+            return self.place(now, &Arc::clone(&self.state), out);
+        }
+        let mut draft = Draft::on(&self.state);
+        for command in commands {
+            // A refused command is refused again, and reported, when the batch is applied for good.
+            let _ = draft.apply(command);
+        }
+        self.planner.observe(draft.changes());
+        let plan = self.place(now, draft.state(), out);
+        // The write may fail, and then the planner must read these again.
+        self.planner.observe(draft.changes());
+        plan
+    }
+
     /// R6: stored before the first longer grant; lowered only when no longer lease can be outstanding.
-    fn lease_lengths(&self, now: Tick) -> Vec<Command> {
-        let length = self.settings.lease;
-        let ends_by = |id, tick| self.standings.get(&id).is_some_and(|standing| standing.deadline <= tick);
-        let due = |id, stored: Ttl| match stored.cmp(&length) {
-            Ordering::Less => true,
-            Ordering::Equal => false,
-            Ordering::Greater => ends_by(id, now.plus(length.as_duration())),
-        };
-        let rows = self.state.executors().filter(|(id, row)| due(*id, row.lease_length));
-        rows.map(|(id, _)| Command::SetLeaseLength(id, length)).collect()
+    fn lease_lengths(&mut self, now: Tick) -> Vec<Command> {
+        let (length, due) = (self.settings.lease, Vec::from_iter(self.pass.other_lengths.due(now).copied()));
+        let mut commands = Vec::new();
+        for id in due {
+            let stored = self.state.executor(id).map(|row| row.lease_length).filter(|stored| *stored != length);
+            let Some((stored, record)) = stored.zip(self.records.get(id)) else {
+                self.pass.other_lengths.remove(&id);
+                continue;
+            };
+            let lower_at = record.deadline().minus(length.as_duration());
+            if stored > length && now < lower_at {
+                self.pass.other_lengths.set(id, lower_at);
+            } else {
+                commands.push(Command::SetLeaseLength(id, length));
+            }
+        }
+        commands
     }
 
     fn floors(&mut self) -> Vec<Command> {
@@ -142,26 +187,12 @@ impl Leader {
         self.pass.floors.iter().map(raise).collect()
     }
 
-    /// R26: what executors have proven to have let go, by the revision their claims named.
-    fn confirmed_releases(&self) -> Vec<Command> {
-        let mut commands = Vec::new();
-        for (id, standing) in &self.standings {
-            let mut by_claim: BTreeMap<Revision, Vec<ShardId>> = BTreeMap::new();
-            for (shard, applied) in &standing.let_go {
-                by_claim.entry(*applied).or_default().push(*shard);
-            }
-            let confirm = |(applied, shards)| Command::ConfirmRelease { executor: *id, applied, shards };
-            commands.extend(by_claim.into_iter().map(confirm));
-        }
-        commands
-    }
-
     /// R33: a cold cluster waits, so that the first executor is not given everything.
     pub(super) fn settle_if_cold(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.pass.settle_until.is_some() || self.settings.settle.is_zero() {
             return;
         }
-        if self.state.shards().all(|(_, row)| row.state == ShardState::Unassigned) {
+        if self.state.totals().unassigned == self.state.shard_count.get() {
             let until = now.plus(self.settings.settle);
             self.pass.settle_until = Some(until);
             out.push(Effect::Note(Note::Settling));
@@ -180,26 +211,6 @@ impl Leader {
                 true
             }
         }
-    }
-
-    /// Executors that may keep what they have and are given nothing: silent, lagging or unheard (case 9), or not at their address, where others
-    /// are: their callers would not find them. The same goes for those that need a tunnel and have none.
-    fn limits(&mut self, now: Tick) -> Limits {
-        let lag_after = self.settings.lag_after();
-        let half = self.settings.lease.as_duration() / 2;
-        let some_are_found = self.standings.values().any(|standing| standing.is_found() == Some(true));
-        let mut keep_only = BTreeSet::new();
-        for (id, standing) in &mut self.standings {
-            let silent = !standing.talks(now, half);
-            let lagging = standing.lags(now, lag_after);
-            let unheard = standing.unheard.is_some_and(|(_, given)| now.since(given) > half);
-            let missing = some_are_found && standing.is_found() == Some(false);
-            standing.kept_only = silent || lagging || unheard || missing || self.state.lacks_tunnel(*id);
-            if standing.kept_only {
-                keep_only.insert(*id);
-            }
-        }
-        Limits { max_moves: self.settings.max_moves, keep_only }
     }
 
     pub(super) fn passed(&mut self, now: Tick, released: usize, granted: usize, out: &mut Vec<Effect>) {

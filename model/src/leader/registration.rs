@@ -3,21 +3,65 @@
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::Command;
 use crate::extras::RegistrationExtras;
-use crate::ids::{ExecutorId, GrantSeq, InvalidValue, LeaseKeyHash};
+use crate::ids::{ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash};
 use crate::membership::Change;
 use crate::message::Registration;
 use crate::planted;
 use crate::refusal::{Mismatch, Refusal};
 use crate::routing::HASH_SCHEME;
 use crate::state::Executor;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A registration that waits for a probe.
 #[derive(Debug, Clone, Hash)]
-pub(super) struct Knocking {
+struct PendingRegistration {
     id: ExecutorId,
     row: Executor,
     extras: RegistrationExtras,
     predecessor: ExecutorId,
+}
+
+/// How many departed lives are remembered. A copy of a registration that is older than that many departures is not expected.
+const REMEMBERED_DEPARTURES: usize = 4096;
+
+/// The registrations under way, and the lives that must not register again.
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct Registrations {
+    probing: BTreeMap<RequestId, PendingRegistration>,
+    /// Those that are on their way into the store, by name, oldest first.
+    entering: BTreeMap<ExecutorName, Vec<ExecutorId>>,
+    /// Lives that left under this leadership: a late copy of their registration must not bring them back.
+    departed: BTreeSet<ExecutorId>,
+    departure_order: VecDeque<ExecutorId>,
+}
+
+impl Registrations {
+    /// The write of a registration has ended.
+    pub fn written(&mut self, id: ExecutorId, name: &ExecutorName) {
+        let Some(lives) = self.entering.get_mut(name) else { return };
+        if let Some(at) = lives.iter().position(|life| *life == id) {
+            lives.remove(at);
+        }
+        if lives.is_empty() {
+            self.entering.remove(name);
+        }
+    }
+
+    pub fn depart(&mut self, id: ExecutorId) {
+        if self.departed.insert(id) {
+            self.departure_order.push_back(id);
+        }
+        if self.departure_order.len() > REMEMBERED_DEPARTURES
+            && let Some(oldest) = self.departure_order.pop_front()
+        {
+            self.departed.remove(&oldest);
+        }
+    }
+
+    /// Gives up on those that wait for a probe.
+    pub fn take_probing(&mut self) -> impl Iterator<Item = RequestId> + use<> {
+        std::mem::take(&mut self.probing).into_keys()
+    }
 }
 
 impl Leader {
@@ -75,7 +119,7 @@ impl Leader {
             if let Some(command) =
                 await_tunnel(id, &row, &extras).filter(|_| !self.state.members().tunnels.contains_key(&id))
             {
-                return self.commit(Purpose::Register(request, id, row.name, Box::new(extras)), vec![command], out);
+                return self.store_registration(request, (id, row.name, extras), vec![command], out);
             }
             return self.register_again(request, id, row.key_hash, out);
         }
@@ -90,7 +134,7 @@ impl Leader {
             }
             Some(predecessor) => {
                 out.push(Effect::Probe { request, address: row.address.clone() });
-                self.knocking.insert(request, Knocking { id, row, extras, predecessor });
+                self.registrations.probing.insert(request, PendingRegistration { id, row, extras, predecessor });
             }
             None => self.admit(request, (id, row, extras), None, out),
         }
@@ -98,15 +142,8 @@ impl Leader {
 
     /// Who has the name of `row`, or is about to: a registration may be on its way into the store.
     fn predecessor(&self, id: ExecutorId, row: &Executor) -> Option<ExecutorId> {
-        let entering = self.batches.values().rev().find_map(|purpose| match purpose {
-            Purpose::Register(_, entering, name, _) if *entering != id && *name == row.name => Some(*entering),
-            Purpose::Register(..)
-            | Purpose::Answer(_)
-            | Purpose::Quota(_)
-            | Purpose::Reservation(..)
-            | Purpose::Reap(_)
-            | Purpose::Pass { .. } => None,
-        });
+        let entering = self.registrations.entering.get(&row.name).into_iter().flatten();
+        let entering = entering.rev().copied().find(|other| *other != id);
         entering.or_else(|| self.state.named(&row.name).map(|(id, _)| id))
     }
 
@@ -121,7 +158,10 @@ impl Leader {
     /// R35: a port is bound once. So if the new process itself answers, its predecessor at that address is gone; and if it does not, it is
     /// not there: most likely it is the one that died, and its registration was late.
     pub(super) fn on_probed(&mut self, request: RequestId, answered_by: Option<ExecutorId>, out: &mut Vec<Effect>) {
-        let Some(Knocking { id, row, extras, predecessor }) = self.knocking.remove(&request) else { return };
+        let Some(PendingRegistration { id, row, extras, predecessor }) = self.registrations.probing.remove(&request)
+        else {
+            return;
+        };
         if self.state.executor(id).is_some() {
             // Another copy of this registration was quicker.
             return self.register_again(request, id, row.key_hash, out);
@@ -157,9 +197,8 @@ impl Leader {
             return Ok(());
         }
         // A registration alone is no sign of life: it may arrive after its process has died.
-        let seen =
-            self.standings.get(&holder).is_some_and(|it| it.is_found() == Some(true) || it.granted > GrantSeq(1));
-        if seen && self.renews(self.active, holder) {
+        let seen = self.records.get(holder).is_some_and(|it| it.is_found() == Some(true) || it.granted > GrantSeq(1));
+        if seen && self.fleet(self.active).renews(holder) {
             return Err(Refusal::Superseded);
         }
         let why = format!("executor {holder} has it until its lease ends");
@@ -173,7 +212,7 @@ impl Leader {
         replaces: Option<ExecutorId>,
         out: &mut Vec<Effect>,
     ) {
-        if self.departed.contains(id) {
+        if self.registrations.departed.contains(&id) {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         }
         let name = executor.name.clone();
@@ -184,6 +223,17 @@ impl Leader {
         }
         let mut commands = self.after_last_totals(replaces.as_slice(), command);
         commands.extend(tunnel);
+        self.store_registration(request, (id, name, extras), commands, out);
+    }
+
+    fn store_registration(
+        &mut self,
+        request: RequestId,
+        (id, name, extras): (ExecutorId, ExecutorName, RegistrationExtras),
+        commands: Vec<Command>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.registrations.entering.entry(name.clone()).or_default().push(id);
         self.commit(Purpose::Register(request, id, name, Box::new(extras)), commands, out);
     }
 }

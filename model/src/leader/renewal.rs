@@ -1,5 +1,6 @@
 //! Granting: the renewal path. Nothing here waits for a write (R6); one confirmation serves everyone who waited when it began (R7).
 
+use super::records::Phase;
 use super::{Confirmation, Effect, Leader, Note, RenewalFacts, Reply, RequestId, Waiting};
 use crate::ids::{ExecutorId, GrantSeq, ShardEpoch, ShardId};
 use crate::lease::granter_deadline;
@@ -24,18 +25,18 @@ impl Leader {
         let catalog = self.hear_quotas(now, &facts);
         self.note_mismatch(now, id, &facts.claim, out);
         let released = self.hear_claim(now, id, &facts.claim, out);
-        let Some(standing) = self.standings.get_mut(&id) else {
+        let Some(record) = self.records.get_mut(id) else {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         };
-        let store = facts.condition.oplog_store;
-        let moved_store = std::mem::replace(&mut standing.condition, facts.condition).oplog_store != store;
         // A claim that names another manager has heard nothing of this one.
         let heard = if facts.claim.manager == self.manager { facts.heard } else { GrantSeq(0) };
-        if standing.unheard.is_some_and(|(seq, _)| heard >= seq) {
-            standing.unheard = None;
+        if record.unheard.is_some_and(|(seq, _)| heard >= seq) {
+            record.unheard = None;
         }
-        let woke = std::mem::take(&mut standing.kept_only);
-        if moved_store && let Some(other) = self.with_another_store(store) {
+        let woke = self.planner.wake(id);
+        if self.records.set_condition(id, facts.condition)
+            && let Some(other) = self.records.with_another_store(facts.condition.oplog_store)
+        {
             out.push(Effect::Note(Note::StoresDiffer(id, other)));
         }
         let floors = self.hear_floors(id, &facts.epoch_floors, out);
@@ -46,29 +47,26 @@ impl Leader {
         }
     }
 
-    /// Who keeps its agents' oplogs elsewhere than in `store`.
-    pub(super) fn with_another_store(&self, store: u64) -> Option<ExecutorId> {
-        let elsewhere = |other: u64| store != 0 && other != 0 && other != store;
-        self.standings.iter().find(|(_, standing)| elsewhere(standing.condition.oplog_store)).map(|(id, _)| *id)
-    }
-
     /// R15: pushes to it are not landing. It claims something other than its newest set, or has long not applied that.
     ///
     /// Two claims look like it and are not. A shard that it lost and was given anew while the last agents of its older epoch stop is claimed at
     /// that epoch (R29). And one that has answered a push applies nothing before it is granted a lease by who pushes (R18): until then
     /// its claim names the manager before.
     fn note_mismatch(&self, now: Tick, id: ExecutorId, claim: &Claim, out: &mut Vec<Effect>) {
-        let Some(standing) = self.standings.get(&id) else { return };
-        let fits = if claim.manager == self.manager && claim.applied >= standing.changed {
-            let told = |shard| standing.set.contains(shard) || standing.releasing.contains_key(&shard);
-            standing
-                .set
-                .iter()
-                .all(|(shard, epoch)| claim.shards.epoch_of(shard).is_some_and(|claimed| claimed <= epoch))
-                && claim.shards.iter().all(|(shard, _)| told(shard))
+        let Some(record) = self.records.get(id) else { return };
+        let fits = if claim.manager == self.manager && claim.applied >= record.changed {
+            let mut owned = 0;
+            let all_told = claim.shards.iter().all(|(shard, claimed)| {
+                let Some(row) = self.state.shard(shard).filter(|row| row.state.executor() == Some(id)) else {
+                    return false;
+                };
+                owned += usize::from(row.state.owner().is_some() && claimed <= row.epoch);
+                true
+            });
+            all_told && owned == self.state.held_by(id).owned.len()
         } else {
-            let follows_soon = claim.manager != self.manager && (standing.follows_soon || id.is_follower());
-            follows_soon || !standing.lags(now, self.settings.lag_after())
+            let follows_soon = claim.manager != self.manager && (record.follows_soon || id.is_follower());
+            follows_soon || !record.lags(now, self.settings.lag_after())
         };
         if !fits {
             out.push(Effect::Note(Note::ClaimMismatch(id)));
@@ -145,8 +143,8 @@ impl Leader {
     pub(super) fn asking(&self, now: Tick) -> BTreeSet<ExecutorId> {
         let waiting = self.waiting.iter().chain(self.confirming.iter().flatten()).map(|waiting| waiting.executor);
         let grantable = |id: &ExecutorId| {
-            let (row, standing) = (self.state.executor(*id), self.standings.get(id));
-            row.zip(standing).is_some_and(|(row, standing)| !row.superseded && !standing.is_deaf(now, self.ttl(row)))
+            let (row, record) = (self.state.executor(*id), self.records.get(*id));
+            row.zip(record).is_some_and(|(row, record)| !row.superseded && !record.is_deaf(now, self.ttl(row)))
         };
         waiting.filter(grantable).collect()
     }
@@ -161,7 +159,7 @@ impl Leader {
         let Waiting { request, executor: id, since, catalog } = waiting;
         let late = now.since(since) >= self.settings.lag_after() && !planted::is(planted::Bug::LateGrantsCount);
         let row = self.state.executor(id).map(|row| (row, self.ttl(row)));
-        let (Some((row, ttl)), Some(standing)) = (row, self.standings.get_mut(&id)) else {
+        let (Some((row, ttl)), Some(record)) = (row, self.records.get_mut(id)) else {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         };
         if row.superseded {
@@ -169,25 +167,27 @@ impl Leader {
             out.extend(successor.map(|address| Effect::Note(Note::Displaced(id, address))));
             return Self::refuse(request, Refusal::Superseded, out);
         }
-        if standing.reaping && !planted::is(planted::Bug::GrantsWhileReaping) {
-            return standing.parked.push(waiting);
+        if let Phase::Reaping(parked) = &mut record.phase
+            && !planted::is(planted::Bug::GrantsWhileReaping)
+        {
+            return parked.push(waiting);
         }
-        if standing.is_deaf(now, ttl) {
+        if record.is_deaf(now, ttl) {
             out.push(Effect::Note(Note::Unheard(id)));
             return Self::refuse(request, Refusal::Unheard, out);
         }
-        standing.heard_at = Some(now);
-        let present = if planted::is(planted::Bug::NoMaxOnRenewal) { Tick::ZERO } else { standing.deadline };
-        standing.deadline = granter_deadline(present, now, ttl);
-        standing.granted = standing.granted.next();
+        record.heard_at = Some(now);
+        let present = if planted::is(planted::Bug::NoMaxOnRenewal) { Tick::ZERO } else { record.deadline() };
+        let deadline = granter_deadline(present, now, ttl);
+        record.granted = record.granted.next();
         if late {
             // Its caller has given up on it, most likely: that nobody hears it says nothing, nor does what was before (L2).
-            standing.unheard = standing.unheard.map(|(seq, _)| (seq, now));
+            record.unheard = record.unheard.map(|(seq, _)| (seq, now));
         } else {
-            standing.unheard.get_or_insert((standing.granted, now));
+            record.unheard.get_or_insert((record.granted, now));
         }
-        let seq = standing.granted;
-        let deadline = standing.deadline;
+        let seq = record.granted;
+        self.records.set_deadline(id, deadline);
         let grant = Grant { set: self.set_of(id), ttl, seq };
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
         out.push(Effect::Reply(request, Reply::Granted(grant, quotas)));

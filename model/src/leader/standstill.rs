@@ -33,13 +33,17 @@ impl Leader {
         }
         let late = now.since(self.armed);
         let mut in_full = 0;
-        for (id, standing) in &mut self.standings {
-            standing.excuse(now, late);
-            if standing.heard_at.is_some_and(|at| at >= self.woke) {
-                let row = self.state.executor(*id).expect("a standing has a row");
-                standing.deadline = granter_deadline(standing.deadline, now, row.lease_length);
+        for (id, row) in self.state.executors() {
+            let Some(record) = self.records.get_mut(id) else { continue };
+            // The time in which the leader was paused is not held against it.
+            record.unheard = record.unheard.map(|(seq, given)| (seq, given.plus(late)));
+            record.lagging_since = record.lagging_since.map(|_| now);
+            let mut deadline = record.deadline().plus(late);
+            if record.heard_at.is_some_and(|at| at >= self.woke) {
+                deadline = granter_deadline(deadline, now, row.lease_length);
                 in_full += 1;
             }
+            self.records.set_deadline(id, deadline);
         }
         self.quotas.restart_ttls(now, &self.state);
         self.woke = now;

@@ -3,7 +3,7 @@
 mod executors;
 mod shards;
 
-pub(crate) use shards::Held;
+use shards::Held;
 pub use shards::Shards;
 
 use crate::command::Changes;

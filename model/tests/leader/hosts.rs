@@ -274,7 +274,7 @@ fn hosts_that_name_no_service_are_accepted_and_noted_only_beside_agents() {
     w.ask_to_register(H2, World::registration(H2, "old", "127.0.0.1:81"));
     let renewal = w.renew(H2);
     w.grant(renewal);
-    assert_eq!(w.core.report(w.now).notes, [""; 0]);
+    assert_eq!(w.core.view(w.now).report().notes, [""; 0]);
     w.register(3);
-    assert!(w.core.report(w.now).notes[0].starts_with("agents (e3) and library hosts (old, new)"));
+    assert!(w.core.view(w.now).report().notes[0].starts_with("agents (e3) and library hosts (old, new)"));
 }

@@ -56,7 +56,7 @@ fn a_returning_process_replaces_its_own_previous_life_and_a_life_gone_from_its_a
 fn an_executor_that_vanished_is_reported_until_its_name_returns_or_the_time_is_over() {
     let mut w = World::new(8);
     let missing = |w: &World| -> Vec<String> {
-        w.core.report(w.now).missing_executors.iter().map(|it| it.name.to_string()).collect()
+        w.core.view(w.now).report().missing_executors.iter().map(|it| it.name.to_string()).collect()
     };
     w.settle(&[1, 2, 3]);
     w.deregister(3);
@@ -65,7 +65,7 @@ fn an_executor_that_vanished_is_reported_until_its_name_returns_or_the_time_is_o
     come_back(&mut w, 1, SAME, 9);
     w.deregister(9);
     assert_eq!(missing(&w), ["e2"]);
-    let troubles = w.core.report(w.now).status.troubles;
+    let troubles = w.core.view(w.now).report().status.troubles;
     assert!(troubles[0].starts_with("e2 (127.0.0.1:4002) left without a clean stop"), "{troubles:?}");
     w.pass_time(MISSING_REPORTED_FOR);
     assert!(missing(&w).is_empty());

@@ -1,69 +1,13 @@
-//! What the leader tells people and routers. Nothing here changes anything.
+//! The status of the cluster, and why a shard is as it is.
 
-use super::Leader;
-use crate::ids::{ExecutorId, ManagerId, ShardId};
-use crate::message::{
-    ClusterStatus, Condition, ExecutorStatus, NOBODY_TAKES, Owner, Route, RoutingTable, ShardExplanation, nobody_takes,
-};
-use crate::state::{ClusterState, Executor, ShardState};
-use crate::time::Tick;
-use std::collections::HashMap;
+use super::{View, millis};
+use crate::ids::{ExecutorId, ShardId};
+use crate::message::{ClusterStatus, Condition, ExecutorStatus, NOBODY_TAKES, ShardExplanation, nobody_takes};
+use crate::plan::Hosts;
+use crate::report::{ClusterReport, MISSING_REPORTED_FOR, MissingExecutor};
+use crate::state::{Executor, ShardState};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
-
-/// A committed state as published to readers. Its routing table is made when somebody asks, and shared by all who ask while
-/// anybody uses it: kept for good it would be a second copy of the state.
-#[derive(Debug)]
-pub struct Published {
-    /// The manager process that leads.
-    pub manager: ManagerId,
-    /// The committed state.
-    pub state: Arc<ClusterState>,
-    table: Mutex<Weak<RoutingTable>>,
-}
-
-impl Published {
-    /// Publishes `state` in the name of `manager`.
-    #[must_use]
-    pub const fn new(manager: ManagerId, state: Arc<ClusterState>) -> Self {
-        Self { manager, state, table: Mutex::new(Weak::new()) }
-    }
-
-    /// The routing table of this state.
-    pub fn table(&self) -> Arc<RoutingTable> {
-        // Whoever comes meanwhile waits for the table that is being made. A panic in making it left the old one.
-        let mut shared = self.table.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.upgrade().unwrap_or_else(|| {
-            let table = Arc::new(routing_table(&self.state, self.manager));
-            *shared = Arc::downgrade(&table);
-            table
-        })
-    }
-}
-
-/// The committed owners of all shards.
-#[must_use]
-pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
-    let mut owners: Vec<Owner> = Vec::with_capacity(state.executors().len());
-    let mut index: HashMap<ExecutorId, u32> = HashMap::with_capacity(state.executors().len());
-    for (id, _) in state.executors() {
-        index.insert(id, u32::try_from(owners.len()).expect("fewer executors than u32"));
-        owners.extend(state.owner(id));
-    }
-    let route = |row: &crate::state::Shard| match row.state {
-        ShardState::Unassigned => Route::Unassigned,
-        ShardState::Owned(owner) => Route::Owned(index[&owner], row.epoch),
-        ShardState::Releasing { from, .. } => Route::Releasing(index[&from]),
-    };
-    let mut routes = Vec::with_capacity(state.shard_count.get() as usize);
-    routes.extend(state.shards().map(|(_, row)| route(row)));
-    RoutingTable { cluster: state.cluster.clone(), manager, revision: state.revision, owners, routes }
-}
-
-pub(crate) fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// What is not said here, how the store fails, is said by the executor's log and by its answers.
 fn oplogs_fail(id: ExecutorId, name: impl fmt::Display, condition: Condition) -> String {
@@ -96,33 +40,15 @@ enum Severity {
     Superseded,
 }
 
-impl Leader {
-    /// This leadership's process.
+impl View {
+    /// A short account of the cluster.
     #[must_use]
-    pub const fn manager(&self) -> ManagerId {
-        self.manager
-    }
-
-    /// The last committed state.
-    #[must_use]
-    pub const fn state(&self) -> &Arc<ClusterState> {
-        &self.state
-    }
-
-    /// When the lease of `id` ends on the manager's clock.
-    #[must_use]
-    pub fn deadline(&self, id: ExecutorId) -> Option<Tick> {
-        self.standings.get(&id).map(|standing| standing.deadline)
-    }
-
-    /// A short account of the cluster at `now`.
-    #[must_use]
-    pub fn status(&self, now: Tick) -> ClusterStatus {
+    pub fn status(&self) -> ClusterStatus {
         let totals = self.state.totals();
         let mut executors: Vec<ExecutorStatus> =
-            self.state.executors().map(|(id, row)| self.executor_status(now, id, row)).collect();
+            self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
         executors.sort_by(|a, b| (&a.name, a.superseded, a.id).cmp(&(&b.name, b.superseded, b.id)));
-        let troubles = self.troubles(now, &executors);
+        let troubles = self.troubles(&executors);
         ClusterStatus {
             cluster: self.state.cluster.clone(),
             manager: self.manager,
@@ -130,15 +56,34 @@ impl Leader {
             shard_count: self.state.shard_count,
             totals,
             unassigned_because: (totals.unassigned > 0)
-                .then(|| format!("{} (shards {})", self.why_unassigned(now, None), self.unassigned_shards())),
+                .then(|| format!("{} (shards {})", self.why_unassigned(None), self.unassigned_shards())),
             troubles,
             executors,
-            leading_ms: millis(now.since(self.began)),
+            leading_ms: millis(self.now.since(self.began)),
         }
     }
 
-    fn executor_status(&self, now: Tick, id: ExecutorId, row: &Executor) -> ExecutorStatus {
-        let standing = self.standings.get(&id);
+    /// The status with the oplog store, the programs and the missing executors.
+    #[must_use]
+    pub fn report(&self) -> ClusterReport {
+        let mut report = ClusterReport::from(self.status());
+        report.oplog_store = self.state.oplog_store().cloned();
+        for (name, address, _, at) in self.missing.iter().filter(|(.., at)| self.now.since(*at) < MISSING_REPORTED_FOR)
+        {
+            let ago = self.now.since(*at);
+            report.status.troubles.push(format!(
+                "{name} ({address}) left without a clean stop: its lease lapsed {} s ago; start it again, check its network, or run `shard-manager forget {name}`",
+                ago.as_secs()
+            ));
+            let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };
+            report.missing_executors.push(missing);
+        }
+        self.report_programs(&mut report);
+        report
+    }
+
+    fn executor_status(&self, id: ExecutorId, row: &Executor) -> ExecutorStatus {
+        let record = self.records.get(id);
         let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
         ExecutorStatus {
             id,
@@ -146,25 +91,25 @@ impl Leader {
             address: self.state.address_of(id, row).clone(),
             zone: row.zone.clone(),
             weight: row.weight,
-            owned: standing.map_or(0, |standing| count(standing.set.len())),
-            releasing: standing.map_or(0, |standing| count(standing.releasing.len())),
-            lease_remaining_ms: standing.map_or(0, |standing| millis(standing.deadline.since(now))),
+            owned: count(self.state.held_by(id).owned.len()),
+            releasing: count(self.state.held_by(id).releasing.len()),
+            lease_remaining_ms: record.map_or(0, |record| millis(record.deadline().since(self.now))),
             draining: row.draining,
             superseded: row.superseded,
-            lagging_ms: standing.and_then(|standing| standing.lagging_since).map(|since| millis(now.since(since))),
-            condition: standing.map(|standing| standing.condition).unwrap_or_default(),
+            lagging_ms: record.and_then(|record| record.lagging_since).map(|since| millis(self.now.since(since))),
+            condition: record.map(|record| record.condition()).unwrap_or_default(),
             registered_at_ms: row.registered_at_ms,
         }
     }
 
-    fn store_troubles(&self, now: Tick) -> Vec<(Severity, String)> {
+    fn store_troubles(&self) -> Vec<(Severity, String)> {
         let store =
-            self.pass.trouble.iter().map(|why| (Severity::Store, format!("the store does not take writes: {why}")));
+            self.pass_trouble.iter().map(|why| (Severity::Store, format!("the store does not take writes: {why}")));
         let mut troubles: Vec<(Severity, String)> = store.collect();
-        if let (None, Some((at, why))) = (&self.pass.trouble, &self.pass.refused)
-            && now.since(*at) < REFUSED_SHOWN
+        if let (None, Some((at, why))) = (&self.pass_trouble, &self.refused_write)
+            && self.now.since(*at) < REFUSED_SHOWN
         {
-            let ms = millis(now.since(*at));
+            let ms = millis(self.now.since(*at));
             troubles.push((
                 Severity::Store,
                 format!("the store did not take a write {ms} ms ago: {why}; whoever asked for it was told"),
@@ -173,13 +118,13 @@ impl Leader {
         troubles
     }
 
-    fn troubles(&self, now: Tick, executors: &[ExecutorStatus]) -> Vec<String> {
-        let mut troubles = self.store_troubles(now);
+    fn troubles(&self, executors: &[ExecutorStatus]) -> Vec<String> {
+        let mut troubles = self.store_troubles();
         if nobody_takes(executors) {
             troubles.push((Severity::NobodyTakes, NOBODY_TAKES.to_owned()));
         }
         let half_ms = millis(self.settings.lease.as_duration() / 2);
-        let asking = self.asking(now);
+        let asking = &self.asking;
         for executor in executors {
             let name = &executor.name;
             if executor.superseded {
@@ -187,15 +132,15 @@ impl Leader {
                 troubles.push((Severity::Superseded, told));
                 continue;
             }
-            let missing = self.standings.get(&executor.id).is_some_and(|standing| standing.is_found() == Some(false));
-            if missing && self.renews(now, executor.id) {
+            let missing = self.records.get(executor.id).is_some_and(|record| record.is_found() == Some(false));
+            if missing && self.fleet().renews(executor.id) {
                 let told = format!(
                     "{name} renews its lease, but does not answer at {}, where callers look for it: check executor.address, and what is between",
                     executor.address
                 );
                 troubles.push((Severity::NotFound, told));
             }
-            if let Some(unheard) = self.deaf_for(now, executor.id) {
+            if let Some(unheard) = self.fleet().deaf_for(executor.id) {
                 let ms = millis(unheard);
                 let told = format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms");
                 troubles.push((Severity::Silent, told));
@@ -211,7 +156,7 @@ impl Leader {
             if executor.condition.oplog_failing_ms > 0 {
                 troubles.push((Severity::Oplogs, oplogs_fail(executor.id, name, executor.condition)));
             }
-            if let Some(other) = self.with_another_store(executor.condition.oplog_store)
+            if let Some(other) = self.records.with_another_store(executor.condition.oplog_store)
                 && let Some(row) = self.state.executor(other)
                 && *name < row.name
             {
@@ -244,70 +189,61 @@ impl Leader {
         troubles.into_iter().map(|(_, told)| told).collect()
     }
 
-    /// How long grants to `id` have gone unheard, if that is trouble and it has asked for more since (R46).
-    pub(super) fn deaf_for(&self, now: Tick, id: ExecutorId) -> Option<Duration> {
-        let half = self.settings.lease.as_duration() / 2;
-        let standing = self.standings.get(&id).filter(|standing| standing.talks(now, half))?;
-        let (_, given) = standing.unheard.filter(|(seq, _)| standing.granted > *seq)?;
-        Some(now.since(given)).filter(|unheard| *unheard > half)
-    }
-
     /// What becomes of an executor whose lease has lapsed, and what keeps it.
     const fn removal(&self) -> &'static str {
-        match self.pass.trouble {
+        match self.pass_trouble {
             Some(_) => "it is removed, and its shards go to others, once the store takes writes again",
             None => "it is about to be removed, and its shards go to others",
         }
     }
 
     /// Why `shard` has no owner; without one, why any has none.
-    pub(super) fn why_unassigned(&self, now: Tick, shard: Option<ShardId>) -> String {
+    pub(super) fn why_unassigned(&self, shard: Option<ShardId>) -> String {
         if self.state.executors().len() == 0 {
             return "no executor is registered".to_owned();
         }
-        if let Some(until) = self.pass.settle_until.filter(|until| now < *until) {
-            return format!("the cluster is new and waits {} ms for more executors", millis(until.since(now)));
+        if let Some(until) = self.settle_until.filter(|until| self.now < *until) {
+            return format!("the cluster is new and waits {} ms for more executors", millis(until.since(self.now)));
         }
-        if let Some(trouble) = &self.pass.trouble {
+        if let Some(trouble) = &self.pass_trouble {
             return format!("the store does not take the assignment: {trouble}");
         }
         let mut takers = self.state.executors().filter(|(_, row)| row.takes_shards()).peekable();
         if takers.peek().is_none() {
             return "every registered executor is draining or superseded".to_owned();
         }
-        let mut takers = takers.filter(|(id, _)| !self.is_unfit(*id)).peekable();
+        let mut takers = takers.filter(|(id, _)| !self.fleet().is_unfit(*id)).peekable();
         if takers.peek().is_none() {
             return "every executor that could take it is unfit".to_owned();
         }
-        if self.refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
+        if self.fleet().refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
             return "every executor that could take it has refused it".to_owned();
         }
         let mut takers = takers.filter(|(id, _)| !self.state.lacks_tunnel(*id)).peekable();
         if takers.peek().is_none() {
             return "no executor that could take it has a tunnel".to_owned();
         }
-        if takers.all(|(id, _)| self.standings.get(&id).is_none_or(|standing| standing.kept_only)) {
+        if takers.all(|(id, _)| !self.fleet().may_gain(id)) {
             return "every executor that could take it is silent or lagging".to_owned();
         }
         "the next pass assigns it".to_owned()
     }
 
-    /// One shard's row at `now`, and why it is as it is. `None` if there is no such shard.
-    #[must_use]
-    pub fn explain(&self, now: Tick, shard: ShardId) -> Option<ShardExplanation> {
+    /// One shard's row, and why it is as it is. `None` if there is no such shard.
+    pub(super) fn explain(&self, shard: ShardId) -> Option<ShardExplanation> {
         let row = self.state.shard(shard)?;
         let holder = row.state.executor();
         let owner = holder.and_then(|id| self.state.owner(id));
-        let standing = holder.and_then(|id| self.standings.get(&id));
-        let remaining = standing.map(|standing| millis(standing.deadline.since(now)));
+        let record = holder.and_then(|id| self.records.get(id));
+        let remaining = record.map(|record| millis(record.deadline().since(self.now)));
         let name = owner.as_ref().map(|owner| owner.name.to_string()).unwrap_or_default();
         let left = remaining.unwrap_or(0);
-        let asks = holder.is_some_and(|id| self.asking(now).contains(&id));
+        let asks = holder.is_some_and(|id| self.asking.contains(&id));
         let removal = if asks { UNCONFIRMED } else { self.removal() };
         let mut because = Vec::new();
         let state = match row.state {
             ShardState::Unassigned => {
-                because.push(self.why_unassigned(now, Some(shard)));
+                because.push(self.why_unassigned(Some(shard)));
                 "unassigned"
             }
             ShardState::Owned(id) => {
@@ -316,11 +252,10 @@ impl Leader {
                     left => format!("its lease ends in {left} ms unless renewed"),
                 };
                 because.push(format!("{name} owns it at epoch {}; {lease}", row.epoch));
-                if standing.is_some_and(|standing| standing.lagging_since.is_some()) {
+                if record.is_some_and(|record| record.lagging_since.is_some()) {
                     because.push(format!("{name} has not acknowledged its newest set yet"));
                 }
-                if let Some(failing) = standing.map(|standing| standing.condition).filter(|it| it.oplog_failing_ms > 0)
-                {
+                if let Some(failing) = record.map(|record| record.condition()).filter(|it| it.oplog_failing_ms > 0) {
                     because.push(oplogs_fail(id, &name, failing));
                 }
                 "owned"
@@ -336,8 +271,7 @@ impl Leader {
                 "releasing"
             }
         };
-        because.extend(self.explain_reports(now, shard));
-        because.extend(self.handovers.explain(shard));
+        because.extend(self.explain_reports(shard));
         Some(ShardExplanation {
             shard,
             epoch: row.epoch,

@@ -1,25 +1,19 @@
 //! Which services and versions the executors run, for the report.
 
-use super::Leader;
-use super::hosts::list;
-use crate::ids::{ExecutorId, ExecutorName, ServiceName};
+use super::View;
+use super::reports::list;
+use crate::ids::{ExecutorName, ServiceName};
 use crate::program::{AGENTS_SERVICE, Program};
 use crate::report::{ClusterReport, ProgramStatus};
 use std::collections::BTreeMap;
 
-impl Leader {
-    pub(super) fn hear_program(&mut self, id: ExecutorId, program: &Program) {
-        if let Some(record) = self.standings.get_mut(&id) {
-            record.program.get_or_insert_with(|| Box::new(program.clone()));
-        }
-    }
-
+impl View {
     /// Lists what the executors run, and notes a mix of services. Leaves out those that this leader has not heard yet.
     pub(super) fn report_programs(&self, report: &mut ClusterReport) {
         let mut programs = BTreeMap::<_, Vec<_>>::new();
         let mut services = BTreeMap::<_, Vec<_>>::new();
         for executor in report.status.executors.iter().filter(|it| !it.superseded) {
-            let Some(program) = self.standings.get(&executor.id).and_then(|it| it.program.as_deref()) else { continue };
+            let Some(program) = self.records.get(executor.id).and_then(|it| it.program.as_deref()) else { continue };
             programs.entry(program).or_default().push(executor.name.clone());
             // For hosts that name no service: only executors with agents are dialled or have an oplog store.
             let has_agents = !executor.id.is_follower() || executor.condition.oplog_store != 0;

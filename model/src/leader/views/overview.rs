@@ -1,16 +1,16 @@
 //! The first sentence (O1), whether a process may be restarted (O3), and what else the operator's page shows.
 
-use super::Leader;
-use super::hosts::list;
-use super::view::{UNCONFIRMED, millis};
-use crate::command::Command;
-use crate::history::{History, LastWord};
+use super::reports::list;
+use super::status::UNCONFIRMED;
+use super::{View, millis};
+use crate::history::History;
 use crate::ids::{ExecutorId, ShardId};
 use crate::message::{ClusterStatus, ExecutorStatus};
 use crate::report::{ClusterReport, Level, Summary, span};
 use crate::state::{ClusterState, ShardState};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,29 +34,31 @@ pub struct Overview {
     pub reports: BTreeMap<ExecutorId, String>,
 }
 
-impl Leader {
-    /// The cluster at `now`, which is `wall_ms` in Unix milliseconds.
+impl View {
+    /// The cluster at this moment, which is `wall_ms` in Unix milliseconds. `history` is called late, because it may take a lock.
     #[must_use]
-    pub fn overview(&self, now: Tick, wall_ms: i64, history: &History) -> Overview {
-        let mut report = self.report(now);
-        let (status, asking) = (&report.status, self.asking(now));
-        let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(now, it, asking.contains(&it.id))?));
+    pub fn overview<H: Deref<Target = History>>(&self, wall_ms: i64, history: impl FnOnce() -> H) -> Overview {
+        let mut report = self.report();
+        let (status, asking) = (&report.status, &self.asking);
+        let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
         let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
-        let mut parts = Vec::new();
-        parts.extend(self.unserved(now, status, history).map(|text| (Level::NotServed, text)));
-        parts.extend(self.in_doubt(status, &doubts, &asking).map(|text| (Level::InDoubt, text)));
-        parts.extend(self.moving(now, status, history).map(|text| (Level::Moving, text)));
+        let in_doubt = self.in_doubt(status, &doubts, asking);
+        let (history, mut parts) = (history(), Vec::new());
+        parts.extend(self.unserved(status, &history).map(|text| (Level::NotServed, text)));
+        parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
+        parts.extend(self.moving(status, &history).map(|text| (Level::Moving, text)));
+        let absent = absent(&self.state, wall_ms, &history);
+        drop(history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
             (Level::Served, 1) => "The only shard is served.".to_owned(),
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
-        let restart_blocker =
-            absent(&self.state, status, wall_ms, history).or_else(|| unsettled(&report, level, &doubts));
+        let restart_blocker = absent.or_else(|| unsettled(&report, level, &doubts));
         report.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut report);
-        let reports = self.reports().map(|(id, report)| match &report.unfit {
+        let reports = self.records.reports().map(|(id, report)| match &report.unfit {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),
         });
@@ -70,16 +72,16 @@ impl Leader {
     }
 
     /// Why an executor may not be serving its shards. The text follows its name.
-    fn doubt(&self, now: Tick, executor: &ExecutorStatus, asking: bool) -> Option<String> {
-        let (record, missed) = (self.standings.get(&executor.id)?, self.missed_renewal(executor));
+    fn doubt(&self, executor: &ExecutorStatus, asking: bool) -> Option<String> {
+        let (record, missed) = (self.records.get(executor.id)?, self.missed_renewal(executor));
         Some(if executor.superseded {
             "was superseded by a newer process".to_owned()
         } else if missed && asking {
             format!("has no answer: {UNCONFIRMED}")
-        } else if let Some(unheard) = self.deaf_for(now, executor.id) {
+        } else if let Some(unheard) = self.fleet().deaf_for(executor.id) {
             format!("has not heard its grants for {}", span(millis(unheard)))
         } else if missed {
-            format!("has been silent for {}", span(millis(now.since(record.heard_at.unwrap_or(self.began)))))
+            format!("has been silent for {}", span(millis(self.now.since(record.heard_at.unwrap_or(self.began)))))
         } else if executor.condition.oplog_failing_ms > 0 {
             format!("has been unable to write for {}", span(executor.condition.oplog_failing_ms))
         } else if self.state.lacks_tunnel(executor.id) {
@@ -97,15 +99,15 @@ impl Leader {
         format!("{count} of {} shards {}", self.state.shard_count, if count == 1 { "is" } else { "are" })
     }
 
-    fn unserved(&self, now: Tick, status: &ClusterStatus, history: &History) -> Option<String> {
-        let mut shards = self.refused_by_all();
+    fn unserved(&self, status: &ClusterStatus, history: &History) -> Option<String> {
+        let mut shards = self.fleet().refused_by_all();
         if status.totals.unassigned > 0 {
             shards.retain(|shard| self.state.shard(*shard).is_some_and(|row| row.state != ShardState::Unassigned));
             shards.extend(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|it| it.0));
         }
         (!shards.is_empty()).then(|| {
-            let (subject, age) = (self.subject(shards.len()), age(now, shards.into_iter(), history));
-            format!("{subject} not served{age}: {}.", self.why_unassigned(now, None))
+            let (subject, age) = (self.subject(shards.len()), age(self.now, shards.into_iter(), history));
+            format!("{subject} not served{age}: {}.", self.why_unassigned(None))
         })
     }
 
@@ -117,10 +119,10 @@ impl Leader {
     ) -> Option<String> {
         let owners = || status.executors.iter().filter(|it| it.owned > 0 && doubts.contains_key(&it.id));
         let left = span(owners().map(|it| it.lease_remaining_ms).max()?);
-        let takes = |it: &ExecutorStatus| !it.draining && !doubts.contains_key(&it.id) && !self.is_unfit(it.id);
+        let takes = |it: &ExecutorStatus| !it.draining && !doubts.contains_key(&it.id) && !self.fleet().is_unfit(it.id);
         let outlook = if !owners().all(|it| self.missed_renewal(it) && !asking.contains(&it.id)) {
             String::new()
-        } else if self.pass.trouble.is_some() {
+        } else if self.pass_trouble.is_some() {
             " Nothing can move until the store takes writes again.".to_owned()
         } else if status.executors.iter().any(takes) {
             format!(" Without a renewal, others take over within {left}.")
@@ -131,45 +133,13 @@ impl Leader {
         Some(format!("{} in doubt: {reasons}.{outlook}", self.subject(owners().map(|it| it.owned as usize).sum())))
     }
 
-    fn moving(&self, now: Tick, status: &ClusterStatus, history: &History) -> Option<String> {
+    fn moving(&self, status: &ClusterStatus, history: &History) -> Option<String> {
         let holders = || status.executors.iter().filter(|it| it.releasing > 0);
         let left = span(holders().map(|it| it.lease_remaining_ms).max()?);
-        let age = age(now, self.standings.values().flat_map(|record| record.releasing.keys().copied()), history);
+        let age = age(self.now, holders().flat_map(|it| self.state.held_by(it.id).releasing.iter().copied()), history);
         let names = list(holders().map(|it| it.name.to_string()), ", ");
         let subject = self.subject(status.totals.releasing as usize);
         Some(format!("{subject} moving{age}: {names} must let go first, or stay silent for {left}."))
-    }
-
-    /// For the history: what is known of the executors that `commands` take shards from.
-    #[must_use]
-    pub fn last_words(&self, commands: &[Command]) -> BTreeMap<ExecutorId, LastWord> {
-        let losers: BTreeSet<_> = commands.iter().flat_map(losers).collect();
-        let word = |id| {
-            let record = self.standings.get(&id)?;
-            let unfit = record.report.as_ref().and_then(|report| report.unfit.clone());
-            let refused = record.report.iter().flat_map(|report| report.refusals.keys().copied()).collect();
-            Some((id, LastWord { heard_at: record.heard_at, unfit, refused }))
-        };
-        losers.into_iter().filter_map(word).collect()
-    }
-}
-
-fn losers(command: &Command) -> Vec<ExecutorId> {
-    match command {
-        Command::Reap(ids) => ids.clone(),
-        Command::Plan(plan) => plan.releases.iter().map(|(_, from)| *from).collect(),
-        Command::Register { replaces, .. } => Vec::from_iter(*replaces),
-        Command::WithOplogStore(_, registration) => losers(registration),
-        Command::SetOplogStore(_)
-        | Command::Deregister(_)
-        | Command::ConfirmRelease { .. }
-        | Command::Members(_)
-        | Command::Quota(_)
-        | Command::SetLeaseLength(..)
-        | Command::SetDraining(..)
-        | Command::DrainLife(_)
-        | Command::Forget(_)
-        | Command::RaiseEpoch { .. } => Vec::new(),
     }
 }
 
@@ -180,13 +150,10 @@ fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> S
 }
 
 /// Names those who left lately and are neither back nor forgotten.
-fn absent(state: &ClusterState, status: &ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
+fn absent(state: &ClusterState, wall_ms: i64, history: &History) -> Option<String> {
     let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
     let left = recent.flat_map(|entry| entry.left.iter().filter(|name| !state.is_forgotten(name, entry.revision)));
-    let mut names: BTreeSet<_> = left.collect();
-    for executor in status.executors.iter().filter(|it| !it.superseded) {
-        names.remove(&executor.name);
-    }
+    let names: BTreeSet<_> = left.filter(|name| state.named(name).is_none()).collect();
     let listed = list(names.iter().map(ToString::to_string), ", ");
     (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
 }

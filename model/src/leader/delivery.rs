@@ -1,0 +1,63 @@
+//! Telling executors their sets, and hearing what they hold.
+
+use super::{Effect, Leader};
+use crate::ids::ExecutorId;
+use crate::message::Push;
+use crate::set::{Claim, ShardSet};
+use crate::state::ShardState;
+use crate::time::Tick;
+
+impl Leader {
+    /// The full set of `id` as committed.
+    pub(super) fn set_of(&self, id: ExecutorId) -> ShardSet {
+        let (revision, shard_count) = (self.state.revision, self.state.shard_count);
+        ShardSet { manager: self.manager, revision, shard_count, shards: self.state.set_of(id) }
+    }
+
+    /// Pushes `id` its committed set, which has changed.
+    pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
+        let (Some(row), Some(record)) = (self.state.executor(id), self.records.get_mut(id)) else { return };
+        record.changed = self.state.revision;
+        record.lagging_since.get_or_insert(now);
+        out.push(Effect::Push(Push { executor: id, key_hash: row.key_hash, set: self.set_of(id) }));
+    }
+
+    /// Takes in what an executor says it holds: proof of release (R26), delivery, life. Returns whether a pass has something to do.
+    pub(super) fn hear_claim(&mut self, now: Tick, id: ExecutorId, claim: &Claim, out: &mut Vec<Effect>) -> bool {
+        let Some(record) = self.records.get_mut(id) else { return false };
+        record.heard_at = Some(now);
+        // An older or foreign claim proves nothing: a delivery still in flight could be adopted after it.
+        if claim.manager != self.manager {
+            return false;
+        }
+        if claim.applied >= record.changed && record.lagging_since.take().is_some() {
+            out.push(Effect::Delivered(id, claim.applied));
+        }
+        let mut proven = false;
+        for &shard in &self.state.held_by(id).releasing {
+            let state = self.state.shard(shard).map(|row| row.state);
+            let was_told = matches!(state, Some(ShardState::Releasing { since, .. }) if since <= claim.applied);
+            if was_told && !claim.shards.contains(shard) {
+                proven |= self.pass.let_go(id, shard, claim.applied);
+            }
+        }
+        proven
+    }
+
+    pub(super) fn on_push_answered(
+        &mut self,
+        now: Tick,
+        executor: ExecutorId,
+        claim: Option<&Claim>,
+        out: &mut Vec<Effect>,
+    ) {
+        if let Some(record) = self.records.get_mut(executor) {
+            record.follows_soon = claim.is_some_and(|claim| claim.manager != self.manager);
+            record.reached = Some((true, now));
+        }
+        self.planner.wake(executor);
+        if claim.is_some_and(|claim| self.hear_claim(now, executor, claim, out)) {
+            self.want_pass(now, out);
+        }
+    }
+}

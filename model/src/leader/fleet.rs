@@ -1,0 +1,95 @@
+//! What follows from the state and the executors' records at one instant. Placement and views both read it.
+
+use super::Settings;
+use super::records::Records;
+use crate::host_report::HostReport;
+use crate::ids::{ExecutorId, ShardId};
+use crate::plan::Hosts;
+use crate::state::ClusterState;
+use crate::time::Tick;
+use std::time::Duration;
+
+#[derive(Clone, Copy)]
+pub(super) struct Fleet<'a> {
+    pub now: Tick,
+    pub settings: &'a Settings,
+    pub state: &'a ClusterState,
+    pub records: &'a Records,
+}
+
+impl Hosts for Fleet<'_> {
+    /// R44: not if it is silent, lagging or deaf, has not reported yet, or callers would not find it. If nobody is found at
+    /// its address, the fault is the manager's.
+    fn may_gain(&self, id: ExecutorId) -> bool {
+        self.records.get(id).is_some_and(|record| {
+            let unheard = record.unheard.is_some_and(|(_, given)| self.now.since(given) > self.half_lease());
+            let unreported = id.is_follower() && record.report().is_none();
+            let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
+            record.talks(self.now, self.half_lease())
+                && !(unheard || unreported || record.lags(self.now, self.settings.lag_after()))
+                && !(self.state.lacks_tunnel(id) || (record.is_found() == Some(false) && some_are_found()))
+        })
+    }
+
+    fn report(&self, id: ExecutorId) -> Option<&HostReport> {
+        self.records.get(id)?.report()
+    }
+
+    fn is_gone(&self, id: ExecutorId) -> bool {
+        self.records.gone.contains(&id) && self.state.lacks_tunnel(id)
+    }
+
+    fn all_reported(&self) -> bool {
+        self.records.all_reported()
+    }
+}
+
+impl Fleet<'_> {
+    fn half_lease(self) -> Duration {
+        self.settings.lease.as_duration() / 2
+    }
+
+    /// Whether `id` is heard as often as one that renews its lease, and may renew.
+    pub fn renews(self, id: ExecutorId) -> bool {
+        self.state.executor(id).is_some_and(|row| !row.superseded)
+            && self.records.get(id).is_some_and(|record| record.talks(self.now, self.half_lease()))
+    }
+
+    /// How long grants to `id` have gone unheard, if that is trouble and it has asked for more since (R46).
+    pub fn deaf_for(self, id: ExecutorId) -> Option<Duration> {
+        let record = self.records.get(id).filter(|record| record.talks(self.now, self.half_lease()))?;
+        let (_, given) = record.unheard.filter(|(seq, _)| record.granted > *seq)?;
+        Some(self.now.since(given)).filter(|unheard| *unheard > self.half_lease())
+    }
+
+    fn has_refused(self, id: ExecutorId, shard: ShardId) -> bool {
+        self.report(id).is_some_and(|report| report.refusals.contains_key(&shard))
+    }
+
+    pub fn is_unfit(self, id: ExecutorId) -> bool {
+        self.report(id).is_some_and(|report| report.unfit.is_some())
+    }
+
+    /// Whether `shard` has an owner that has not refused it.
+    pub fn is_accepted(self, shard: ShardId) -> bool {
+        self.state.shard(shard).and_then(|row| row.state.owner()).is_some_and(|owner| !self.has_refused(owner, shard))
+    }
+
+    /// The shards that nobody serves because every taker has refused them, also while one of them tries again.
+    pub fn refused_by_all(self) -> Vec<ShardId> {
+        let takes = |id| {
+            self.state.executor(id).is_some_and(|row| row.takes_shards()) && self.may_gain(id) && !self.is_unfit(id)
+        };
+        let one = self.records.reports().find(|(id, _)| takes(*id));
+        let shards = one.into_iter().flat_map(|(_, report)| report.refusals.keys().copied());
+        let mut unserved: Vec<_> =
+            shards.filter(|it| self.state.shard(*it).is_some() && !self.is_accepted(*it)).collect();
+        let mut takers = self.records.iter().map(|(id, _)| id).filter(|id| takes(*id));
+        while !unserved.is_empty()
+            && let Some(id) = takers.next()
+        {
+            unserved.retain(|shard| self.has_refused(id, *shard));
+        }
+        unserved
+    }
+}

@@ -1,0 +1,204 @@
+//! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
+
+use super::Waiting;
+use crate::host_report::HostReport;
+use crate::ids::{ExecutorId, GrantSeq, Revision};
+use crate::message::Condition;
+use crate::program::Program;
+use crate::time::{Tick, Ttl};
+use imbl::{OrdMap, OrdSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Where an executor's lease is.
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) enum Phase {
+    #[default]
+    Running,
+    /// A commit that removes it is under way. These renewals wait for its outcome.
+    Reaping(Vec<Waiting>),
+}
+
+/// One executor as this leadership knows it. Only [`Records`] changes the private fields, to keep its indexes.
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct ExecutorRecord {
+    deadline: Tick,
+    pub phase: Phase,
+    /// The last grant given to it; 0 if none by this leadership.
+    pub granted: GrantSeq,
+    /// The oldest grant that it has not been seen to hear, and when it was given (R46).
+    pub unheard: Option<(GrantSeq, Tick)>,
+    /// When it last said anything; `None` until it did under this leadership.
+    pub heard_at: Option<Tick>,
+    /// Whether it was found at its address, and when that was known last: callers look for it there.
+    pub reached: Option<(bool, Tick)>,
+    /// Whether its last answer to a push said that it follows another manager: it is going to renew, and follow this one.
+    pub follows_soon: bool,
+    /// The revision at which its set last changed.
+    pub changed: Revision,
+    /// Since when it has not been seen to have applied `changed`.
+    pub lagging_since: Option<Tick>,
+    /// The deadline whose passing was noted: once, however often the store refuses the write that removes it.
+    pub lapse_noted: Option<Tick>,
+    condition: Condition,
+    report: Option<Box<HostReport>>,
+    /// Its service and version. `None` until it has registered or renewed with this leader.
+    pub program: Option<Box<Program>>,
+    /// The follower that last asked for its name, and the number of that registration's report.
+    pub challenger: Option<(ExecutorId, u64)>,
+}
+
+impl ExecutorRecord {
+    /// When its lease ends, on the manager's clock (R5).
+    pub const fn deadline(&self) -> Tick {
+        self.deadline
+    }
+
+    /// How it said it is doing.
+    pub const fn condition(&self) -> Condition {
+        self.condition
+    }
+
+    /// The newest report of its host. `None` until a follower has sent one to this leader.
+    pub fn report(&self) -> Option<&HostReport> {
+        self.report.as_deref()
+    }
+
+    pub const fn is_reaping(&self) -> bool {
+        matches!(self.phase, Phase::Reaping(_))
+    }
+
+    /// Ends its reaping. Returns the renewals that waited for that.
+    pub fn take_parked(&mut self) -> Vec<Waiting> {
+        if let Phase::Reaping(parked) = std::mem::take(&mut self.phase) { parked } else { Vec::new() }
+    }
+
+    /// Whether grants to it have gone unheard for a whole lease (R46).
+    pub fn is_deaf(&self, now: Tick, lease: Ttl) -> bool {
+        self.unheard.is_some_and(|(_, given)| now.since(given) >= lease.as_duration())
+    }
+
+    /// Whether it said anything within `span`.
+    pub fn talks(&self, now: Tick, span: Duration) -> bool {
+        self.heard_at.is_some_and(|at| now.since(at) <= span)
+    }
+
+    /// Whether it was found at its address when it was last looked for; `None`: nobody has yet.
+    pub fn is_found(&self) -> Option<bool> {
+        self.reached.map(|(found, _)| found)
+    }
+
+    /// Whether it has gone for longer than `span` without being seen to have applied its newest set.
+    pub fn lags(&self, now: Tick, span: Duration) -> bool {
+        self.lagging_since.is_some_and(|since| now.since(since) > span)
+    }
+}
+
+/// One record for each stored executor, with indexes.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Records {
+    by_id: OrdMap<ExecutorId, Arc<ExecutorRecord>>,
+    by_deadline: OrdSet<(Tick, ExecutorId)>,
+    /// Those that keep oplogs, by the store that they name.
+    by_oplog_store: OrdSet<(u64, ExecutorId)>,
+    /// Those that are unfit or refuse a shard.
+    restricted: OrdSet<ExecutorId>,
+    /// The followers that have sent no report.
+    unreported: usize,
+    /// Those that have had no tunnel for the reconnect grace.
+    pub gone: OrdSet<ExecutorId>,
+}
+
+/// The indexes follow from the records.
+impl Hash for Records {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.by_id.len(), &self.by_id, self.gone.len(), &self.gone).hash(state);
+    }
+}
+
+impl Records {
+    pub fn get(&self, id: ExecutorId) -> Option<&ExecutorRecord> {
+        self.by_id.get(&id).map(Arc::as_ref)
+    }
+
+    pub fn get_mut(&mut self, id: ExecutorId) -> Option<&mut ExecutorRecord> {
+        self.by_id.get_mut(&id).map(Arc::make_mut)
+    }
+
+    /// Ascending by id.
+    pub fn iter(&self) -> impl Iterator<Item = (ExecutorId, &ExecutorRecord)> {
+        self.by_id.iter().map(|(id, record)| (*id, record.as_ref()))
+    }
+
+    pub fn add(&mut self, id: ExecutorId, deadline: Tick) {
+        self.by_id.insert(id, Arc::new(ExecutorRecord { deadline, ..ExecutorRecord::default() }));
+        self.by_deadline.insert((deadline, id));
+        self.unreported += usize::from(id.is_follower());
+    }
+
+    pub fn remove(&mut self, id: ExecutorId) -> Option<ExecutorRecord> {
+        let record = Arc::unwrap_or_clone(self.by_id.remove(&id)?);
+        self.by_deadline.remove(&(record.deadline, id));
+        self.by_oplog_store.remove(&(record.condition.oplog_store, id));
+        self.restricted.remove(&id);
+        self.unreported -= usize::from(id.is_follower() && record.report.is_none());
+        Some(record)
+    }
+
+    pub fn set_deadline(&mut self, id: ExecutorId, deadline: Tick) {
+        let Some(record) = self.get_mut(id) else { return };
+        let before = std::mem::replace(&mut record.deadline, deadline);
+        self.by_deadline.remove(&(before, id));
+        self.by_deadline.insert((deadline, id));
+    }
+
+    /// Those whose lease has ended at `now`.
+    pub fn ended(&self, now: Tick) -> impl Iterator<Item = ExecutorId> {
+        self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
+    }
+
+    /// The earliest deadline after `now`.
+    pub fn next_deadline(&self, now: Tick) -> Tick {
+        let later = (now.plus(Duration::from_nanos(1)), ExecutorId::from_u128(0));
+        self.by_deadline.get_next(&later).map_or(Tick::NEVER, |(deadline, _)| *deadline)
+    }
+
+    /// Returns whether it names another oplog store than before.
+    pub fn set_condition(&mut self, id: ExecutorId, condition: Condition) -> bool {
+        let Some(record) = self.get_mut(id) else { return false };
+        let (before, store) = (std::mem::replace(&mut record.condition, condition).oplog_store, condition.oplog_store);
+        if before != store {
+            self.by_oplog_store.remove(&(before, id));
+            self.by_oplog_store.extend((store != 0).then_some((store, id)));
+        }
+        before != store
+    }
+
+    /// Somebody who keeps its agents' oplogs elsewhere than in `store`.
+    pub fn with_another_store(&self, store: u64) -> Option<ExecutorId> {
+        let ends = [self.by_oplog_store.get_min(), self.by_oplog_store.get_max()];
+        ends.into_iter().flatten().find(|(other, _)| store != 0 && *other != store).map(|(_, id)| *id)
+    }
+
+    pub fn set_report(&mut self, id: ExecutorId, report: HostReport) {
+        let is_clear = report.is_clear();
+        let Some(record) = self.get_mut(id) else { return };
+        let is_first = record.report.replace(Box::new(report)).is_none();
+        self.unreported -= usize::from(is_first && id.is_follower());
+        if is_clear {
+            self.restricted.remove(&id)
+        } else {
+            self.restricted.insert(id)
+        };
+    }
+
+    /// The reports that restrict placement.
+    pub fn reports(&self) -> impl Iterator<Item = (ExecutorId, &HostReport)> {
+        self.restricted.iter().filter_map(|id| Some((*id, self.get(*id)?.report()?)))
+    }
+
+    pub const fn all_reported(&self) -> bool {
+        self.unreported == 0
+    }
+}

@@ -1,0 +1,109 @@
+//! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
+
+mod overview;
+mod programs;
+mod reports;
+mod routing;
+mod status;
+
+pub use overview::Overview;
+pub use routing::{Published, routing_table};
+
+use super::fleet::Fleet;
+use super::missing::Missing;
+use super::records::Records;
+use super::{Leader, Settings};
+use crate::ids::{ExecutorId, ManagerId, ShardId};
+use crate::message::{ClusterStatus, ShardExplanation};
+use crate::state::ClusterState;
+use crate::time::Tick;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The leader at one moment. Taking it costs little, and any thread can read it.
+#[derive(Debug, Clone)]
+pub struct View {
+    now: Tick,
+    settings: Settings,
+    manager: ManagerId,
+    began: Tick,
+    state: Arc<ClusterState>,
+    records: Records,
+    missing: Missing,
+    /// Those whose renewal waits for the store.
+    asking: BTreeSet<ExecutorId>,
+    settle_until: Option<Tick>,
+    pass_trouble: Option<String>,
+    refused_write: Option<(Tick, String)>,
+}
+
+impl View {
+    fn fleet(&self) -> Fleet<'_> {
+        Fleet { now: self.now, settings: &self.settings, state: &self.state, records: &self.records }
+    }
+
+    /// When it was taken.
+    #[must_use]
+    pub const fn now(&self) -> Tick {
+        self.now
+    }
+}
+
+impl Leader {
+    /// This leadership's process.
+    #[must_use]
+    pub const fn manager(&self) -> ManagerId {
+        self.manager
+    }
+
+    /// The last committed state.
+    #[must_use]
+    pub const fn state(&self) -> &Arc<ClusterState> {
+        &self.state
+    }
+
+    /// When the lease of `id` ends on the manager's clock.
+    #[must_use]
+    pub fn deadline(&self, id: ExecutorId) -> Option<Tick> {
+        self.records.get(id).map(|record| record.deadline())
+    }
+
+    /// A snapshot at `now`.
+    #[must_use]
+    pub fn view(&self, now: Tick) -> View {
+        View {
+            now,
+            settings: self.settings.clone(),
+            manager: self.manager,
+            began: self.began,
+            state: Arc::clone(&self.state),
+            records: self.records.clone(),
+            missing: self.missing.clone(),
+            asking: self.asking(now),
+            settle_until: self.pass.settle_until,
+            pass_trouble: self.pass.trouble.clone(),
+            refused_write: self.pass.refused.clone(),
+        }
+    }
+
+    /// [`View::status`] at `now`.
+    #[must_use]
+    pub fn status(&self, now: Tick) -> ClusterStatus {
+        self.view(now).status()
+    }
+
+    /// One shard's row at `now`, and why it is as it is. `None` if there is no such shard.
+    #[must_use]
+    pub fn explain(&self, now: Tick, shard: ShardId) -> Option<ShardExplanation> {
+        let mut explanation = self.view(now).explain(shard)?;
+        let offered = self.refused.next_offer(shard).filter(|due| now < *due && !self.fleet(now).is_accepted(shard));
+        explanation.because.extend(offered.map(|due| format!("it is offered again in {} ms", millis(due.since(now)))));
+        explanation.because.extend(self.handovers.explain(shard));
+        Some(explanation)
+    }
+}

@@ -1,0 +1,78 @@
+//! How the reports of hosts are shown (E9).
+
+use super::View;
+use crate::host_report::{HostReport, ShardRefusal};
+use crate::ids::{ExecutorName, ShardId};
+use crate::state::ShardState;
+
+/// How many shards, ranges of shards or reasons `status` lists in one place.
+const LISTED: usize = 8;
+
+impl View {
+    fn named_reports(&self) -> Vec<(&ExecutorName, &HostReport)> {
+        let named = self.records.reports().filter_map(|(id, report)| Some((&self.state.executor(id)?.name, report)));
+        let mut named: Vec<_> = named.collect();
+        named.sort_by_key(|(name, _)| *name);
+        named
+    }
+
+    fn refusals_of(&self, shard: ShardId) -> impl Iterator<Item = (&ExecutorName, &ShardRefusal)> {
+        self.named_reports().into_iter().filter_map(move |(name, report)| Some((name, report.refusals.get(&shard)?)))
+    }
+
+    fn unfit_hosts(&self) -> impl Iterator<Item = String> {
+        self.named_reports().into_iter().filter_map(|(name, report)| {
+            Some(format!("{name} is unfit: {}; it is given no shards until it is fit again", report.unfit.as_ref()?))
+        })
+    }
+
+    /// For `status`: the shards that all have refused, then the unfit hosts.
+    pub(super) fn reported_troubles(&self) -> Vec<String> {
+        let refused = self.fleet().refused_by_all();
+        let (listed, more) = refused.split_at(refused.len().min(LISTED));
+        let sentence = |shard: &ShardId| {
+            let reasons = self.refusals_of(*shard).map(|(name, refusal)| format!("{name}: {}", refusal.reason));
+            format!("shard {shard} is refused by every executor that could take it: {}", list(reasons, "; "))
+        };
+        let mut troubles: Vec<String> = listed.iter().map(sentence).collect();
+        if !more.is_empty() {
+            let shards = ranges(more.iter().copied());
+            troubles.push(format!("shards {shards} are refused too: `shard-manager explain SHARD` gives the reasons"));
+        }
+        troubles.extend(self.unfit_hosts());
+        troubles
+    }
+
+    /// For `explain`: every refusal of `shard`. If nobody serves it, also who is unfit.
+    pub(super) fn explain_reports(&self, shard: ShardId) -> Vec<String> {
+        let sentence = |(name, ShardRefusal { epoch, reason }): (&ExecutorName, &ShardRefusal)| {
+            format!("{name} refused it at epoch {epoch}: {reason}")
+        };
+        let mut because: Vec<String> = self.refusals_of(shard).map(sentence).collect();
+        if !self.fleet().is_accepted(shard) {
+            because.extend(self.unfit_hosts());
+        }
+        because
+    }
+
+    /// The shards without an owner, as `0-5, 9`.
+    pub(super) fn unassigned_shards(&self) -> String {
+        ranges(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|(shard, _)| shard))
+    }
+}
+
+fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
+    let shards: Vec<ShardId> = ascending.collect();
+    let range = |run: &[ShardId]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    list(shards.chunk_by(|one, next| one.0 + 1 == next.0).map(range), ", ")
+}
+
+/// The first [`LISTED`] of `items`.
+pub(super) fn list(mut items: impl Iterator<Item = String>, separator: &str) -> String {
+    let mut listed: Vec<String> = items.by_ref().take(LISTED).collect();
+    listed.extend(items.next().map(|_| "and more".to_owned()));
+    listed.join(separator)
+}
