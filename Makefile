@@ -19,18 +19,18 @@ dev: protoc ## build and run a whole cluster in this terminal, until Ctrl-C
 	$(CARGO) run --locked --bin shard-manager -- dev
 
 demo: protoc ## real processes killed, frozen and restarted under load; every word counted exactly
-	scripts/demo.sh demo
+	tests/demos/run.sh demo
 
 demo-ha: tools ## three managers on three etcd members, killed and restarted under load; every word counted exactly
-	scripts/demo.sh demo_ha
+	tests/demos/run.sh demo_ha
 
 .PHONY: demo-edge
 demo-edge: tools ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
-	scripts/demo.sh demo_edge $(if $(SHORT),--short)
+	tests/demos/run.sh demo_edge $(if $(SHORT),--short)
 
 .PHONY: demo-quota
 demo-quota: protoc ## four executors share a web server's limits through kills and a freeze; SHORT=1 takes 25 s
-	scripts/demo.sh demo_quota $(if $(SHORT),--short)
+	tests/demos/run.sh demo_quota $(if $(SHORT),--short)
 
 .PHONY: test-quota-examples
 test-quota-examples: tools ## the three examples of docs/quotas.md through a rolling restart of every process; part of `make test`
@@ -38,28 +38,30 @@ test-quota-examples: tools ## the three examples of docs/quotas.md through a rol
 
 .PHONY: demo-secure
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
-	scripts/demo.sh demo_secure
+	tests/demos/run.sh demo_secure
 
 .PHONY: demo-library library-outside
 demo-library: tools ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
 	$(CARGO) build --locked --bins --example carts
-	python3 -B scripts/demo_library.py $(if $(SHORT),--short)
+	python3 -B tests/demos/demo_library.py $(if $(SHORT),--short)
 
 library-outside: tools ## build that service in an empty project against the last commit, as a user would, and run the short demo with it
 	$(CARGO) build --locked --bins
-	scripts/library_outside.sh
+	tests/demos/library_outside.sh
 
 # With rpc unoptimised, a flooded manager on a busy machine answers renewals too late. A release build does not.
 FAST_RPC = --config profile.dev.package.leasehold-rpc.opt-level=2
 faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes)
-	CARGO="$(CARGO) $(FAST_RPC)" scripts/demo.sh faults --write
+	$(CARGO) $(FAST_RPC) build --locked --bins
+	python3 -B tests/faults/faults.py --write
 
 # What CI has a minute for; FAULTS="row row/column …" runs others.
 FAULTS ?= crash/leader freeze/executor cut-in/executor clock-rate/executor
 comma := ,
 empty :=
 faults-some: tools ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" says which
-	scripts/demo.sh faults --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
+	$(CARGO) build --locked --bins
+	python3 -B tests/faults/faults.py --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
 
 # etcd's client is generated when it is built.
 protoc:

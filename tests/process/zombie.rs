@@ -1,6 +1,6 @@
 //! A few rounds of `make zombie` on each backend: real executors frozen with an append under way, replaced, thawed.
 
-#[path = "../../examples/zombie/story/mod.rs"]
+#[path = "../zombie/story/mod.rs"]
 mod story;
 
 use crate::processes::{executor_binary, manager_binary};

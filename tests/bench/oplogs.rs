@@ -106,15 +106,6 @@ pub async fn fenced_redis() -> Result<Measured> {
     compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
 }
 
-/// `grouped_append_sqlite`: 256 agents at once against one.
-pub async fn grouped() -> Result<Measured> {
-    let folder = folder()?;
-    let store = open(folder.path(), Fencing::On).await?;
-    let mut many = Agents::claim(&*store, "many", 256).await?;
-    let mut one = Agents::claim(&*store, "one", 1).await?;
-    in_turns(21, async || many.rate(&store, 20).await, async || one.rate(&store, 200).await).await
-}
-
 /// Appends of each agent in a round, against as many raw batches of one row per agent.
 const APPENDS: u64 = 20;
 

@@ -2,7 +2,6 @@
 script drives."""
 
 import contextlib
-import ctypes
 import json
 import mmap
 import os
@@ -16,13 +15,12 @@ from pathlib import Path
 
 from demo_cluster import PATIENCE, Failed, wait_for
 from demo_ha import MANAGERS, MEMBERS, HaCluster
+from demo_network import CONTROL, Network, enter, run
 
 EXECUTORS = ("executor-1", "executor-2", "executor-3")
 GATEWAYS = ("gateway-1", "gateway-2")
-CONTROL = "control"
 HOSTS = (*MEMBERS, *MANAGERS, *EXECUTORS, *GATEWAYS, CONTROL)
 PORTS = {"manager": 7470, "executor": 7480, "gateway": 7490}
-CLONE_NEWNET = 0x40000000
 ALLOWANCE = 0.05  # lease.allowance: large, so that clocks at its ends are seen to differ
 LIMIT = 64  # limits.calls, so that a process can be asked for many times what it takes
 CONTROL_FILE = 120  # bytes: `struct control` of faults_preload.c
@@ -30,77 +28,8 @@ CLOCKS = (time.CLOCK_REALTIME, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)
 REALTIME, MONOTONIC, BOOTTIME = range(3)
 
 
-def run(*command):
-    """Runs a command that must succeed; what it prints."""
-    ended = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60)
-    if ended.returncode:
-        raise Failed(f"{' '.join(map(str, command))}: {ended.stderr.strip()}")
-    return ended.stdout
-
-
-def enter(namespace):
-    """Moves the calling thread, and what it starts from now on, into a network namespace."""
-    with open(f"/run/netns/{namespace}") as file:
-        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET):
-            raise Failed(f"cannot enter the network namespace {namespace}: {os.strerror(ctypes.get_errno())}")
-
-
-class Network:
-    """Hosts on a switch, in namespaces of their own: what is cut is cut by dropped packets, with every socket left open."""
-
+class MatrixNetwork(Network):
     hosts = HOSTS
-
-    def __init__(self, missed):
-        # Named as tests/harness/src/netns.rs names its own: whoever comes next removes what a killed process left behind.
-        self.prefix, self.made, self.missed = f"leasehold-{os.getpid()}", [], missed
-        switch = self.add("switch")
-        run("ip", "-n", switch, "link", "add", "name", "switch", "type", "bridge")
-        run("ip", "-n", switch, "link", "set", "switch", "up")
-        for number, host in enumerate(self.hosts, 1):
-            inside, port = self.add(host), f"port{number}"
-            run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", inside)
-            run("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
-            run("ip", "-n", inside, "address", "add", f"{self.address(host)}/15", "dev", "net0")
-            run("ip", "-n", inside, "link", "set", "net0", "up")
-            run("ip", "-n", inside, "link", "set", "lo", "up")
-
-    def add(self, host):
-        namespace = self.namespace(host)
-        run("ip", "netns", "add", namespace)
-        self.made.append(namespace)
-        return namespace
-
-    def namespace(self, host):
-        return f"{self.prefix}-{host}"
-
-    @classmethod
-    def address(cls, host):
-        """In 198.18.0.0/15, which is kept for tests (RFC 2544)."""
-        return f"198.18.0.{cls.hosts.index(host) + 1}"
-
-    def rules(self, host, *args):
-        return run("nsenter", f"--net=/run/netns/{self.namespace(host)}", "iptables", "-w", *args)
-
-    def drop(self, host, *rule):
-        self.rules(host, "-A", *rule, "-j", "DROP")
-
-    def cut(self, host, ways=("in", "out")):
-        """From now on drops what a host hears, or says, or both."""
-        if "in" in ways:
-            self.drop(host, "INPUT", "-i", "net0")
-        if "out" in ways:
-            self.drop(host, "OUTPUT", "-o", "net0")
-
-    def heal(self, host, met=all):
-        """Drops nothing any more. Each rule (or `any`) must have met packets: one that did not has cut nothing off."""
-        rules = [line.split() for line in self.rules(host, "-L", "-n", "-v", "-x").splitlines() if " DROP " in line]
-        if not met(int(rule[0]) for rule in rules):
-            self.missed.append(f"no packet to or from {host} was there to be dropped")
-        self.rules(host, "-F")
-
-    def end(self):
-        for namespace in self.made:
-            subprocess.run(["ip", "netns", "delete", namespace], capture_output=True, timeout=60)
 
 
 class Control:
@@ -167,7 +96,7 @@ class World(HaCluster):
         self.profile = f"lease.profile={profile}"
         self.missed = []  # why a fault was none, in words
         self.meanwhile = contextlib.nullcontext  # what surrounds the time that a fault lasts
-        self.network = Network(self.missed)
+        self.network = MatrixNetwork(self.missed)
         enter(self.network.namespace(CONTROL))
         self.addresses = {manager: f"{self.network.address(manager)}:{PORTS['manager']}" for manager in MANAGERS}
         self.manager_grpc = ",".join(self.addresses.values())

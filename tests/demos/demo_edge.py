@@ -19,9 +19,9 @@ import sys
 import time
 
 from demo_cluster import Cluster, Failed, Probes, say, wait_for
+from demo_network import CONTROL, Network, enter, run
 from demo_secure import connect
 from demo_story import arguments, perform
-from faults_world import CONTROL, Network, enter, run
 
 GATEWAYS = ("gateway-1", "gateway-2", "gateway-3")
 EDGES = tuple(f"edge-{number}" for number in range(1, 7))

@@ -2,7 +2,7 @@
 # Follows docs/library.md in an empty project outside the checkout, then runs the short demo with the result.
 # The library comes from the last commit of this checkout.
 set -euo pipefail
-checkout=$(cd "$(dirname "$0")/.." && pwd)
+checkout=$(cd "$(dirname "$0")/../.." && pwd)
 project=$(mktemp -d)
 trap 'rm -rf "$project"' EXIT
 
@@ -14,4 +14,4 @@ trap 'rm -rf "$project"' EXIT
   cp "$checkout/examples/carts.rs" src/main.rs
   cargo build --target-dir target
 )
-python3 -B "$checkout/scripts/demo_library.py" --short --service "$project/target/debug/carts"
+python3 -B "$checkout/tests/demos/demo_library.py" --short --service "$project/target/debug/carts"

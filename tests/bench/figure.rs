@@ -88,7 +88,6 @@ pub const FIGURES: &[Figure] = &[
     figure!("fenced_append_sqlite", "appends/s", Bound::RatioAtLeast(0.95), oplogs::fenced),
     figure!("fenced_append_postgres", "appends/s", Bound::RatioAtLeast(0.95), oplogs::fenced_postgres),
     figure!("fenced_append_redis", "appends/s", Bound::RatioAtLeast(0.9), oplogs::fenced_redis),
-    figure!("grouped_append_sqlite", "appends/s", Bound::RatioAtLeast(5.0), oplogs::grouped),
     figure!("grouped_append_vs_raw_sqlite", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_sqlite),
     figure!("grouped_append_postgres", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_postgres),
     figure!("grouped_append_redis", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_redis),

@@ -1,4 +1,4 @@
-/* What scripts/faults.py preloads into each process of its cluster, to show it other clocks and a slower disk than the
+/* What tests/faults/faults.py preloads into each process of its cluster, to show it other clocks and a slower disk than the
  * machine has. A small file, mapped by both, says which; the script rewrites it while the process runs. x86-64 Linux.
  *
  * Clocks: Rust's rustix and Go read the vDSO themselves, past any function of libc, so that the vDSO's own clock_gettime is

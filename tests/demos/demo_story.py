@@ -132,7 +132,7 @@ def listed(counts):
 def arguments(description):
     """A parser with the options that every demo has."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).parent.parent / "target")
+    target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")
     parser.add_argument("--bin", default=Path(target) / "debug", help="where the binaries stand")
     return parser
 

@@ -12,8 +12,9 @@ import time
 
 from demo_cluster import GRACE, PATIENCE, Probes, wait_for
 from demo_ha import MANAGERS
+from demo_network import run
 from faults_wire import Connection, Refused
-from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, GATEWAYS, LIMIT, MONOTONIC, PORTS, REALTIME, run
+from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, GATEWAYS, LIMIT, MONOTONIC, PORTS, REALTIME
 
 SECOND = 1.0  # what L1 gives to noticing, planning, committing, recovering and routing
 LEASE = 3.0  # lease.duration, profile fast

@@ -21,6 +21,9 @@ import tempfile
 import time
 from pathlib import Path
 
+# The matrix builds on the cluster of the demos.
+sys.path.append(str(Path(__file__).resolve().parents[1] / "demos"))
+
 from demo_cluster import BEGAN, PATIENCE, Failed, allow, say, wait_for
 from demo_ha import MANAGERS, MEMBERS
 from demo_story import BUSY, Story
@@ -33,7 +36,7 @@ LOOKS = 2  # how often per second each executor must say what it admits; on an i
 SILENCING = ("crash", "freeze", "sleep")  # while these last, whoever they are done to says nothing
 QUIET = 1.5  # for so long after healing no shard may move
 DISTINCT, WORDS = 40, 200  # the text whose words are counted; a pass through it takes about a second
-DOCUMENT = Path(__file__).parent.parent / "target" / "faults.md"
+DOCUMENT = Path(__file__).resolve().parents[2] / "target" / "faults.md"
 NOT_RUN = {
     "slow-disk": "A manager (its state is in etcd) and a gateway keep nothing on a disk.",
     "etcd-leader": "A fault of the store.",
@@ -236,7 +239,7 @@ class Matrix(Story):
 
 def parsed():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).parent.parent / "target")
+    target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")
     parser.add_argument("--bin", default=Path(target) / "debug", help="where the binaries stand")
     parser.add_argument("--shards", type=int, default=12, help="how many shards the cluster has, and probes")
     parser.add_argument("--concurrency", type=int, default=4, help="how many calls the load has under way at once")
@@ -299,7 +302,7 @@ def document(run, loads, counts):
     )
     return f"""# The fault matrix
 
-<!-- Written by `make faults`, whole. What is to be said differently is to be changed in scripts/faults*.py. -->
+<!-- Written by `make faults`, whole. What is to be said differently is to be changed in tests/faults/faults*.py. -->
 
 `make faults` starts three etcd members, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
 namespaces), breaks one part after the other, and writes this page. A cell is: **violations · the longest that any shard was not served, of its bound · errors that callers
@@ -334,7 +337,7 @@ In the rows `store-wiped` and `store-restored` an executor of the old world may 
 In the columns leader and store an operator asks for that drain after these times, and a fault lasts until it is carried out and taken back. Where shards move for the fault's
 own sake, managers write enough without it.
 
-Clocks and disks are those of one process: `scripts/faults_preload.c` takes the place of the vDSO's `clock_gettime` in it and holds its fsync calls. The machine's own clock is not touched.
+Clocks and disks are those of one process: `tests/faults/faults_preload.c` takes the place of the vDSO's `clock_gettime` in it and holds its fsync calls. The machine's own clock is not touched.
 
 ## The bounds
 To each, {BUSY:g} s is added for the pause between two probes and for a machine with other work. All follow from `lease.profile=fast` (a lease of 3 s), `lease.allowance={ALLOWANCE:.0%}`,

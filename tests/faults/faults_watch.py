@@ -12,8 +12,9 @@ import urllib.request
 import uuid
 
 from demo_cluster import PROBE_PAUSE, Failed, Probes
+from demo_network import enter
 from faults_wire import Connection, fields, numbers
-from faults_world import EXECUTORS, GATEWAYS, PORTS, enter
+from faults_world import EXECUTORS, GATEWAYS, PORTS
 
 LOOK_PAUSE = 0.04  # between two questions to one executor
 LOOK_PATIENCE = 1.0

@@ -1,0 +1,83 @@
+"""Hosts in network namespaces, for the edge demo and the fault matrix. Needs root, ip and iptables."""
+
+import ctypes
+import os
+import subprocess
+
+from demo_cluster import Failed
+
+CONTROL = "control"  # the host that the script itself runs on
+CLONE_NEWNET = 0x40000000
+
+
+def run(*command):
+    """Runs a command that must succeed; what it prints."""
+    ended = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, check=False)
+    if ended.returncode:
+        raise Failed(f"{' '.join(map(str, command))}: {ended.stderr.strip()}")
+    return ended.stdout
+
+
+def enter(namespace):
+    """Moves the calling thread, and what it starts from now on, into a network namespace."""
+    with open(f"/run/netns/{namespace}") as file:
+        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET):
+            raise Failed(f"cannot enter the network namespace {namespace}: {os.strerror(ctypes.get_errno())}")
+
+
+class Network:
+    """Hosts on a switch, each in its own namespace. A cut drops packets and leaves every socket open."""
+
+    hosts = ()  # a subclass names them
+
+    def __init__(self, missed):
+        # Named as tests/harness/src/netns.rs names its own: whoever comes next removes what a killed process left behind.
+        self.prefix, self.made, self.missed = f"leasehold-{os.getpid()}", [], missed
+        switch = self.add("switch")
+        run("ip", "-n", switch, "link", "add", "name", "switch", "type", "bridge")
+        run("ip", "-n", switch, "link", "set", "switch", "up")
+        for number, host in enumerate(self.hosts, 1):
+            inside, port = self.add(host), f"port{number}"
+            run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", inside)
+            run("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
+            run("ip", "-n", inside, "address", "add", f"{self.address(host)}/15", "dev", "net0")
+            run("ip", "-n", inside, "link", "set", "net0", "up")
+            run("ip", "-n", inside, "link", "set", "lo", "up")
+
+    def add(self, host):
+        namespace = self.namespace(host)
+        run("ip", "netns", "add", namespace)
+        self.made.append(namespace)
+        return namespace
+
+    def namespace(self, host):
+        return f"{self.prefix}-{host}"
+
+    @classmethod
+    def address(cls, host):
+        """In 198.18.0.0/15, which is kept for tests (RFC 2544)."""
+        return f"198.18.0.{cls.hosts.index(host) + 1}"
+
+    def rules(self, host, *args):
+        return run("nsenter", f"--net=/run/netns/{self.namespace(host)}", "iptables", "-w", *args)
+
+    def drop(self, host, *rule):
+        self.rules(host, "-A", *rule, "-j", "DROP")
+
+    def cut(self, host, ways=("in", "out")):
+        """From now on drops what a host hears, or says, or both."""
+        if "in" in ways:
+            self.drop(host, "INPUT", "-i", "net0")
+        if "out" in ways:
+            self.drop(host, "OUTPUT", "-o", "net0")
+
+    def heal(self, host, met=all):
+        """Drops nothing any more. Each rule (or `any`) must have met packets: one that did not has cut nothing off."""
+        rules = [line.split() for line in self.rules(host, "-L", "-n", "-v", "-x").splitlines() if " DROP " in line]
+        if not met(int(rule[0]) for rule in rules):
+            self.missed.append(f"no packet to or from {host} was there to be dropped")
+        self.rules(host, "-F")
+
+    def end(self):
+        for namespace in self.made:
+            subprocess.run(["ip", "netns", "delete", namespace], capture_output=True, timeout=60, check=False)
