@@ -3,11 +3,11 @@
 use super::*;
 use crate::agent_type::{Admission, Decider, Question, Undecided};
 use crate::bridge::{Bridge, BridgeSettings};
-use futures::StreamExt;
 use leasehold_actors::quotas::Reservation;
 use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::quota::{Definition, Limit, WhenExhausted};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicI32, Ordering};
 use tokio::time::{Instant, sleep};
 
 /// Decides outside, and takes as many seconds as its payload says.
@@ -41,6 +41,47 @@ impl Decider for Worker {
     }
 }
 
+fn unreachable_bridge() -> Bridge {
+    let nobody = format!("http://127.0.0.1:{}", leasehold_harness::free_port());
+    Bridge::new("down", &nobody, BridgeSettings::default()).unwrap()
+}
+
+/// Passes the first attempts to a bridge whose application is down, and answers the later ones itself.
+#[derive(Clone)]
+struct Outage {
+    bridge: Arc<Bridge>,
+    attempts_left: Arc<AtomicI32>,
+}
+
+impl Outage {
+    fn new(bridge: Bridge, attempts: i32) -> Self {
+        Self { bridge: Arc::new(bridge), attempts_left: Arc::new(attempts.into()) }
+    }
+}
+
+impl AgentType for Outage {
+    fn name(&self) -> &str {
+        self.bridge.name()
+    }
+    fn start(&self, key: &str) -> Box<dyn AgentState> {
+        self.bridge.start(key)
+    }
+    fn decider(&self) -> Option<Arc<dyn Decider>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl Decider for Outage {
+    async fn decide(&self, question: Question, admission: Admission) -> Result<Decision, Undecided> {
+        if self.attempts_left.fetch_sub(1, Ordering::Relaxed) > 0 {
+            Err(self.bridge.decider().unwrap().decide(question, admission).await.unwrap_err())
+        } else {
+            Ok(Decision::Answer(Value::Null))
+        }
+    }
+}
+
 /// An executor with `slot`, `other-slot` and `rate`, for which calls wait, and a `budget` of 10, which rejects.
 struct Limited {
     rig: Rig,
@@ -49,11 +90,10 @@ struct Limited {
 
 impl Limited {
     fn new(uses: &str) -> Self {
-        let nobody = format!("http://127.0.0.1:{}", leasehold_harness::free_port());
-        Self::bridging(Bridge::new("down", &nobody, BridgeSettings::default()).unwrap(), uses)
+        Self::bridging(unreachable_bridge(), uses)
     }
 
-    fn bridging(down: Bridge, uses: &str) -> Self {
+    fn bridging(down: impl AgentType, uses: &str) -> Self {
         let uses: Vec<_> = uses.split_whitespace().map(|entry| entry.parse().unwrap()).collect();
         let types = AgentTypes::new([Arc::new(Sum) as Arc<dyn AgentType>, Arc::new(Worker), Arc::new(down)]);
         let (types, store) = (types.with_uses(&uses).resolve_uses().unwrap(), Arc::new(MemoryOplogStore::new()));
@@ -262,16 +302,14 @@ async fn an_attempt_that_times_out_while_connecting_costs_nothing() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let settings = BridgeSettings { timeout: SECOND / 10, calls: 1, ..BridgeSettings::default() };
         let down = Bridge::new("down", &format!("https://{}", silent.local_addr().unwrap()), settings).unwrap();
-        let it = Limited::bridging(down, "down.send=budget:5");
+        let it = Limited::bridging(Outage::new(down, 6), "down.send=budget:1");
         let first = it.start("down/a send 0", 60).await;
-        // This one waits for the first, so its time is up in mid-handshake. One charge would end one of the calls.
+        // This one waits for the first, so its time is up in mid-handshake.
         sleep(SECOND / 20).await;
         let second = it.start("down/b send 0", 60).await;
-        tokio::select! {
-            _handshakes = futures::stream::repeat(()).then(|()| silent.accept()).take(6).collect::<Vec<_>>() => {}
-            ended = first => panic!("{ended:?}"),
-            ended = second => panic!("{ended:?}"),
-        }
+        first.await.unwrap().unwrap();
+        second.await.unwrap().unwrap();
+        assert_eq!(it.left("budget"), 8, "only the two answered attempts are charged");
     };
     tokio::task::LocalSet::new().run_until(test).await;
 }
@@ -280,10 +318,9 @@ async fn an_attempt_that_times_out_while_connecting_costs_nothing() {
 #[tokio::test]
 async fn an_application_that_cannot_be_reached_costs_nothing() {
     let test = async {
-        let it = Limited::new("down.send=budget:10");
-        let call = it.start("down/a send 0", 60).await;
-        // The second attempt would find the budget empty.
-        assert!(tokio::time::timeout(SECOND / 2, call).await.is_err());
+        let it = Limited::bridging(Outage::new(unreachable_bridge(), 2), "down.send=budget:1");
+        it.start("down/a send 0", 60).await.await.unwrap().unwrap();
+        assert_eq!(it.left("budget"), 9, "only the answered attempt is charged");
     };
     tokio::task::LocalSet::new().run_until(test).await;
 }

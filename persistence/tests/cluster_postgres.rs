@@ -10,6 +10,7 @@ use leasehold_model::{ClusterName, Revision, ShardEpoch, ShardId};
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::postgres::Options;
 use leasehold_persistence::cluster::{Error, PostgresClusterStore, Write};
+use socket2::{SockFilter, SockRef};
 use std::fs;
 use std::io::{Read, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -689,4 +690,39 @@ async fn the_holder_that_is_named_is_the_one_in_the_same_database() {
     let refused = tokio::join!(open(&here, "late:1"), open(&there, "late:1"));
     says(&refused.0.unwrap_err(), &["(leasehold-manager here:1)"]);
     says(&refused.1.unwrap_err(), &["(leasehold-manager there:1)"]);
+}
+
+/// Passes connections on to `port`. The sockets to the server are kept in `upstream`, so they stay open after this ends.
+async fn relay_keeping_sockets(
+    listener: tokio::net::TcpListener,
+    port: u16,
+    upstream: Arc<Mutex<Vec<socket2::Socket>>>,
+) {
+    let mut copies = tokio::task::JoinSet::new();
+    loop {
+        let (mut manager, _) = listener.accept().await.unwrap();
+        let mut server = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        upstream.lock().unwrap().push(SockRef::from(&server).try_clone().unwrap());
+        copies.spawn(async move { tokio::io::copy_bidirectional(&mut manager, &mut server).await });
+    }
+}
+
+/// A machine that loses power closes no socket and answers no packet. By default the server would wait for two hours.
+#[tokio::test]
+async fn the_server_gives_up_a_vanished_manager_and_a_successor_takes_over() {
+    // The BPF program `ret 0`.
+    const DROP_EVERY_PACKET: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
+    let server = Postgres::start();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (url, upstream) = (server.url_at(listener.local_addr().unwrap().port()), Arc::default());
+    let relay = tokio::spawn(relay_keeping_sockets(listener, server.port(), Arc::clone(&upstream)));
+    let (_vanished, state) = filled_at(&url, patient()).await;
+    assert!(!server.sql(HOLDER).is_empty());
+
+    relay.abort();
+    for socket in upstream.lock().unwrap().iter() {
+        socket.attach_filter(&DROP_EVERY_PACKET).unwrap();
+    }
+    wait_until("the lock is free", 2 * PATIENCE, || server.sql(HOLDER).is_empty());
+    assert_eq!(load(&open_next(&server).await.unwrap()).await, state);
 }

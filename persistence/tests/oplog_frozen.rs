@@ -10,6 +10,7 @@ use leasehold_persistence::oplog::{
     Append, Entry, EntryIndex, EntryKind, Error, NewEntry, OplogStore, SqliteOplogStore, Writer,
 };
 use rustix::process::{Pid, Signal, getpid, kill_process};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+const ENTRY_POINT: &str = "oplog_frozen::a_killed_writer_leaves_its_last_entry_only_if_it_had_committed";
 const FOLDER: &str = "LEASEHOLD_OPLOG_CHILD_FOLDER";
 const ORDERS: &str = "LEASEHOLD_OPLOG_CHILD_ORDERS";
 const SHARD: ShardId = ShardId(1);
@@ -107,11 +109,21 @@ async fn be_a_child(folder: &str, orders: &str) {
     }
 }
 
-/// No-op unless this process was started by [`Process::start`].
+/// Also the entry point of every child: [`Process::start`] runs this test with orders in the environment.
 #[tokio::test]
-async fn a_child_process_does_as_it_is_told() {
+async fn a_killed_writer_leaves_its_last_entry_only_if_it_had_committed() {
     if let (Ok(folder), Ok(orders)) = (std::env::var(FOLDER), std::env::var(ORDERS)) {
-        be_a_child(&folder, &orders).await;
+        return be_a_child(&folder, &orders).await;
+    }
+    // The signal hits the fourth append.
+    for (point, stored) in [(Point::Written, 3), (Point::Committed, 4)] {
+        let folder = TempDir::new().unwrap();
+        let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+        let mut child = Process::start(folder.path(), &format!("5 {point:?} kill"));
+        child.claimed().await;
+        assert_eq!(child.rest().await, (3, None), "{point:?}");
+        assert_eq!(child.child.wait().await.unwrap().signal(), Some(Signal::KILL.as_raw()));
+        assert_eq!(entries(&store, writer(5)).await.len(), stored, "{point:?}");
     }
 }
 
@@ -123,7 +135,7 @@ struct Process {
 impl Process {
     fn start(folder: &Path, orders: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "oplog_frozen::a_child_process_does_as_it_is_told", "--nocapture", "--test-threads=1"])
+            .args(["--exact", ENTRY_POINT, "--nocapture", "--test-threads=1"])
             .env(FOLDER, folder)
             .env(ORDERS, orders)
             .stdout(Stdio::piped())

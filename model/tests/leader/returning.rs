@@ -47,8 +47,20 @@ fn a_returning_process_replaces_its_own_previous_life_and_a_life_gone_from_its_a
     for (previous, address) in [(1, OTHER), (8, SAME)] {
         let mut w = World::new(8);
         w.settle(&[1]);
+        let before = w.epochs();
         let request = come_back(&mut w, previous, address, 9);
         w.grant(request);
+        if address == OTHER {
+            // Nothing proves that the old life has stopped, so it must let go first.
+            assert_eq!((w.releasing(1).len(), w.owned(9)), (8, 0));
+            let renewal = w.renew(1);
+            assert_eq!(*w.refusal(renewal), Refusal::Superseded);
+            w.push_answered(1, w.claim_of_last_push(1));
+        } else {
+            assert_eq!(w.core.deadline(executor(1)), None, "the old life is removed at once");
+        }
+        assert_eq!((w.owned(1), w.owned(9)), (0, 8), "previous life {previous}");
+        assert!(w.epochs().iter().zip(&before).all(|(new, old)| new > old), "the old life is fenced");
     }
 }
 

@@ -153,7 +153,7 @@ mod tests {
     use leasehold_model::lease::Profile;
 
     #[tokio::test]
-    async fn the_server_gives_up_a_vanished_manager_within_two_thirds_of_a_lan_lease() {
+    async fn a_sessions_tcp_timeouts_are_below_two_thirds_of_a_lan_lease() {
         const LONGEST_MS: &str = "SELECT greatest(current_setting('tcp_user_timeout')::int, 1000 * \
             (current_setting('tcp_keepalives_idle')::int \
             + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int))";
