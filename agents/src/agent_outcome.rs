@@ -1,5 +1,6 @@
 //! What the outcomes of store calls mean to an agent.
 
+use leasehold_model::backoff::doubled;
 use leasehold_model::{InvalidValue, Refusal, ShardEpoch};
 use leasehold_persistence::oplog::{Append, Entry, Error};
 use serde_json::Value;
@@ -55,5 +56,5 @@ pub(super) fn given_up(error: &Error) -> Refusal {
 
 /// 50 ms, doubled with each attempt, at most 2 s.
 pub(super) fn backoff(attempts: u32) -> Duration {
-    BACKOFF_BASE.saturating_mul(1 << attempts.saturating_sub(1).min(16)).min(BACKOFF_CAP)
+    doubled(BACKOFF_BASE, attempts.saturating_sub(1), BACKOFF_CAP)
 }

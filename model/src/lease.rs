@@ -9,6 +9,7 @@
 //! manager          ╲ request   granting ─────────────────── ttl ────────────────────────▶ deadline
 //! ```
 
+use crate::backoff;
 use crate::ids::InvalidValue;
 use crate::time::{Tick, Ttl};
 use serde::{Deserialize, Serialize};
@@ -214,8 +215,7 @@ const PAUSES_THAT_FIT: u32 = 8;
 /// that several attempts fit. Jitter takes away up to half. Never below half of [`FIRST_PAUSE`]: nobody spins.
 #[must_use]
 pub fn retry_pause(failures: u32, left: Duration, jitter: Jitter) -> Duration {
-    let doublings = failures.saturating_sub(1).min(16);
-    let doubled = FIRST_PAUSE.saturating_mul(1 << doublings).min(LONGEST_PAUSE);
+    let doubled = backoff::doubled(FIRST_PAUSE, failures.saturating_sub(1), LONGEST_PAUSE);
     let pause = if left.is_zero() { doubled } else { doubled.min(left / PAUSES_THAT_FIT).max(FIRST_PAUSE) };
     pause - jitter.of(pause / 2)
 }

@@ -21,6 +21,7 @@
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`lease`] | lease arithmetic of both sides |
+//! | [`backoff`] | pauses between retries |
 //! | [`leader`] | the manager's decisions |
 //! | [`history`] | what moved, why, and how long it was not served |
 //! | [`holder`] | the executor's decisions |
@@ -39,6 +40,7 @@
 
 pub mod agents;
 pub mod archive;
+pub mod backoff;
 pub mod command;
 pub mod commits;
 pub mod compat;

@@ -16,7 +16,6 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports, reason = "a client uses half of each codec"))]
 
 pub mod api;
-pub mod backoff;
 #[cfg(feature = "baseline")]
 pub mod baseline;
 pub mod bounds;
@@ -35,6 +34,8 @@ pub mod server;
 pub mod status;
 pub mod tunnel;
 mod wire;
+
+pub use leasehold_model::backoff;
 
 #[cfg(test)]
 mod tests;

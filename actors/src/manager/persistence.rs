@@ -12,6 +12,7 @@ use crate::clock::SharedClock;
 use crate::planted::{self, Bug};
 use crate::throttle::Throttle;
 use actix::prelude::*;
+use leasehold_model::backoff::Backoff;
 use leasehold_model::command::{Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Ended, Said, WriteEnd, looked_up};
 use leasehold_model::leader::{BatchId, CommitFailure, Committed, Confirmation};
@@ -268,7 +269,7 @@ async fn retry<T, F>(mut until: Instant, patience: Duration, mut ask: impl FnMut
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let mut pause = Duration::from_millis(20);
+    let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     loop {
         let why = match answered(&mut until, patience, ask()).await {
             Some(Ok(answer)) => return Ok(answer),
@@ -276,11 +277,12 @@ where
             Some(Err(error)) => error.to_string(),
             None => "no answer in time".to_owned(),
         };
+        // No jitter: only the leader asks.
+        let pause = backoff.next(1.0);
         if Instant::now() + pause >= until {
             return Err(why);
         }
         sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(1));
     }
 }
 

@@ -1,6 +1,6 @@
 //! What an application's answer comes to. Total: it is a decision, or what is wrong with it, by the name of the field.
 
-use super::{STATE_MOST, merged, patch, set};
+use super::{STATE_MOST, merged, set};
 use crate::agent_type::{Admission, Decision, MAX_EVENTS};
 use leasehold_model::quota::MAX_AMOUNT;
 use serde_json::{Map, Value};
@@ -66,7 +66,7 @@ fn patches(entries: Value, mut state: Value) -> Result<Vec<Value>, String> {
         if at == 0 && state.is_null() {
             state = Value::Object(Map::new());
         }
-        patch::merge(&mut state, entry);
+        json_patch::merge(&mut state, entry);
     }
     bounded(&state)?;
     Ok(entries.into_iter().map(merged).collect())

@@ -5,14 +5,12 @@
 
 mod answer;
 mod app;
-mod patch;
 #[cfg(test)]
 mod tests;
 
 use crate::agent_type::{AgentState, AgentType, Decider, Decision, Unreadable};
 use app::App;
 use leasehold_model::InvalidValue;
-use patch::merge;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -101,7 +99,7 @@ impl AgentState for State {
         let only = event.as_object().filter(|fields| fields.len() == 1).and_then(|fields| fields.iter().next());
         match only.map(|(how, value)| (how.as_str(), value)) {
             Some(("set", state)) => self.0 = state.clone(),
-            Some(("merge", patch)) => merge(&mut self.0, patch),
+            Some(("merge", patch)) => json_patch::merge(&mut self.0, patch),
             Some(_) | None => return Err(Unreadable(format!("{event}: no entry of a bridged agent"))),
         }
         Ok(())

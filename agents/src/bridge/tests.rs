@@ -260,3 +260,11 @@ fn a_bridged_state_is_the_same_replayed_and_restored() {
     }
     assert!(state.restore(b"{").is_err());
 }
+
+/// Stored patches must replay alike with every version of the library that merges them.
+#[test]
+fn a_patch_merges_objects_removes_nulls_and_replaces_the_rest() {
+    let mut state = State(json!({"a": {"kept": null, "removed": 1}, "list": [1, 2], "text": "x"}));
+    state.apply(&json!({"merge": {"a": {"removed": null}, "list": [null], "text": {"b": 1, "c": null}}})).unwrap();
+    assert_eq!(state.0, json!({"a": {"kept": null}, "list": [null], "text": {"b": 1}}));
+}

@@ -1,5 +1,6 @@
 //! What to do after an attempt: a table, and the arithmetic of waiting. Pure; the randomness comes in as an argument.
 
+use leasehold_model::backoff::{doubled, jittered};
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{ExecutorId, Refusal};
 use std::time::Duration;
@@ -156,8 +157,7 @@ pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: boo
 /// the whole, by `draw` (any number; its uniform distribution is what spreads the callers).
 #[must_use]
 pub fn back_off(tries: u32, first: Duration, most: Duration, draw: u32) -> Duration {
-    let full = first.saturating_mul(2_u32.saturating_pow(tries.min(20))).min(most);
-    full / 2 + (full / 2).mul_f64(f64::from(draw) / f64::from(u32::MAX))
+    jittered(doubled(first, tries, most), f64::from(draw) / f64::from(u32::MAX))
 }
 
 /// How long a call with `remaining` time pauses that would like to pause for `wish`. `None`: there is no time left for another
@@ -178,7 +178,7 @@ pub fn pause(wish: Duration, remaining: Duration, least: Duration) -> Option<Dur
 #[must_use]
 pub fn attempt_bound(remaining: Duration, most: Duration, timeouts: u32) -> Duration {
     let share = remaining / 3_u32.saturating_sub(timeouts).max(1);
-    share.min(most.saturating_mul(2_u32.saturating_pow(timeouts.min(20))))
+    doubled(most, timeouts, share)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use super::RouterSettings;
 use super::metrics::RouterMetrics;
 use super::policy::back_off;
 use futures::StreamExt;
+use leasehold_model::backoff::doubled;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, RoutingTable};
 use leasehold_model::routing::{Heard, judge, shard_of};
@@ -277,8 +278,7 @@ impl Refresher {
                 }
             }
             let RouterSettings { refresh_pace, back_off_most, .. } = self.settings;
-            let pace = refresh_pace.saturating_mul(2_u32.saturating_pow(vain.min(20)));
-            sleep_until(begun + pace.min(back_off_most).max(refresh_pace)).await;
+            sleep_until(begun + doubled(refresh_pace, vain, back_off_most).max(refresh_pace)).await;
         }
     }
 }

@@ -22,6 +22,7 @@ mod event;
 
 pub use event::{Call, CandidacyId, Effect, End, Event, Kept, Leading, Note};
 
+use crate::backoff;
 use crate::ids::Address;
 use crate::lease::{Allowance, HolderLease};
 use crate::time::{Tick, Ttl};
@@ -44,7 +45,7 @@ pub const FIRST_PAUSE: Duration = Duration::from_millis(50);
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 fn pause(failures: u32) -> Duration {
-    FIRST_PAUSE.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(LONGEST_PAUSE)
+    backoff::doubled(FIRST_PAUSE, failures.saturating_sub(1), LONGEST_PAUSE)
 }
 
 /// A call that is repeated: when next, or under way.
