@@ -33,7 +33,7 @@
 //! | [`oplog`] | who may write an oplog |
 //! | [`oplog_store`] | which oplog store a cluster uses |
 //! | [`quota`] | limits that many executors share |
-//! | [`routing`] | key to shard |
+//! | [`routing`] | key to shard, and differences between routing tables |
 //! | [`uses`] | what methods reserve of quotas |
 //! | [`compat`] | formats of earlier releases |
 //! | [`planted`] | bugs for the checker to find; none without the feature |

@@ -1,4 +1,8 @@
-//! Key to shard, and which of two routing tables to use.
+//! Key to shard, which of two routing tables to use, and what changed between two.
+
+mod update;
+
+pub use update::{Difference, Pace, ShardRoute, Update};
 
 use crate::ids::{AgentId, ShardCount, ShardEpoch, ShardId};
 use crate::message::{Route, RoutingTable};

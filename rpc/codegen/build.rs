@@ -1,10 +1,22 @@
 //! Generates Rust from the protos, without a system protoc.
 
+use protox::prost_reflect::prost_types::field_descriptor_proto::Type;
+
+/// The fields of this message are generated as shared bytes, so that a manager encodes each once for all watchers. On the
+/// wire, an embedded message and its bytes are the same.
+const PRE_ENCODED: &str = "WatchRoutingTableResponse";
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=../proto");
-    let descriptors = protox::compile(include!("../proto/files.rs"), ["../proto"])?;
+    let mut descriptors = protox::compile(include!("../proto/files.rs"), ["../proto"])?;
+    let messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
+    for field in messages.filter(|message| message.name() == PRE_ENCODED).flat_map(|message| &mut message.field) {
+        field.set_type(Type::Bytes);
+        field.type_name = None;
+    }
     tonic_prost_build::configure()
         .server_mod_attribute(".", r#"#[cfg(feature = "server")]"#)
+        .bytes(format!(".leasehold.v1.{PRE_ENCODED}"))
         .compile_fds(descriptors)?;
     Ok(())
 }

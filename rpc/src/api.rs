@@ -1,6 +1,7 @@
 //! The services as traits over plain values. A client implements the trait by calling over the network; a server
 //! is given something that implements it. So an actor's neighbour in a test is a struct with a few methods.
 
+use crate::routing::Updates;
 use crate::security::peer::PeerCredential;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -19,6 +20,7 @@ use leasehold_model::quota::{
     Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
 use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +33,10 @@ pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
 
 pub(crate) fn without_members(tables: BoxStream<'static, Result<Arc<RoutingTable>, CallError>>) -> Routings {
     tables.map_ok(Routing::from).boxed()
+}
+
+pub(crate) fn whole_tables(tables: Routings) -> Updates {
+    tables.map_ok(|table| Update::Table(table).into()).boxed()
 }
 
 pub(crate) fn no_departures() -> CallError {
@@ -122,6 +128,15 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// A refusal with its reason.
     async fn watch_routing(&self) -> Result<Routings, CallError> {
         self.watch_routing_table().await.map(without_members)
+    }
+
+    /// `WatchRoutingTable` as it travels: the table now, then differences. [`crate::routing::tables`] applies them. The default
+    /// sends a table for each change.
+    ///
+    /// # Errors
+    /// A refusal with its reason.
+    async fn routing_updates(&self, _: Pace) -> Result<Updates, CallError> {
+        self.watch_routing().await.map(whole_tables)
     }
 
     /// `JoinGateway`: committed before it is answered, and safe to repeat.

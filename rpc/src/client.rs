@@ -4,6 +4,7 @@
 use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
+use crate::routing::{self, Updates};
 use crate::security::client::Relayed;
 use crate::security::peer::PeerCredential;
 use crate::wire::agent_service_client::AgentServiceClient;
@@ -29,6 +30,7 @@ use leasehold_model::quota::{
     Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
 use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::Pace;
 use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +69,7 @@ fn no_quotas(status: Status) -> Status {
 }
 
 /// What was answered cannot be used: the call was handled, how is not known.
-fn unusable(invalid: InvalidValue) -> CallError {
+pub(crate) fn unusable(invalid: InvalidValue) -> CallError {
     CallError::Unknown(format!("the answer is not usable: {invalid}"))
 }
 
@@ -116,12 +118,12 @@ impl ManagerClient {
         decode::membership::routing(answer.table).map_err(unusable)
     }
 
-    async fn tables(&self, members: bool) -> Result<Routings, CallError> {
+    async fn updates(&self, members: bool, pace: Pace) -> Result<Updates, CallError> {
         let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let call = move |request| async move { client.watch_routing_table(request).await };
-        let tables = send(wire::WatchRoutingTableRequest { members }, self.deadline, call).await?;
-        let decoded = tables.map(|item| match item {
-            Ok(answer) => decode::membership::routing(answer.table).map_err(unusable),
+        let message = wire::WatchRoutingTableRequest { differences: true, coalesce: pace == Pace::Coalesced, members };
+        let decoded = send(message, self.deadline, call).await?.map(|item| match item {
+            Ok(answer) => decode::routing::update(answer).map(Into::into).map_err(unusable),
             Err(status) => Err(status::call_error(&status, true)),
         });
         Ok(decoded.boxed())
@@ -194,7 +196,7 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        Ok(self.tables(false).await?.map(|routing| Ok(routing?.table)).boxed())
+        Ok(routing::tables(self.updates(false, Pace::AtOnce).await?).map(|routing| Ok(routing?.table)).boxed())
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
@@ -202,7 +204,11 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn watch_routing(&self) -> Result<Routings, CallError> {
-        self.tables(true).await
+        self.routing_updates(Pace::AtOnce).await.map(routing::tables)
+    }
+
+    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.updates(true, pace).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

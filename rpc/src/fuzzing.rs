@@ -30,7 +30,7 @@ pub fn all() -> Vec<(&'static str, Again)> {
         again!(RenewShardLeaseResponse, w => decode::grant(w.grant), v => wire::RenewShardLeaseResponse { grant: encode::grant(&v) }),
         again!(DeregisterRequest, w => decode::deregistration(&w), v => encode::deregistration(&v)),
         again!(GetRoutingTableResponse, w => decode::routing_table(w.table), v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) }),
-        again!(WatchRoutingTableResponse, w => decode::membership::routing(w.table), v => wire::WatchRoutingTableResponse { table: encode::membership::routing(&v) }),
+        again!(WatchRoutingTableResponse, w => decode::routing::update(w), v => encode::routing::update(&v, true)),
         again!(GetClusterStatusResponse, w => decode::report(w), v => encode::report(v)),
         again!(JoinGatewayRequest, w => decode::membership::join(w), v => encode::membership::join(v)),
         again!(BeatGatewayRequest, w => decode::membership::beat(w), v => encode::membership::beat(&v)),
@@ -53,6 +53,7 @@ pub fn all() -> Vec<(&'static str, Again)> {
         again!(HostReport, w => decode::host_report(Some(w)), v => encode::host_report(v).unwrap_or_default()),
         again!(FollowShardsRequest, w => decode::subscription(&w), v => encode::subscription(&v)),
         again!(FollowShardsResponse, w => decode::followed(w), v => encode::followed(&v)),
+        again!(RoutingDifference, w => decode::routing::difference(w), v => encode::routing::difference(&v, true)),
     ]
 }
 

@@ -6,6 +6,7 @@
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`managers`] | several managers as one, of which at most one leads |
 //! | [`probe`] | what answers at an address that was meant for something else |
+//! | [`routing`] | routing updates: shared by a server's watchers, and turned into tables by a client |
 //! | [`security`] | TLS, tokens, and who may call each route |
 //! | `server` | serve something that implements the traits, with health and reflection (feature `server`) |
 //! | [`status`] | the only home of refusal to status and back |
@@ -28,6 +29,7 @@ pub mod fuzzing;
 mod guard;
 pub mod managers;
 pub mod probe;
+pub mod routing;
 pub mod security;
 #[cfg(feature = "server")]
 pub mod server;

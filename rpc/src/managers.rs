@@ -20,6 +20,7 @@
 use crate::api::{ManagerApi, Pushes, Routings};
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
+use crate::routing::Updates;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::extras::RegistrationExtras;
@@ -32,6 +33,7 @@ use leasehold_model::quota::{
     Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
 use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::Pace;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -456,6 +458,10 @@ impl ManagerApi for Managers {
 
     async fn watch_routing(&self) -> Result<Routings, CallError> {
         self.of_all(|manager| async move { manager.watch_routing().await }).await
+    }
+
+    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.of_all(|manager| async move { manager.routing_updates(pace).await }).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

@@ -8,4 +8,5 @@ mod other_clients;
 mod properties;
 mod quota;
 mod rogue;
+mod routing;
 pub(crate) mod samples;

@@ -3,9 +3,11 @@
 use crate::member::Member;
 use futures::StreamExt;
 use leasehold_model::CallError;
+use leasehold_model::routing::Pace;
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::routing;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -13,13 +15,13 @@ use tokio::time::sleep;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Watches the leader's table. A watch ends with the leadership or the connection, and is then opened again.
+/// Watches the leader's table. A watch ends with the leadership, the connection or a gap in its updates, and is then opened again.
 pub(crate) async fn follow(member: &Member, managers: Managers) -> Infallible {
     let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     let mut warned = false;
     loop {
         let watch = async {
-            let mut tables = managers.watch_routing().await?;
+            let mut tables = routing::tables(managers.routing_updates(Pace::Coalesced).await?);
             while let Some(routing) = tables.next().await.transpose()? {
                 let table = &routing.table;
                 if table.cluster != member.identity.cluster {

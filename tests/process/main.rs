@@ -35,6 +35,7 @@ mod quotas;
 mod registration;
 mod replicas;
 mod restore;
+mod routing;
 mod security;
 mod services;
 mod status;

@@ -18,9 +18,11 @@ use leasehold_model::quota::{
     ResourceStatus,
 };
 use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::Pace;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::api::{ManagerApi, Pushes, Routings};
+use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -163,6 +165,10 @@ impl ManagerApi for ManagerFront {
 
     async fn watch_routing(&self) -> Result<Routings, CallError> {
         self.leadership()?.handle.watch_routing().await
+    }
+
+    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.leadership()?.handle.routing_updates(pace).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

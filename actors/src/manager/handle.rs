@@ -8,6 +8,7 @@ use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Snapshot, Stop,
 };
+use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -23,8 +24,10 @@ use leasehold_model::quota::{
     Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
 use leasehold_model::report::ClusterReport;
+use leasehold_model::routing::Pace;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
+use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
@@ -39,7 +42,7 @@ pub trait ExecutorLinks: Send + Sync + 'static {
 /// The most registrations, departures and operators' calls that may wait at a time; renewals have the rest of the mailbox to themselves (R45).
 pub const MAX_REGISTRATIONS: usize = 4096;
 
-/// The pause after each table sent to a watcher, per tunnel record: 100 ms at 10,000. Many changes then share one table.
+/// The pause after each table sent to a watcher that takes no differences, per tunnel record: 100 ms at 10,000. Many changes then share one table.
 const PAUSE_PER_TUNNEL: Duration = Duration::from_micros(10);
 
 /// Talks to the `Leader`. Cheap to clone; works from any thread.
@@ -49,6 +52,7 @@ pub struct ManagerHandle {
     published: watch::Receiver<Arc<Published>>,
     history: SharedHistory,
     members: MembersReader,
+    feeds: Arc<RoutingFeeds>,
     registrations: Arc<Semaphore>,
 }
 
@@ -59,7 +63,8 @@ impl ManagerHandle {
         history: SharedHistory,
         members: MembersReader,
     ) -> Self {
-        Self { leader, published, history, members, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
+        let feeds = Arc::new(RoutingFeeds::new(published.clone(), members.clone()));
+        Self { leader, published, history, members, feeds, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
     }
 
     /// The last committed state, as published.
@@ -205,6 +210,10 @@ impl ManagerApi for ManagerHandle {
             Some((Ok(routing), (states, members, pause)))
         });
         Ok(tables.boxed())
+    }
+
+    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+        Ok(self.feeds.watch(pace))
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

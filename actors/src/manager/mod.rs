@@ -22,6 +22,7 @@ mod not_served;
 mod older_managers;
 mod persistence;
 mod quota_metrics;
+mod routing_feed;
 mod stage;
 
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};

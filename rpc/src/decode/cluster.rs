@@ -40,7 +40,7 @@ fn table(wire: wire::RoutingTable) -> Decoded<RoutingTable> {
 }
 
 /// `0` is nobody, `2i+1` owned by `owners[i]`, `2i+2` being handed off by it.
-fn route(wire: u32, epoch: u64, owners: usize) -> Decoded<Route> {
+pub(super) fn route(wire: u32, epoch: u64, owners: usize) -> Decoded<Route> {
     let Some(place) = wire.checked_sub(1) else { return Ok(Route::Unassigned) };
     let at = place / 2;
     if at as usize >= owners {

@@ -12,7 +12,7 @@ use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHa
 use std::sync::Arc;
 use std::time::Duration;
 
-fn gateway_id(bytes: &[u8]) -> Decoded<GatewayId> {
+pub(super) fn gateway_id(bytes: &[u8]) -> Decoded<GatewayId> {
     GatewayId::from_slice("gateway_id", bytes)
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn routing(mut table: Option<wire::RoutingTable>) -> Decoded<Routing>
     })
 }
 
-fn gateway(wire: wire::Gateway) -> Decoded<(GatewayId, Gateway)> {
+pub(super) fn gateway(wire: wire::Gateway) -> Decoded<(GatewayId, Gateway)> {
     let row = Gateway {
         address: Address::new(wire.address)?,
         membership: committed(wire.membership).called("membership")?,
@@ -119,7 +119,7 @@ fn gateway(wire: wire::Gateway) -> Decoded<(GatewayId, Gateway)> {
     Ok((gateway_id(&wire.gateway_id)?, row))
 }
 
-fn record(wire: wire::TunnelRecord) -> Decoded<(ExecutorId, TunnelRecord)> {
+pub(super) fn record(wire: wire::TunnelRecord) -> Decoded<(ExecutorId, TunnelRecord)> {
     let record = TunnelRecord {
         name: ExecutorName::new(wire.name)?,
         secret_hash: hash("secret_hash", &wire.secret_hash)?,

@@ -7,16 +7,7 @@ use leasehold_model::{ExecutorName, ShardId};
 
 /// The answer to `GetRoutingTable`, and each one of `WatchRoutingTable`.
 pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> {
-    let (mut routes, mut epochs) = (Vec::with_capacity(table.routes.len()), Vec::with_capacity(table.routes.len()));
-    for route in &table.routes {
-        let (route, epoch) = match route {
-            Route::Unassigned => (0, 0),
-            Route::Owned(at, epoch) => (at.saturating_mul(2).saturating_add(1), epoch.get()),
-            Route::Releasing(at) => (at.saturating_mul(2).saturating_add(2), 0),
-        };
-        routes.push(route);
-        epochs.push(epoch);
-    }
+    let (routes, epochs) = table.routes.iter().map(route).unzip();
     Some(wire::RoutingTable {
         cluster: table.cluster.to_string(),
         manager_id: table.manager.as_bytes().to_vec(),
@@ -26,6 +17,15 @@ pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> 
         epochs,
         members: None,
     })
+}
+
+/// A route's entries in `routes` and `epochs`.
+pub(super) const fn route(route: &Route) -> (u32, u64) {
+    match route {
+        Route::Unassigned => (0, 0),
+        Route::Owned(at, epoch) => (at.saturating_mul(2).saturating_add(1), epoch.get()),
+        Route::Releasing(at) => (at.saturating_mul(2).saturating_add(2), 0),
+    }
 }
 
 /// The answer to `GetClusterStatus`.

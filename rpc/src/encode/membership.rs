@@ -8,7 +8,7 @@ use leasehold_model::membership::{
 };
 use std::time::Duration;
 
-fn millis(span: Duration) -> u64 {
+pub(super) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn routing(routing: &Routing) -> Option<wire::RoutingTable> {
     Some(wire::RoutingTable { members, ..super::routing_table(&routing.table)? })
 }
 
-fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {
+pub(super) fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {
     wire::Gateway {
         gateway_id: id.as_bytes().to_vec(),
         address: row.address.to_string(),
@@ -86,7 +86,7 @@ fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {
     }
 }
 
-fn record((id, record): (&ExecutorId, &TunnelRecord)) -> wire::TunnelRecord {
+pub(super) fn record((id, record): (&ExecutorId, &TunnelRecord)) -> wire::TunnelRecord {
     wire::TunnelRecord {
         executor_id: id.as_bytes().to_vec(),
         name: record.name.as_str().to_owned(),

@@ -9,6 +9,7 @@ mod history;
 mod lease;
 pub(crate) mod membership;
 pub(crate) mod quota;
+pub(crate) mod routing;
 
 pub(crate) use agent::{
     agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,

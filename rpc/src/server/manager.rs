@@ -3,7 +3,7 @@
 use super::access::Requester;
 use super::admission::{Bound, Slot};
 use super::run::{Common, answered, common, sized};
-use crate::api::{ManagerApi, without_members};
+use crate::api::{ManagerApi, whole_tables, without_members};
 use crate::bounds::MAX_TABLE;
 use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
@@ -14,6 +14,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::Routing;
+use leasehold_model::routing::Pace;
 use leasehold_model::{ExecutorId, ExecutorName, StoreMark};
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -156,18 +157,16 @@ impl ManagerService for Handlers {
         request: Request<wire::WatchRoutingTableRequest>,
     ) -> Result<Response<Self::WatchRoutingTableStream>, Status> {
         let slot = self.watches.take().map_err(|refusal| refused(&refusal))?;
-        let tables = if request.get_ref().members {
-            self.api.watch_routing().await
-        } else {
-            self.api.watch_routing_table().await.map(without_members)
+        let wire::WatchRoutingTableRequest { differences, coalesce, members } = request.into_inner();
+        let updates = match (differences, members) {
+            (true, _) => self.api.routing_updates(if coalesce { Pace::Coalesced } else { Pace::AtOnce }).await,
+            (false, true) => self.api.watch_routing().await.map(whole_tables),
+            (false, false) => self.api.watch_routing_table().await.map(without_members).map(whole_tables),
         };
-        let answers = tables.map_err(|error| status(&error))?.map(move |table| {
+        let answers = updates.map_err(|error| status(&error))?.map(move |update| {
             // The place is given back when the stream is dropped.
             let _held = &slot;
-            match table {
-                Ok(table) => Ok(wire::WatchRoutingTableResponse { table: encode::membership::routing(&table) }),
-                Err(error) => Err(status(&error)),
-            }
+            update.map(|update| update.encoded(members)).map_err(|error| status(&error))
         });
         Ok(Response::new(answers.take_until(self.common.closing()).boxed()))
     }

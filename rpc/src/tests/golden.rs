@@ -1,6 +1,6 @@
 //! Golden bytes: what this release writes, and that it still reads what an earlier one wrote.
 
-use super::{membership, quota, samples};
+use super::{membership, quota, routing, samples};
 use crate::{decode, encode, fuzzing, wire};
 use prost::Message;
 use std::fmt::Write as _;
@@ -33,7 +33,7 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("RenewShardLeaseResponse", wire::RenewShardLeaseResponse { grant: grant() }.encode_to_vec()),
         ("DeregisterRequest", encode::deregistration(&samples::deregistration()).encode_to_vec()),
         ("GetRoutingTableResponse", wire::GetRoutingTableResponse { table: table() }.encode_to_vec()),
-        ("WatchRoutingTableResponse", wire::WatchRoutingTableResponse { table: table() }.encode_to_vec()),
+        ("WatchRoutingTableResponse", encode::routing::update(&routing::whole(samples::table()), true).encode_to_vec()),
         ("GetClusterStatusResponse", encode::status(samples::status()).encode_to_vec()),
         ("JoinGatewayRequest", encode::membership::join(membership::join()).encode_to_vec()),
         ("BeatGatewayRequest", encode::membership::beat(&membership::beat()).encode_to_vec()),
@@ -56,6 +56,7 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("HostReport", encode::host_report(samples::host_report()).unwrap().encode_to_vec()),
         ("FollowShardsRequest", encode::subscription(&samples::subscription()).encode_to_vec()),
         ("FollowShardsResponse", encode::followed(&samples::push()).encode_to_vec()),
+        ("RoutingDifference", encode::routing::difference(&routing::difference(), true).encode_to_vec()),
     ]
 }
 
@@ -89,7 +90,7 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         RenewShardLeaseResponse, w => decode::grant(w.grant), samples::grant();
         DeregisterRequest, w => decode::deregistration(&w), samples::deregistration();
         GetRoutingTableResponse, w => decode::routing_table(w.table), samples::table();
-        WatchRoutingTableResponse, w => decode::routing_table(w.table), samples::table();
+        WatchRoutingTableResponse, w => decode::routing::update(w), routing::whole(samples::table());
         GetClusterStatusResponse, w => decode::status(w), samples::status();
         JoinGatewayRequest, w => decode::membership::join(w), membership::join();
         BeatGatewayRequest, w => decode::membership::beat(w), membership::beat();
@@ -112,6 +113,7 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         HostReport, w => decode::host_report(Some(w)), samples::host_report();
         FollowShardsRequest, w => decode::subscription(&w), samples::subscription();
         FollowShardsResponse, w => decode::followed(w), samples::push();
+        RoutingDifference, w => decode::routing::difference(w), routing::difference();
     }
 }
 

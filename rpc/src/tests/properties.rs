@@ -37,8 +37,9 @@ round_trips! {
     a_routing_table_arrives_as_it_was_sent: RoutingTable, GetRoutingTableResponse,
         v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) },
         w => decode::routing_table(w.table);
-    a_watched_table_arrives_as_it_was_sent: RoutingTable, WatchRoutingTableResponse,
-        v => wire::WatchRoutingTableResponse { table: encode::routing_table(&v) },
+    // Read with an embedded message as field 1, as an older client does.
+    a_watched_table_arrives_as_it_was_sent: RoutingTable, GetRoutingTableResponse,
+        v => encode::routing::update(&super::routing::whole(v), true),
         w => decode::routing_table(w.table);
     a_status_arrives_as_it_was_sent: ClusterStatus, GetClusterStatusResponse,
         v => encode::status(v), w => decode::status(w);

@@ -1874,14 +1874,62 @@ pub struct GetRoutingTableResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRoutingTableRequest {
+    /// After the first table, send differences. An older manager ignores this and sends tables.
+    #[prost(bool, tag = "1")]
+    pub differences: bool,
+    /// With `differences`: send at most one every 100 ms, and none that changes only the revision.
+    #[prost(bool, tag = "2")]
+    pub coalesce: bool,
     /// Also send the gateways and the tunnel records.
     #[prost(bool, tag = "70")]
     pub members: bool,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+/// Exactly one field is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRoutingTableResponse {
-    #[prost(message, optional, tag = "1")]
-    pub table: ::core::option::Option<RoutingTable>,
+    /// Replaces what the watcher has. It comes first, and again if the watcher falls behind.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub table: ::prost::bytes::Bytes,
+    /// Changes what the watcher has. Sent only on request.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub difference: ::prost::bytes::Bytes,
+}
+/// What changed between two routing tables of one manager process.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutingDifference {
+    /// The revision that it builds on. A watcher that has another must open a new stream.
+    #[prost(uint64, tag = "1")]
+    pub base_revision: u64,
+    /// The revision that it leads to: above `base_revision`, at most 2^63-1.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// Executors that are new, or have another address.
+    #[prost(message, repeated, tag = "3")]
+    pub owners: ::prost::alloc::vec::Vec<Owner>,
+    /// Executors that are gone: 16 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub removed_owners: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The shards whose route changed.
+    #[prost(uint32, repeated, tag = "5")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// The executors that `routes` names: 16 bytes each. Each is an owner in the resulting table.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub holders: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// One entry per entry of `shards`: 0 = nobody owns it; 2i+1 = holders\[i\] owns it; 2i+2 = holders\[i\] is handing it off.
+    #[prost(uint32, repeated, tag = "7")]
+    pub routes: ::prost::alloc::vec::Vec<u32>,
+    /// One entry per entry of `shards`: the epoch if it is owned, otherwise 0.
+    #[prost(uint64, repeated, tag = "8")]
+    pub epochs: ::prost::alloc::vec::Vec<u64>,
+    /// Gateways and tunnel records that are new or changed. This and the next two fields are set only if members were asked for.
+    #[prost(message, optional, tag = "70")]
+    pub members: ::core::option::Option<Members>,
+    /// Gateways that are gone: 16 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "71")]
+    pub removed_gateways: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Executors whose tunnel record is gone: 16 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "72")]
+    pub removed_tunnels: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// The committed owners of all shards. Advisory: the executor decides admission.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2567,7 +2615,8 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// The table now, then again after each change; the newest wins, so that one may be skipped. Ends with the leadership.
+        /// The table now, then the table or a difference after each change. One message may cover several changes. Ends with the
+        /// leadership.
         pub async fn watch_routing_table(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRoutingTableRequest>,
@@ -2845,7 +2894,8 @@ pub mod manager_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// The table now, then again after each change; the newest wins, so that one may be skipped. Ends with the leadership.
+        /// The table now, then the table or a difference after each change. One message may cover several changes. Ends with the
+        /// leadership.
         async fn watch_routing_table(
             &self,
             request: tonic::Request<super::WatchRoutingTableRequest>,

@@ -32,6 +32,7 @@ struct State {
     held: AtomicUsize,
     let_go: AtomicUsize,
     connections: AtomicUsize,
+    bytes: AtomicUsize,
 }
 
 impl State {
@@ -61,8 +62,8 @@ impl Proxy {
     pub fn before(port: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let own = listener.local_addr().expect("the listener's address").port();
-        let (held, let_go, connections) = <(AtomicUsize, AtomicUsize, AtomicUsize)>::default();
-        let state = Arc::new(State { relay: Mutex::new((Relay::Pass, 0)), held, let_go, connections });
+        let [held, let_go, connections, bytes] = <[AtomicUsize; 4]>::default();
+        let state = Arc::new(State { relay: Mutex::new((Relay::Pass, 0)), held, let_go, connections, bytes });
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
@@ -104,6 +105,12 @@ impl Proxy {
         self.state.let_go.load(Ordering::SeqCst)
     }
 
+    /// How many bytes were passed on so far, in both directions.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.state.bytes.load(Ordering::SeqCst)
+    }
+
     /// How many connections were made so far.
     #[must_use]
     pub fn connections(&self) -> usize {
@@ -138,6 +145,7 @@ fn relay((mut from, mut to): (TcpStream, TcpStream), (state, number): (&State, u
                 thread::sleep(Duration::from_millis(2));
             }
         }
+        state.bytes.fetch_add(length, Ordering::SeqCst);
         let passed = to.write_all(&buffer[..length]);
         if held {
             state.let_go.fetch_add(1, Ordering::SeqCst);

@@ -12,6 +12,7 @@ use leasehold_model::membership::{
     Beat, BeatAnswer, Calendar, Change, GatewayId, Join, Joined, Member, Members, PresenceReport, Routing, Settings,
     Tracker,
 };
+use leasehold_model::routing::Difference;
 use leasehold_model::{Address, ExecutorName};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +56,10 @@ impl MembersReader {
     pub fn routing(&self, published: &Published) -> Routing {
         let members = Arc::new(published.state.members().clone());
         Routing { table: published.table(), members, reconnect_grace: self.grace, sent_at_ms: self.now_ms() }
+    }
+
+    pub fn difference(&self, before: &Published, after: &Published) -> Difference {
+        Difference::between(&before.state, &after.state, self.grace, self.now_ms())
     }
 
     pub fn presence(&self, published: &Published, name: ExecutorName) -> PresenceReport {

@@ -16,10 +16,12 @@ use leasehold_model::message::{
     RoutingTable, ShardExplanation,
 };
 use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::routing::Pace;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -147,6 +149,10 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
 
     async fn watch_routing(&self) -> Result<Routings, CallError> {
         self.inner.watch_routing().await
+    }
+
+    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.inner.routing_updates(pace).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

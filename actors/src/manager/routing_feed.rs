@@ -1,0 +1,144 @@
+//! Turns published states into routing updates, once for all watchers.
+//!
+//! There is one feed for each [`Pace`]. A feed is a task that runs while it has watchers, on the runtime of the first one. So a
+//! commit wakes at most two tasks, and costs nothing here without watchers. Every watch ends with the leadership.
+
+use super::leader::membership::MembersReader;
+use futures::{StreamExt, stream};
+use leasehold_model::leader::Published;
+use leasehold_model::routing::{Pace, Update};
+use leasehold_rpc::routing::{SharedUpdate, Updates};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+/// The least time between two differences of [`Pace::Coalesced`].
+const COALESCE: Duration = Duration::from_millis(100);
+/// How many differences a watcher may be behind. Beyond that it gets the table again.
+const MAX_BEHIND: usize = 256;
+/// How long new watchers share one table. It is short, because a table carries the manager's clock.
+const TABLE_REUSE: Duration = Duration::from_millis(100);
+
+/// The feeds of one leadership.
+pub(super) struct RoutingFeeds {
+    published: watch::Receiver<Arc<Published>>,
+    members: MembersReader,
+    at_once: Mutex<Weak<Feed>>,
+    coalesced: Mutex<Weak<Feed>>,
+}
+
+impl RoutingFeeds {
+    pub fn new(published: watch::Receiver<Arc<Published>>, members: MembersReader) -> Self {
+        Self { published, members, at_once: Mutex::default(), coalesced: Mutex::default() }
+    }
+
+    /// The table, then differences.
+    pub fn watch(&self, pace: Pace) -> Updates {
+        let updates = stream::unfold((self.feed(pace), None), |(feed, differences)| async move {
+            let (update, differences) = feed.next(differences).await?;
+            Some((Ok(update), (feed, Some(differences))))
+        });
+        updates.boxed()
+    }
+
+    fn feed(&self, pace: Pace) -> Arc<Feed> {
+        let mut running = lock(match pace {
+            Pace::AtOnce => &self.at_once,
+            Pace::Coalesced => &self.coalesced,
+        });
+        running.upgrade().unwrap_or_else(|| {
+            let feed = Arc::new(Feed::start(pace, self.published.clone(), self.members.clone()));
+            *running = Arc::downgrade(&feed);
+            feed
+        })
+    }
+}
+
+type Differences = broadcast::Receiver<SharedUpdate>;
+
+/// What the watchers of one pace share. The last one ends its task.
+struct Feed {
+    head: Arc<Mutex<Head>>,
+    members: MembersReader,
+    /// The task has the only sender, so watches end when it does.
+    differences: broadcast::WeakSender<SharedUpdate>,
+    task: AbortHandle,
+}
+
+/// The state that the next difference builds on. A difference is sent under this lock, so a new watcher misses none.
+struct Head {
+    published: Arc<Published>,
+    /// Its table, and when that was made.
+    table: Option<(SharedUpdate, Instant)>,
+}
+
+impl Feed {
+    fn start(pace: Pace, mut published: watch::Receiver<Arc<Published>>, members: MembersReader) -> Self {
+        let head = Arc::new(Mutex::new(Head { published: Arc::clone(&published.borrow_and_update()), table: None }));
+        let sender = broadcast::Sender::new(MAX_BEHIND);
+        let differences = sender.downgrade();
+        let task = tokio::spawn(send_differences(pace, published, members.clone(), Arc::clone(&head), sender));
+        Self { head, members, differences, task: task.abort_handle() }
+    }
+
+    /// The next update of a watcher, and where it reads on. `None` once the leadership has ended.
+    async fn next(&self, differences: Option<Differences>) -> Option<(SharedUpdate, Differences)> {
+        let Some(mut differences) = differences else { return self.subscribe() };
+        match differences.recv().await {
+            Ok(difference) => Some((difference, differences)),
+            Err(RecvError::Lagged(_)) => self.subscribe(),
+            Err(RecvError::Closed) => None,
+        }
+    }
+
+    /// The table, and the differences that follow it.
+    fn subscribe(&self) -> Option<(SharedUpdate, Differences)> {
+        let mut head = lock(&self.head);
+        let differences = self.differences.upgrade()?.subscribe();
+        let recent = head.table.take().filter(|(_, made)| made.elapsed() < TABLE_REUSE);
+        let (table, made) =
+            recent.unwrap_or_else(|| (Update::Table(self.members.routing(&head.published)).into(), Instant::now()));
+        head.table = Some((table.clone(), made));
+        Some((table, differences))
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+async fn send_differences(
+    pace: Pace,
+    mut published: watch::Receiver<Arc<Published>>,
+    members: MembersReader,
+    head: Arc<Mutex<Head>>,
+    watchers: broadcast::Sender<SharedUpdate>,
+) {
+    while published.changed().await.is_ok() {
+        let after = Arc::clone(&published.borrow_and_update());
+        let before = Arc::clone(&lock(&head).published);
+        let difference = members.difference(&before, &after);
+        if difference.revision == difference.base || (pace == Pace::Coalesced && difference.is_empty()) {
+            continue;
+        }
+        {
+            let mut head = lock(&head);
+            *head = Head { published: after, table: None };
+            // An error means that no watcher has its table yet.
+            let _ = watchers.send(Update::Difference(difference).into());
+        }
+        drop(before);
+        if pace == Pace::Coalesced {
+            sleep(COALESCE).await;
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
