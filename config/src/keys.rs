@@ -424,7 +424,8 @@ key!(
     "limits.connections",
     Kind::Whole { min: 1, max: 1_000_000 },
     "4096",
-    "How many connections may be open at a listener. Beyond it a new one is closed."
+    "How many connections may be open at a listener. Beyond it a new one is closed. A manager allows as many routing \
+     watchers; a library host uses two connections."
 );
 key!(
     CALLS,

@@ -48,7 +48,7 @@ pub struct Limits {
     /// Renewals being handled at once: 16,384 by default. They have a bound of their own, so that nothing else can keep
     /// them out (R45).
     pub renewals: u32,
-    /// Watches open at once: 1,024 by default.
+    /// Watches open at once: 4,096 by default, one for each connection.
     pub watches: u32,
     /// How long an invocation may run whose caller does not say, and at most: 60 s by default.
     pub invocation: Duration,
@@ -67,7 +67,7 @@ impl Default for Limits {
             streams_per_connection: 4096,
             calls: 4096,
             renewals: 16_384,
-            watches: 1024,
+            watches: 4096,
             invocation: Duration::from_secs(60),
             grace: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(5),

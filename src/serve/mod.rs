@@ -63,6 +63,15 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> Result<(TcpListener
 
 /// The configured bounds of a gRPC listener.
 pub(crate) fn limits(of: &leasehold_config::Limits) -> Limits {
-    let streams_per_connection = of.calls.max(1024);
-    Limits { connections: of.connections, calls: of.calls, streams_per_connection, grace: GRACE, ..Limits::default() }
+    let defaults = Limits::default();
+    Limits {
+        connections: of.connections,
+        calls: of.calls,
+        watches: of.connections,
+        renewals: of.connections.max(defaults.renewals),
+        // Hosts may share a connection. Each has a stream of shard sets, a watch and a renewal.
+        streams_per_connection: of.connections.saturating_mul(3).max(of.calls).max(1024),
+        grace: GRACE,
+        ..defaults
+    }
 }

@@ -1,8 +1,11 @@
-//! Watchers of the routing table: what they cost on the network.
+//! Watchers of the routing table: what they cost on the network, and how many a manager admits.
 
 use crate::library::Named;
 use crate::processes::{Place, wait_for};
 use leasehold_harness::Proxy;
+use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::client::ManagerClient;
 use leasehold_shards::{Shards, join};
 use tokio::runtime::Runtime;
 
@@ -58,4 +61,17 @@ fn a_restart_costs_less_than_one_table_per_host() {
     let cost = proxy.bytes() - before;
     println!("a restart among {HOSTS} hosts with {SHARDS} shards cost {cost} bytes");
     assert!(cost < HOSTS * TABLE_BYTES, "{cost} bytes");
+}
+
+#[tokio::test]
+async fn a_manager_admits_as_many_watchers_as_connections_also_on_one_connection() {
+    let place = Place::new();
+    let limits = ["--set=limits.connections=1100", "--set=limits.calls=16", "--set=cluster.shard_count=1"];
+    let mut manager = place.manager_with(&limits);
+    let client = ManagerClient::new(Dialer::tcp().dial(&manager.address().parse().unwrap()));
+    let mut watches = Vec::new();
+    for _ in 0..1100 {
+        watches.push(client.watch_routing().await.unwrap());
+    }
+    assert_eq!(client.watch_routing().await.err().unwrap().reason(), "OVERLOADED");
 }
