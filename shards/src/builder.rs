@@ -167,7 +167,10 @@ impl Builder {
         Self { join_timeout, ..self }
     }
 
-    /// How long one call to a manager may take, 1 ms to 1 h. A renewal gets at least a sixth of the lease. Default: 1 s.
+    /// How long one call to a manager may take, 1 ms to 1 h. Default: 1 s.
+    ///
+    /// A renewal gets at least a sixth of the lease. The first registration gets at least a sixth of
+    /// [`join_timeout`](Self::join_timeout), up to 10 s.
     pub fn call_timeout(self, call_timeout: Duration) -> Self {
         Self { call_timeout, ..self }
     }

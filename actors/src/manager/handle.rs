@@ -8,6 +8,7 @@ use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Snapshot, Stop,
 };
+use super::registration_queue::RegistrationQueue;
 use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
 use async_trait::async_trait;
@@ -54,6 +55,7 @@ pub struct ManagerHandle {
     members: MembersReader,
     feeds: Arc<RoutingFeeds>,
     registrations: Arc<Semaphore>,
+    queue: RegistrationQueue,
 }
 
 impl ManagerHandle {
@@ -64,7 +66,15 @@ impl ManagerHandle {
         members: MembersReader,
     ) -> Self {
         let feeds = Arc::new(RoutingFeeds::new(published.clone(), members.clone()));
-        Self { leader, published, history, members, feeds, registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)) }
+        Self {
+            leader,
+            published,
+            history,
+            members,
+            feeds,
+            registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)),
+            queue: RegistrationQueue::default(),
+        }
     }
 
     /// The last committed state, as published.
@@ -158,7 +168,8 @@ impl ManagerApi for ManagerHandle {
         extras: RegistrationExtras,
     ) -> Result<Granted, CallError> {
         let _room = self.room()?;
-        self.ask(|reply| Register(registration, extras, reply)).await
+        let place = self.queue.enter()?;
+        self.ask(|reply| Register(registration, extras, place, reply)).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {

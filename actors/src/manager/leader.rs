@@ -16,6 +16,7 @@ use super::handle::ExecutorLinks;
 use super::history::SharedHistory;
 use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce};
+use super::registration_queue::Place;
 use super::{Settings, roomy};
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
@@ -54,7 +55,7 @@ pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 /// An executor introduces itself.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Register(pub Registration, pub RegistrationExtras, pub GrantReply);
+pub struct Register(pub Registration, pub RegistrationExtras, pub Place, pub GrantReply);
 
 /// An executor renews.
 #[derive(Debug, Message)]
@@ -135,7 +136,7 @@ pub enum LeadershipEnd {
 }
 
 enum ReplyTo {
-    Register(GrantReply),
+    Register(Place, GrantReply),
     Renew(GrantReply),
     Done(DoneReply),
     Member(membership::Waiter),
@@ -280,7 +281,8 @@ impl Leader {
     fn reply(&mut self, request: RequestId, reply: Reply) {
         // Whoever asked may have given up: then nobody is there to be told, which is harmless by R12 and R34.
         match (self.replies.remove(&request), reply) {
-            (Some(ReplyTo::Register(to)), reply) => {
+            (Some(ReplyTo::Register(place, to)), reply) => {
+                drop(place);
                 let answer = granted(reply);
                 self.metrics.registered(outcome(&answer));
                 let _ = to.send(answer);
@@ -410,8 +412,8 @@ impl Actor for Leader {
 
 impl Handler<Register> for Leader {
     type Result = ();
-    fn handle(&mut self, Register(registration, extras, reply): Register, ctx: &mut Self::Context) {
-        let request = self.request(ReplyTo::Register(reply));
+    fn handle(&mut self, Register(registration, extras, place, reply): Register, ctx: &mut Self::Context) {
+        let request = self.request(ReplyTo::Register(place, reply));
         let key_hash = key_hash(&registration.lease_key);
         let at_ms = self.clock.wall_ms();
         self.step(Event::Register { request, registration, extras, key_hash, at_ms }, ctx);

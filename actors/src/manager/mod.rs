@@ -22,6 +22,7 @@ mod not_served;
 mod older_managers;
 mod persistence;
 mod quota_metrics;
+mod registration_queue;
 mod routing_feed;
 mod stage;
 

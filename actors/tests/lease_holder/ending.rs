@@ -212,3 +212,13 @@ async fn a_superseded_executor_sweeps_and_ends_with_failure() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_manager_that_answers_after_the_call_deadline_is_asked_to_register_only_once() {
+    local(async {
+        let bench = Bench::start_with(&[(3, 7)], TTL, secs(1), 16, |manager| manager.script().answer_takes = secs(5));
+        bench.until(secs(6), |bench| bench.admits(3) == Ok(7)).await;
+        assert_eq!(bench.manager.registrations().len(), 1);
+    })
+    .await;
+}

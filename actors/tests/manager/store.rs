@@ -386,3 +386,45 @@ async fn an_acknowledged_registration_survives_any_end_of_the_manager() {
     })
     .await;
 }
+
+/// A store that takes 2 s per write, and a manager with 200 registrations whose callers left after 300 ms.
+async fn behind_with_registrations(first: &Scripted) -> World {
+    let w = World::new(8).await;
+    w.place(&Scripted::new(1));
+    first.register(&w.manager).await.unwrap();
+    w.store.inject_when(|call| match call.op {
+        Op::Commit => vec![Fault::DelayBefore(Duration::from_secs(2))],
+        _ => Vec::new(),
+    });
+    let burst: Vec<_> = (2..=201).map(Scripted::new).collect();
+    let answers = burst.iter().map(|executor| timeout(Duration::from_millis(300), executor.register(&w.manager)));
+    assert!(futures::future::join_all(answers).await.iter().all(Result::is_err), "a burst is not refused");
+    w
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_manager_that_is_behind_sheds_new_registrations_at_once_and_finishes_those_it_admitted() {
+    local(async {
+        let (w, late) = (behind_with_registrations(&Scripted::new(1)).await, Scripted::new(202));
+        let began = Instant::now();
+        let shed = refused(late.register(&w.manager).await);
+        assert!(matches!(shed, Refusal::Overloaded { used: 200, .. }) && shed.retry_after().is_some(), "{shed}");
+        assert_eq!(began.elapsed(), Duration::ZERO);
+
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(w.stored().executors().len(), 201, "nothing was stored for the one that was shed");
+        late.register(&w.manager).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_and_status_are_answered_while_registrations_are_shed() {
+    local(async {
+        let first = Scripted::new(1);
+        let w = behind_with_registrations(&first).await;
+        leasehold_rpc::api::ManagerApi::status(&w.manager).await.unwrap();
+        first.renew(&w.manager).await.unwrap();
+    })
+    .await;
+}

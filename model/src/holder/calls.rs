@@ -19,6 +19,9 @@ use std::time::Duration;
 /// The least time from a grant to the next renewal: a lease that is always heard too late must not make it spin.
 const LEAST_GAP: Duration = Duration::from_millis(20);
 
+/// The longest deadline of an attempt to register, unless `call_deadline_floor` is longer.
+const LONGEST_REGISTRATION: Duration = Duration::from_secs(10);
+
 /// What a refused registration or renewal means.
 enum Verdict {
     /// Try again.
@@ -75,7 +78,8 @@ impl Holder {
             None => Request::Register(self.registration(), Box::new(self.registration_extras())),
             Some(following) => Request::Renew(self.renewal(following), Box::new(self.renewal_extras())),
         };
-        out.push(Effect::Call { attempt, request, within: self.within() });
+        let within = if self.ttl.is_none() { self.first_deadline() } else { self.within() };
+        out.push(Effect::Call { attempt, request, within });
     }
 
     pub(super) fn attempt(&mut self, now: Tick) -> Attempt {
@@ -129,6 +133,12 @@ impl Holder {
     pub(super) fn within(&self) -> Duration {
         let floor = self.settings.call_deadline_floor;
         self.ttl.map_or(floor, |ttl| attempt_deadline(ttl, floor))
+    }
+
+    /// How long an attempt may take before the first lease. A busy manager is slow to answer, and cutting the attempt off
+    /// would only add to its work. The connection's pings find a dead one sooner.
+    fn first_deadline(&self) -> Duration {
+        (self.settings.registration_patience / 6).min(LONGEST_REGISTRATION).max(self.settings.call_deadline_floor)
     }
 
     fn renews(&self) -> bool {
@@ -263,9 +273,18 @@ impl Holder {
         self.failures = self.failures.saturating_add(1);
         self.last_failure = Some(error.to_string());
         self.again = false;
-        let next = now.plus(self.pause(now));
+        let next = now.plus(self.pause_after(now, &error));
         out.push(Effect::Note(Note::AttemptFailed { failures: self.failures, next, error }));
         self.call_later(next, out);
+    }
+
+    /// A registration that was shed waits for the manager's hint and the whole backoff: it has no lease to lose.
+    fn pause_after(&mut self, now: Tick, error: &CallError) -> Duration {
+        if let (None, CallError::Refused(shed @ Refusal::Overloaded { .. })) = (self.following, error) {
+            let backoff = retry_pause(self.failures, Duration::ZERO, self.random.jitter());
+            return shed.retry_after().unwrap_or_default() + backoff;
+        }
+        self.pause(now)
     }
 
     /// R13. Also never longer than one attempt, so that an executor without a lease does not sleep through a short one.

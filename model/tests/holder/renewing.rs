@@ -506,3 +506,45 @@ fn a_lease_heard_only_after_its_end_is_renewed_after_a_gap() {
     assert_eq!(admission(&effects), [Effect::SizeFence(ShardCount::new(64).unwrap())]);
     assert_eq!(bench.armed(Purpose::Call), bench.now.plus(ms(20)));
 }
+
+/// A holder with the library's call deadline of 1 s, which has asked to be registered.
+fn joiner(patience_ms: u64, seed: u64) -> Bench {
+    let (mut bench, mut settings) = (Bench::new(identity()), settings());
+    (settings.call_deadline_floor, settings.registration_patience) = (ms(1000), ms(patience_ms));
+    bench.holder = leasehold_model::holder::Holder::new(settings, identity(), life(1));
+    bench.step(Event::Started { seed });
+    bench
+}
+
+fn overloaded() -> Refusal {
+    Refusal::Overloaded { resource: "registrations waiting".to_owned(), used: 128, limit: 128 }
+}
+
+#[test]
+fn a_first_registration_may_take_a_sixth_of_the_patience_between_the_floor_and_ten_seconds() {
+    let deadlines = [3000, 30_000, 60_000, 3_600_000].map(|patience| joiner(patience, 7).call.unwrap().2);
+    assert_eq!(deadlines, [1000, 5000, 10_000, 10_000].map(ms));
+}
+
+#[test]
+fn shed_joiners_wait_for_the_hint_and_a_doubling_backoff_with_jitter() {
+    let pauses = |seed| {
+        let mut bench = joiner(60_000, seed);
+        [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000].map(|step| {
+            bench.refuse(overloaded());
+            let pause = bench.armed(Purpose::Call).since(bench.now);
+            assert!((ms(200 + step / 2)..=ms(200 + step)).contains(&pause), "{pause:?} at a step of {step} ms");
+            bench.fire(Purpose::Call);
+            pause
+        })
+    };
+    assert_ne!(pauses(1), pauses(2));
+}
+
+#[test]
+fn a_shed_renewal_does_not_wait_for_the_hint() {
+    let mut bench = Bench::holding(&[(3, 7)]);
+    bench.fire(Purpose::Call);
+    bench.refuse(overloaded());
+    assert!(bench.armed(Purpose::Call).since(bench.now) <= ms(50));
+}
