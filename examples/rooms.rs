@@ -12,6 +12,7 @@ use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -89,24 +90,27 @@ impl Chat {
     }
 }
 
-struct Rooms(PgPool);
+struct Rooms {
+    pool: PgPool,
+    has_lost: Arc<AtomicBool>,
+}
 
 impl Handler for Rooms {
     type State = Arc<Chat>;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Arc<Chat>, Refusal> {
-        if query(CLAIM, lease).execute(&self.0).await?.rows_affected() == 0 {
-            let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.0).await?;
+        if query(CLAIM, lease).execute(&self.pool).await?.rows_affected() == 0 {
+            let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.pool).await?;
             return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
         }
         let chat = Arc::new(Chat { live: broadcast::Sender::new(BACKLOG), buffer: Mutex::default() });
-        lease.spawn(archive(Arc::clone(&chat), lease.clone(), self.0.clone()));
+        lease.spawn(archive(Arc::clone(&chat), lease.clone(), self.pool.clone()));
         Ok(chat)
     }
 
     /// Every connection and the loop have ended, so the buffer cannot grow. The grace limits the retries.
     async fn on_revoked(&self, lease: &Lease, chat: Arc<Chat>) {
-        while let Err(WriteError::Failed(error)) = chat.save(lease, &self.0).await {
+        while let Err(WriteError::Failed(error)) = chat.save(lease, &self.pool).await {
             eprintln!("cannot save {lease}: {error}");
             sleep(RETRY_AFTER).await;
         }
@@ -114,6 +118,7 @@ impl Handler for Rooms {
 
     async fn on_lost(&self, lease: &Lease, why: Lost) {
         eprintln!("lost {lease} and its unsaved messages: {why}");
+        self.has_lost.store(true, Ordering::Relaxed);
     }
 }
 
@@ -171,7 +176,9 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
     let listener = TcpListener::bind(address).await?;
-    let shards = leasehold_shards::join(managers).address(address).start(Rooms(pool)).await?;
+    let has_lost = Arc::new(AtomicBool::new(false));
+    let rooms = Rooms { pool, has_lost: Arc::clone(&has_lost) };
+    let shards = leasehold_shards::join(managers).address(address).start(rooms).await?;
     let listen = async {
         loop {
             match listener.accept().await {
@@ -181,9 +188,10 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
         }
     };
     tokio::select! {
-        left = shards.run_until(stop) => Ok(left?),
+        left = shards.run_until(stop) => left?,
         never = listen => never,
     }
+    if has_lost.load(Ordering::Relaxed) { Err("a shard was lost with its unsaved messages".into()) } else { Ok(()) }
 }
 
 #[tokio::main]

@@ -55,7 +55,8 @@ pub fn routes(
         .fallback(|uri: Uri| async move {
             let detail = format!(
                 "{} is not served here; invoke with POST /v1/agents/{{type}}/{{id}}/{{method}}, delete with DELETE \
-                     /v1/agents/{{type}}/{{id}}, find an owner with GET /v1/where/{{key}}",
+                     /v1/agents/{{type}}/{{id}}, find an owner with GET /v1/where/{{key}}, reserve with POST \
+                     /v1/quotas/{{name}}/reservations",
                 uri.path()
             );
             Problem::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", detail)

@@ -178,7 +178,7 @@ impl Scene {
     }
 
     fn of(router: Router, manager: Arc<Manager>, executor: Arc<Executor>) -> Self {
-        let reservations = ReservationClient::new(|| only(Arc::clone(&manager)), 16);
+        let reservations = ReservationClient::new(|| only(Arc::clone(&manager)), 16, std::future::pending());
         let routes = routes(router.clone(), reservations, Duration::from_secs(30), axum::Router::new());
         Self { routes, router, executor, manager }
     }

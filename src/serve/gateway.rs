@@ -85,14 +85,14 @@ impl GatewayProcess {
             tunnels.forward_with(Arc::clone(&forwarder));
         }
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
-        let reservations = ReservationClient::new(managers, config.limits.calls);
+        let mut servers = Servers::default();
+        let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
         let routes = http::routes(
             router.clone(),
             reservations,
             deadline,
             operations(&router, &forwarder, tunnels.as_ref(), security),
         );
-        let mut servers = Servers::default();
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());

@@ -4,6 +4,7 @@ use crate::library::Named;
 use crate::processes::{Place, Process, wait_for};
 use crate::quota_kit::{QuotaCluster, RESERVATIONS, exchange};
 use crate::replicas::{Replica, Replicas};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -93,6 +94,18 @@ fn a_caller_that_hangs_up_leaves_the_line_and_takes_no_slot() {
     drop(caller);
     wait_for("it to leave", || (cluster.explain()["waiting"] == 0).then_some(()));
     assert_eq!((cluster.send("DELETE", &held, "").0, &cluster.explain()["free"]), (204, &json!(1)));
+}
+
+#[test]
+fn a_gateway_that_stops_refuses_the_callers_that_wait() {
+    let cluster = QuotaCluster::start("30s", "concurrency = 1", 1);
+    let (address, gateway) = start_gateway(&cluster.place, &cluster.address);
+    assert_eq!(send(&address, "POST", RESERVATIONS, "").0, 201);
+    let caller = std::thread::spawn(move || send(&address, "POST", RESERVATIONS, ""));
+    wait_for("it to wait", || (cluster.explain()["waiting"] == 1).then_some(()));
+    gateway.signal(Signal::TERM);
+    let (status, problem) = caller.join().unwrap();
+    assert_eq!(status, 503, "{problem}");
 }
 
 #[test]

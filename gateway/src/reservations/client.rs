@@ -1,5 +1,7 @@
 //! Asks the leader about a reservation, and repeats the request through a failover until the caller's deadline.
 
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use leasehold_model::quota::{MAX_PATIENCE, ReservationAction, ReservationRequest, ReservationState};
 use leasehold_model::refusal::Class;
 use leasehold_model::{CallError, Refusal};
@@ -27,6 +29,7 @@ pub struct ReservationClient {
     /// Requests that wait for a slot must not hold up those that free one.
     closing: Lane,
     limit: u32,
+    stop: Shared<BoxFuture<'static, ()>>,
 }
 
 /// Why a request has no answer.
@@ -38,12 +41,18 @@ pub(super) struct Failure {
 }
 
 impl ReservationClient {
-    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once.
+    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once, and none
+    /// asks again after `stop`.
     #[must_use]
-    pub fn new(dial: impl Fn() -> Managers, limit: u32) -> Self {
+    pub fn new(dial: impl Fn() -> Managers, limit: u32, stop: impl Future<Output = ()> + Send + 'static) -> Self {
         let lane =
             |deadline| Lane { managers: dial().deadline(deadline).cancellable(), room: Semaphore::new(limit as usize) };
-        Self { opening: lane(MAX_PATIENCE + ANSWER_WITHIN), closing: lane(ANSWER_WITHIN), limit }
+        Self {
+            opening: lane(MAX_PATIENCE + ANSWER_WITHIN),
+            closing: lane(ANSWER_WITHIN),
+            limit,
+            stop: stop.boxed().shared(),
+        }
     }
 
     pub(super) async fn send(
@@ -79,6 +88,10 @@ impl ReservationClient {
                 }
             };
             match pause.filter(|pause| Instant::now() + *pause < last_moment) {
+                Some(_) if self.stop.clone().now_or_never().is_some() => {
+                    let why = "this gateway is stopping; repeat the request at another".to_owned();
+                    return Err(Failure { error: CallError::Unreachable(why), may_have_run });
+                }
                 Some(Duration::ZERO) => {}
                 Some(pause) => sleep(pause).await,
                 None => return Err(Failure { error, may_have_run }),

@@ -173,7 +173,7 @@ async fn close(
             Err(Problem::new(StatusCode::CONFLICT, "RESERVATION_CLOSED", detail))
         }
         Outcome::Gone => Err(gone(
-            "the reservation has expired or is unknown; it needs no closing, and a rate or budget counts as used in full",
+            "the reservation has expired or is unknown to this quota; once expired, a rate or budget counts as used in full",
         )),
         Outcome::Open { .. } => Err(CallError::Unknown("the reservation was left open".to_owned()).into()),
     }

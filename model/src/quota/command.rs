@@ -24,7 +24,7 @@ pub enum QuotaChange {
     Set(ResourceName, Definition),
     /// Makes a resource refuse all reservations.
     Remove(ResourceName),
-    /// Gives back this much of the capacity that was written off.
+    /// Gives back this much of the capacity that was written off, or forgives up to this much of a rate's debt.
     Credit(ResourceName, u64, CreditId),
     /// Frees the lingering slots of this executor, or of all.
     Free(ResourceName, Option<ExecutorName>),
@@ -172,11 +172,18 @@ impl Resource {
             }
             None => {}
         }
-        if amount > self.written_off {
+        if self.definition.limit.kind() == Kind::Rate {
+            if self.debt == 0 {
+                let accepted = "a rate that the manager has a debt of; it takes over an executor's when that stops";
+                return Err(InvalidValue::new("amount", amount, accepted));
+            }
+            self.debt = self.debt.saturating_sub(amount);
+        } else if amount > self.written_off {
             let accepted = format!("at most the {} that is written off; `quota set` raises a limit", self.written_off);
             return Err(InvalidValue::new("amount", amount, accepted));
+        } else {
+            self.written_off -= amount;
         }
-        self.written_off -= amount;
         self.credits.push((id, amount));
         if self.credits.len() > REMEMBERED_CREDITS {
             self.credits.remove(0);

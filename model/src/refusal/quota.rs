@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A quota has too little left (Q12). Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("quota {resource} is exhausted: {used} of {limit} used; {}", advice(*retry_after_ms))]
+#[error("quota {resource} is exhausted: {used} of {limit} used; {}", advice(*limit, *retry_after_ms))]
 pub struct QuotaExhausted {
     /// The quota's name.
     pub resource: String,
@@ -21,8 +21,9 @@ pub struct QuotaExhausted {
     pub waited: bool,
 }
 
-fn advice(retry_after_ms: u64) -> String {
+fn advice(limit: u64, retry_after_ms: u64) -> String {
     match retry_after_ms {
+        _ if limit == 0 => "it is paused until an operator raises it".to_owned(),
         0 => "it does not renew, so an operator must raise it".to_owned(),
         ms => format!("try again in {} s", ms.div_ceil(1000)),
     }

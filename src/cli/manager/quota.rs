@@ -33,7 +33,7 @@ pub(super) enum QuotaCommand {
         #[command(flatten)]
         ask: Change,
     },
-    /// Give back capacity that was written off when an executor's lease lapsed
+    /// Give back capacity that was written off when an executor's lease lapsed, or forgive a rate's debt
     Credit {
         /// The resource
         name: ResourceName,

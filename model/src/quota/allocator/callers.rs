@@ -168,8 +168,7 @@ impl Callers {
     fn exhausted(&self, context: &Context<'_>, wanted: NewReservation, waited: bool) -> Reply {
         // Another request with its key may have been served while it waited.
         self.repeat(context, wanted).unwrap_or_else(|| {
-            let limit = context.resource.limit();
-            let used = limit.saturating_sub(self.shortage.available);
+            let (used, limit) = (context.used(self.shortage.available), context.resource.limit());
             let retry_after = self.shortage.retry_after(context.resource.definition.limit.kind(), wanted.amount);
             Reply::Refused(QuotaExhausted::new(context.name.to_string(), (used, limit), retry_after, waited).into())
         })

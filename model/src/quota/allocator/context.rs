@@ -32,6 +32,12 @@ impl Context<'_> {
         self.state.quotas().reservations.amount(self.name)
     }
 
+    /// How much counts against the limit while `available` is left. An overdrawn resource is above its limit.
+    pub fn used(&self, available: u64) -> u64 {
+        let used = self.resource.limit().saturating_sub(available);
+        if available == 0 { used.max(self.state.quotas().out(self.name)) } else { used }
+    }
+
     pub fn rejects(&self) -> bool {
         self.resource.definition.when_exhausted == WhenExhausted::Reject
     }

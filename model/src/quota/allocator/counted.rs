@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Two reports whose first reservations began to wait within this time are taken to mean the same reservation.
 const SAME_ARRIVAL: Duration = Duration::from_millis(100);
+/// An executor fetches at most a capacity divided by this ahead of its need, because a crash writes that off.
+const AHEAD_DIVISOR: u64 = 20;
 
 /// How far the request to return idle units has got.
 #[derive(Debug, Clone, Copy, Hash, Default, PartialEq, Eq)]
@@ -70,7 +72,8 @@ impl User {
         let silent = self.recalled_at.is_some_and(|since| context.now.since(since) >= context.patience());
         let (last, at) = self.last_increase;
         let recent = if context.now.since(at) < context.lease / 3 { last.saturating_mul(2) } else { last / 2 };
-        let ahead = if context.has_slots() { usage.in_use } else { recent.max(usage.demand.total) };
+        let most = context.resource.limit().div_ceil(AHEAD_DIVISOR);
+        let ahead = if context.has_slots() { usage.in_use } else { recent.max(usage.demand.total).min(most) };
         let keeps_idle = self.recall == Recall::Off;
         Claimant {
             out: row.out(),
@@ -279,7 +282,7 @@ impl CountedPool {
             period_left,
             confirm: matches!(user.recall, Recall::Told(_)) || overtakes,
             supply,
-            used: if refused { context.resource.limit().saturating_sub(available) } else { 0 },
+            used: if refused { context.used(available) } else { 0 },
             returnable: if refused && !context.has_slots() { self.unspent.saturating_sub(available) } else { 0 },
             ..Allotment::default()
         };

@@ -190,6 +190,11 @@ impl Allocator {
             if old.map(kind) != new.map(kind) {
                 self.pools.remove(name);
             }
+            if let (Some(old), Some(new), Some(Pool::Rate(pool))) = (old, new, self.pools.get_mut(name)) {
+                for (_, amount) in new.credits.iter().filter(|credit| !old.credits.contains(credit)) {
+                    pool.forgive(now, *amount);
+                }
+            }
             if new.is_some() {
                 self.track(now, state, name, true);
             } else {

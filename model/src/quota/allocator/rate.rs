@@ -156,6 +156,12 @@ impl RatePool {
         self.redefined |= self.is_overdrawn(now);
     }
 
+    /// Forgives up to `amount` of the leader's debt.
+    pub fn forgive(&mut self, now: Tick, amount: u64) {
+        self.bucket.add(now, amount.min(self.bucket.debt(now)));
+        self.redefined = true;
+    }
+
     fn is_overdrawn(&self, now: Tick) -> bool {
         self.bucket.debt(now) > self.whole.burst
     }

@@ -71,3 +71,29 @@ fn q9_a_rates_debt_outlives_its_executor_and_the_leader() {
         assert!(waited.abs_diff(paid_after) < SECOND * 4, "{waited:?}");
     }
 }
+
+#[test]
+fn while_an_executor_pays_a_debt_others_are_told_when_it_will_be_paid() {
+    let mut fleet = Fleet::new(rejecting(rate("1/s", 5)), 1, MILLI * 5);
+    assert!(call(&mut fleet, 0, 1, 40));
+    fleet.idle(SECOND * 3);
+    let told = super::reservations::exhausted(&fleet.w.open(1, 1)).retry_after_ms;
+    assert!((20_000..40_000).contains(&told), "{told}");
+}
+
+#[test]
+fn a_refusal_tells_how_far_a_budget_is_overdrawn() {
+    let mut fleet = Fleet::new(rejecting(capacity(1000)), 1, MILLI * 5);
+    assert!(call(&mut fleet, 0, 100, 1350));
+    assert_eq!(super::reservations::exhausted(&fleet.w.open(1, 1)).used, 1350);
+    assert!(!call(&mut fleet, 0, 100, 100));
+    let (now, account) = (fleet.w.now, fleet.members[0].account());
+    assert!(account.exhausted(now, 100).to_string().contains("1350 of 1000"));
+}
+
+#[test]
+fn an_executor_fetches_at_most_a_twentieth_of_a_budget_ahead() {
+    let mut fleet = Fleet::new(rejecting(capacity(5000)), 1, MILLI * 5);
+    assert!(call(&mut fleet, 0, 2000, 100));
+    assert_eq!(fleet.w.quota().free, 5000 - 2000 - 250);
+}

@@ -30,7 +30,7 @@ pub fn id(reply: &Reply) -> ReservationId {
     *id
 }
 
-fn exhausted(reply: &Reply) -> QuotaExhausted {
+pub fn exhausted(reply: &Reply) -> QuotaExhausted {
     let Reply::Refused(refusal) = reply else { panic!("{reply:?}") };
     refusal.quota_exhausted().unwrap()
 }
@@ -187,6 +187,29 @@ fn q9_a_callers_debt_above_a_burst_makes_others_wait_also_after_a_crash() {
     let began = w.now;
     let served = (0..10).any(|_| matches!(w.open(2, 1), Reply::Reservation(_)));
     assert!(served && (SECOND * 10..=SECOND * 12).contains(&w.now.since(began)), "{:?}", w.now.since(began));
+}
+
+#[test]
+fn a_credit_forgives_a_rates_debt_once_and_adds_no_tokens() {
+    let mut w = World::with_quota(rejecting(rate("10/s", 10)), 0);
+    let held = id(&w.open(1, 10));
+    w.close(held, 1_000_010);
+    let credit = |amount, id| QuotaChange::Credit(name(), amount, leasehold_model::quota::CreditId::from_u128(id));
+    for _ in 0..2 {
+        assert_eq!((w.change(credit(400_000, 1)), w.quota().deficit), (Reply::Done, 600_000));
+        w.fail_over();
+    }
+    assert_eq!(w.change(credit(9_000_000, 2)), Reply::Done);
+    assert_eq!((w.quota().deficit, w.quota().free), (0, 0));
+    assert!(matches!(w.change(credit(1, 3)), Reply::Refused(_)), "nothing is owed");
+    w.pass_time(SECOND);
+    id(&w.open(2, 10));
+}
+
+#[test]
+fn a_limit_of_zero_is_called_paused() {
+    let mut w = World::with_quota(rejecting(slots(0)), 0);
+    assert!(exhausted(&w.open(1, 1)).to_string().contains("paused"));
 }
 
 /// Callers that always have five requests in line, and close each reservation after `lasts`.

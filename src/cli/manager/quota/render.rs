@@ -16,7 +16,9 @@ pub(super) fn list(all: &[ResourceStatus]) -> String {
         let amounts = [it.free, it.held, it.in_use, it.spent, it.written_off, it.waiting].map(|it| it.to_string());
         shown.add_row(words.into_iter().chain(amounts).collect::<Vec<_>>());
     }
-    shown.to_string()
+    let overdrawn =
+        all.iter().filter(|it| it.deficit > 0).map(|it| format!("\n{}: {} above its limit", it.name, it.deficit));
+    std::iter::once(shown.to_string()).chain(overdrawn).collect()
 }
 
 pub(super) fn explain(status: &ResourceStatus) -> String {

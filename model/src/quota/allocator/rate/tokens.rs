@@ -27,6 +27,13 @@ impl RatePool {
         sum(ahead.map(|(_, user)| user.missing()))
     }
 
+    /// How long others need to pay what they owe above one burst. Zero for one that has such a debt itself.
+    fn time_for_debts(&self, now: Tick, id: UserId) -> Duration {
+        let excess = |user: &User| user.debt.saturating_sub(self.whole.burst);
+        let debts = if excess(&self.users[&id]) > 0 { 0 } else { sum(self.users.values().map(excess)) };
+        Bucket::empty(now, self.whole).time_for(now, debts).unwrap_or_default()
+    }
+
     /// Takes tokens for what waits at `id`.
     pub(super) fn serve(&mut self, now: Tick, id: UserId) -> u64 {
         let user = &self.users[&id];
@@ -82,13 +89,16 @@ impl RatePool {
         // A new share starts empty. That is no reason to refuse if its first tokens are about to come.
         let filling = from_share.filter(|wait| pending_since.is_some() && *wait <= context.ask_again());
         let available = sum([own, self.bucket.tokens(now).saturating_sub(ahead)]);
+        // Who is refused keeps no turn, so executors that pay off debts take every token first.
+        let refused = context.rejects() && from_share.is_none();
+        let behind_debts = if refused { self.time_for_debts(now, id) } else { Duration::ZERO };
         let user = self.users.entry(id).or_default();
         if pending || filling.is_some() {
             user.pending_since = pending.then_some(since);
             allotment.supply =
                 Supply::Pending { ask_again: if saved { Duration::MAX } else { wait }.min(context.ask_again()) };
         } else {
-            allotment.supply = Supply::Exhausted { available, retry_after: Some(wait) };
+            allotment.supply = Supply::Exhausted { available, retry_after: Some(wait.max(behind_debts)) };
             allotment.used = self.whole.burst.saturating_sub(available);
             if context.rejects() {
                 user.demand = Demand::default();
