@@ -60,8 +60,9 @@ async fn an_executor_cut_off_in_any_way_is_replaced_and_comes_back() {
             if from {
                 world.network.cut(MANAGER, "a");
             }
-            // R46, case 48: also when renewals arrive and answers do not, within two leases and a pass.
-            sleep(2 * LEASE + SECOND).await;
+            // R46, case 48: also when renewals arrive and answers do not, within two leases and a pass. They count from the
+            // first grant that goes unheard, which is up to one renewal interval after the cut.
+            sleep(LEASE / 3 + 2 * LEASE + SECOND).await;
             assert!(!a.admits_any(), "it fenced itself");
             assert_eq!(world.owned(&b), SHARDS as usize, "cut to {to}, from {from}");
             world.served(SECOND).await;
