@@ -62,7 +62,8 @@ async fn an_executor_cut_off_in_any_way_is_replaced_and_comes_back() {
             }
             // R46, case 48: also when renewals arrive and answers do not, within two leases and a pass. They count from the
             // first grant that goes unheard, which is up to one renewal interval after the cut.
-            sleep(LEASE / 3 + 2 * LEASE + SECOND).await;
+            let until_first_unheard_grant = if to { Duration::ZERO } else { LEASE / 3 };
+            sleep(until_first_unheard_grant + 2 * LEASE + SECOND).await;
             assert!(!a.admits_any(), "it fenced itself");
             assert_eq!(world.owned(&b), SHARDS as usize, "cut to {to}, from {from}");
             world.served(SECOND).await;
