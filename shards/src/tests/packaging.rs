@@ -1,4 +1,4 @@
-//! What a newcomer compiles.
+//! What a newcomer compiles and copies.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -20,4 +20,9 @@ fn at_most_150_packages_and_no_database_client_or_web_framework_are_below_the_li
     for name in ["leasehold-persistence", "leasehold-config", "sqlx", "redis", "etcd-client", "object_store", "axum"] {
         assert!(!has(name), "the library depends on {name}");
     }
+}
+
+#[test]
+fn the_example_has_fewer_than_120_lines() {
+    assert!(include_str!("../../../examples/carts.rs").lines().count() < 120);
 }
