@@ -142,7 +142,7 @@ model-deep: ## the same, over ten million states (half an hour on two processors
 	@$(MODEL) -- deep
 
 model-bugs: ## plant known bugs in the protocol one by one and see each found by the invariant that it breaks
-	@$(MODEL) --features planted -- bugs
+	@$(MODEL) -- bugs
 
 SIMULATE = $(CARGO) run --locked --profile sim --package leasehold-simulation
 
@@ -153,7 +153,7 @@ sim-many: protoc ## simulate N seeds (200; fewer than 150 do not reach everythin
 	@$(SIMULATE) -- many $(N)
 
 sim-bugs: protoc ## plant known bugs one by one and see each found; fails if one survives
-	@$(SIMULATE) --features planted -- bugs
+	@$(SIMULATE) -- bugs
 
 # Packages and their checks. BIN_AMD64 and BIN_ARM64 name folders of binaries to use instead of building them.
 .PHONY: package image manifests test-package test-manual test-image test-chart test-alerts

@@ -7,8 +7,6 @@ pub mod labels;
 pub mod lease_key;
 #[cfg(feature = "manager")]
 pub mod manager;
-#[doc(hidden)]
-pub mod planted;
 pub mod quotas;
 pub mod shard_log;
 pub mod throttle;

@@ -22,7 +22,6 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture,
 };
 use leasehold_actors::clock::SharedClock;
-use leasehold_actors::planted::{self, Bug};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::{AgentId, CallError, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
@@ -165,7 +164,6 @@ impl Agent {
     fn moment(&self) -> Moment {
         let now = self.around.clock.now();
         let gate = match self.around.fence.admit(now, self.admitted.shard) {
-            _ if planted::is(Bug::FenceCheckedOnce) => Ok(()),
             Ok(admitted) if admitted == self.admitted => Ok(()),
             Ok(_) => Err(Closed::NotHeld),
             Err(closed) => Err(closed),
@@ -202,16 +200,8 @@ impl Agent {
                     ctx,
                 );
             }
-            Effect::Find(_) if planted::is(Bug::KeysNotLookedUp) => {
-                self.call(StoreCall::Find, async { Ok(None) }, Event::Found, ctx);
-            }
             Effect::Find(key) => {
                 self.call(StoreCall::Find, async move { store.find(&agent, writer, &key).await }, Event::Found, ctx);
-            }
-            Effect::Append(append) if planted::is(Bug::AnsweredBeforeStored) => {
-                let end = append.end();
-                tokio::spawn(self.append(append));
-                self.call(StoreCall::Append, async move { Ok(end) }, Event::Appended, ctx);
             }
             Effect::Append(append) => {
                 self.call(StoreCall::Append, self.append(append), Event::Appended, ctx);
@@ -355,17 +345,6 @@ impl Agent {
         let bounded = Surroundings::timed(self.around.store_timeout, call);
         let noted = if self.straight().is_some() { kind.of_ephemeral() } else { kind };
         ctx.spawn(bounded.into_actor(self).map(move |outcome, agent, ctx| {
-            let outcome = match outcome {
-                Err(Error::Unknown(why)) if kind == StoreCall::Append && planted::is(Bug::DoubtIsRefused) => {
-                    Err(Error::Invalid(why))
-                }
-                Err(Error::IndexConflict { expected, found })
-                    if found < expected && planted::is(Bug::LossOverlooked) =>
-                {
-                    Err(Error::Unavailable(format!("its next entry is {}", found.0)))
-                }
-                outcome => outcome,
-            };
             let Identity { agent: whose, shard, .. } = &agent.identity;
             agent.around.note(noted, (*shard, Some(whose)), outcome.as_ref().map(drop));
             agent.happen(event(outcome), ctx);

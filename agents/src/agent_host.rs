@@ -21,7 +21,6 @@ use actix::{
     WrapFuture,
 };
 use leasehold_actors::holder::message::{CurrentLife, Fenced, Recover};
-use leasehold_actors::planted::{self, Bug};
 use leasehold_model::fence::{Admitted, Closed};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
@@ -167,9 +166,6 @@ impl AgentHost {
 
     /// Whether work may begin under `admitted`.
     fn admits(&self, admitted: Admitted) -> Result<(), Refusal> {
-        if planted::is(Bug::FenceCheckedOnce) {
-            return Ok(());
-        }
         match self.parts.around.fence.admit(self.parts.around.clock.now(), admitted.shard) {
             Ok(present) if present == admitted => Ok(()),
             Err(Closed::NotReady) => Err(Refusal::ShardingNotReady { executor: self.parts.name.to_string() }),

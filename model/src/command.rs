@@ -5,7 +5,6 @@ use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreM
 use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
-use crate::planted;
 use crate::quota::QuotaCommand;
 use crate::records::Records;
 use crate::refusal::{Credential, Refusal};
@@ -371,7 +370,7 @@ impl Draft {
             let Some(row) = self.state.shard(*shard) else { continue };
             if takes
                 && row.state == ShardState::Unassigned
-                && let Some(epoch) = minted(row.epoch)
+                && let Some(epoch) = row.epoch.next()
             {
                 let granted = Shard { epoch, state: ShardState::Owned(*to) };
                 self.set(*shard, |row| *row = granted, Cause::Assign);
@@ -433,7 +432,7 @@ impl Draft {
         assert!(to.epoch >= from.epoch, "S3: shard {shard} went from epoch {} to {}", from.epoch, to.epoch);
         self.state.shards.replace(shard, to);
         if let ShardState::Owned(owner) = to.state {
-            let separate = from.state == to.state || to.epoch > from.epoch || planted::is(planted::Bug::EpochKept);
+            let separate = from.state == to.state || to.epoch > from.epoch;
             assert!(separate, "S2: shard {shard} to {owner} at {}", to.epoch);
         }
         self.changes.shards.insert(shard, to);
@@ -446,9 +445,4 @@ impl Draft {
             }
         }
     }
-}
-
-/// The epoch of the next owner of a shard that was last granted at `last`, if there is one left.
-fn minted(last: ShardEpoch) -> Option<ShardEpoch> {
-    if planted::is(planted::Bug::EpochKept) && last > ShardEpoch::NEVER_OWNED { Some(last) } else { last.next() }
 }

@@ -36,7 +36,6 @@
 //! | [`routing`] | key to shard, and differences between routing tables |
 //! | [`uses`] | what methods reserve of quotas |
 //! | [`compat`] | formats of earlier releases |
-//! | [`planted`] | bugs for the checker to find; none without the feature |
 
 pub mod agents;
 pub mod archive;
@@ -61,7 +60,6 @@ pub mod message;
 pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
-pub mod planted;
 pub mod program;
 pub mod quota;
 pub mod records;

@@ -11,7 +11,6 @@
 
 use crate::command::Changes;
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
-use crate::planted;
 use crate::state::{Executor, Shard};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -43,14 +42,11 @@ impl Changes {
             let executors = self.executors.iter().filter(move |(_, row)| row.superseded == superseded);
             executors.map(|(id, row)| RowChange::Executor(*id, Arc::clone(row)))
         };
-        let removed = || self.removed.iter().map(|id| RowChange::Removed(*id));
-        let too_early = planted::is(planted::Bug::RemovesFirst).then(removed);
-        (too_early.into_iter().flatten())
-            .chain(self.removed.iter().filter_map(leaves_its_name))
+        (self.removed.iter().filter_map(leaves_its_name))
             .chain(executors(true))
             .chain(executors(false))
             .chain(self.shards.iter().map(|(shard, row)| RowChange::Shard(*shard, *row)))
-            .chain(removed())
+            .chain(self.removed.iter().map(|id| RowChange::Removed(*id)))
     }
 
     /// The first `rows` rows of this write, as a write of their own: what a successor finds if the writer died after them. `moves` and `touched`

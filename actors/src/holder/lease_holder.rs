@@ -21,7 +21,6 @@ use super::tunnel::TunnelLives;
 use crate::clock::SharedClock;
 use crate::labels::{Outcome, Reason};
 use crate::lease_key::{key_hash, same_hash};
-use crate::planted::{self, Bug};
 use crate::quotas::{QuotaKeeper, Quotas};
 use actix::{
     Actor, ActorContext, ActorFutureExt, ActorStreamExt, Addr, AsyncContext, Context, Handler, Message, MessageResult,
@@ -33,7 +32,7 @@ use leasehold_model::holder::{
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::quota::Granted;
-use leasehold_model::{CallError, LeaseKeyHash, Refusal, Tick, Ttl};
+use leasehold_model::{CallError, LeaseKeyHash, Refusal, Tick};
 use leasehold_rpc::api::ManagerApi;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -342,7 +341,6 @@ impl LeaseHolder {
                 assert!(self.keeper.size(count), "the fence was sized for another count than {count}");
             }
             Effect::OpenShard(shard, epoch) => self.keeper.open(shard, epoch),
-            Effect::CloseShard(_) if planted::is(Bug::ShardNotClosed) => {}
             Effect::CloseShard(shard) => self.keeper.close(shard),
             Effect::ArmFence(deadline) => self.keeper.arm(deadline),
             Effect::CloseFence => {
@@ -357,10 +355,6 @@ impl LeaseHolder {
                 self.metrics.sweeps.inc();
                 let cleared = ctx.address().recipient();
                 let done = self.host.sweep(Sweep { id, shards, grace, cleared });
-                if planted::is(Bug::DrainAcknowledgedEarly) {
-                    ctx.spawn(actix::fut::wrap_future::<_, Self>(done).map(|_, _, _| ()));
-                    return Some(Event::Swept(id));
-                }
                 Self::report(done, id, Event::Swept, ctx);
             }
             Effect::Recover { id, shards } => {
@@ -374,9 +368,7 @@ impl LeaseHolder {
                 self.quotas.begin_life();
                 let life = (self.mint)();
                 self.key_hash = key_hash(&life.lease_key);
-                if !planted::is(Bug::LifeNotRenewed) {
-                    self.current.begin(life.executor);
-                }
+                self.current.begin(life.executor);
                 return Some(Event::NewIdentity(life));
             }
             Effect::Exit(exit) => self.end(exit, ctx),
@@ -407,7 +399,6 @@ impl LeaseHolder {
                 let answer = timed(within, async move { manager.renew_with(renewal, *extras).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);
-                    let result = result.map(|grant| anchored(grant, holder.clock.now().since(attempt.noted)));
                     holder.answered(attempt, result, within, ctx);
                 }))
             }
@@ -512,15 +503,6 @@ impl LeaseHolder {
 /// How long a timer for `at` sleeps before it reads the holder's clock again.
 pub(crate) fn nap(now: Tick, at: Tick) -> Duration {
     at.since(now).clamp(SHORTEST_NAP, LONGEST_NAP)
-}
-
-/// A grant whose answer took `late`.
-fn anchored(mut granted: Granted, late: Duration) -> Granted {
-    if planted::is(Bug::LeaseAnchoredAtReceipt) {
-        let ttl = granted.grant.ttl;
-        granted.grant.ttl = Ttl::from_duration(ttl.as_duration() + late).unwrap_or(ttl);
-    }
-    granted
 }
 
 /// Waits for `call` for at most `within`: after that its outcome is unknown.

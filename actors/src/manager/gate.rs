@@ -1,7 +1,6 @@
 //! How long a leadership may answer and push, readable from any thread.
 
 use crate::clock::SharedClock;
-use crate::planted::{self, Bug};
 use async_trait::async_trait;
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::{Address, CallError, Tick};
@@ -51,9 +50,6 @@ impl Gate {
     #[must_use]
     pub fn is_open(&self) -> bool {
         let until = self.until.load(Ordering::Acquire);
-        if planted::is(Bug::GateIgnoresDeadline) {
-            return until != Self::CLOSED;
-        }
         self.clock.now().0 < until
     }
 }

@@ -9,7 +9,6 @@
 use super::history::SharedHistory;
 use super::metrics::ManagerMetrics;
 use crate::clock::SharedClock;
-use crate::planted::{self, Bug};
 use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::backoff::Backoff;
@@ -218,10 +217,6 @@ async fn write_and_learn(
     extras: WriteExtras,
     patience: Duration,
 ) -> WriteEnd {
-    if planted::is(Bug::ToldBeforeStored) {
-        tokio::spawn(async move { store.commit(&write).await });
-        return WriteEnd::Applied;
-    }
     let mut until = Instant::now() + patience;
     let unknown = match answered(&mut until, patience, store.commit_with(&write, &extras)).await.map(said) {
         Some(said) => match said.end() {
@@ -241,8 +236,6 @@ fn said(answer: Result<(), Error>) -> Said {
         Err(error) => match error.class() {
             Class::Retry => Said::NotStored(evidence(error)),
             Class::Fatal => Said::NotOurs(error.to_string()),
-            Class::Unknown if planted::is(Bug::UnknownWriteIsFailed) => Said::NotStored(evidence(error)),
-            Class::Unknown if planted::is(Bug::UnknownWriteIsStored) => Said::Stored,
             Class::Unknown => Said::Unknown(evidence(error)),
         },
     }

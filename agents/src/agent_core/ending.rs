@@ -3,7 +3,6 @@
 use super::super::agent_outcome::{given_up, retryable};
 use super::super::agent_phase::{Closing, Phase, Running};
 use super::{APPEND_ATTEMPTS, AgentCore, Effect, JobId, OPEN_ATTEMPTS, Work};
-use leasehold_actors::planted::{self, Bug};
 use leasehold_model::{CallError, Refusal, ShardEpoch};
 use leasehold_persistence::oplog::{Error, Writer};
 
@@ -59,9 +58,6 @@ impl AgentCore {
             Phase::Deleting(deletion) => {
                 let why = format!("shard {} was handed off while the agent was being deleted", self.identity.shard);
                 out.push(Effect::Answer(deletion.job.id, Err(CallError::Unknown(why))));
-            }
-            Phase::Appending(running) | Phase::ReadingBack(running) if planted::is(Bug::CutOffIsRefused) => {
-                out.push(Effect::Answer(running.job.id, Err(self.identity.handoff().into())));
             }
             Phase::Appending(running) | Phase::ReadingBack(running) => {
                 let why = format!("shard {} was handed off while its entry was being written", self.identity.shard);

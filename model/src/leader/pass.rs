@@ -6,7 +6,6 @@ use crate::command::{Changes, Command, Draft};
 use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
 use crate::plan::Plan;
-use crate::planted;
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,8 +105,8 @@ impl Leader {
     /// Those whose lease has ended. Skips executors whose renewal awaits the store's confirmation (L2).
     fn lapsed(&self, now: Tick) -> Vec<ExecutorId> {
         let ended: BTreeSet<_> = self.records.ended(now).collect();
-        if ended.is_empty() || planted::is(planted::Bug::ReapsWhoAsks) {
-            return ended.into_iter().collect();
+        if ended.is_empty() {
+            return Vec::new();
         }
         ended.difference(&self.asking(now)).copied().collect()
     }

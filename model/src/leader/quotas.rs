@@ -4,7 +4,6 @@ use super::{Effect, Leader, Purpose, RenewalFacts, Reply, RequestId};
 use crate::command::Command;
 use crate::ids::{ExecutorId, InvalidValue};
 use crate::message::Push;
-use crate::planted::{self, Bug};
 use crate::quota::allocator::Handling;
 use crate::quota::{QuotaChange, QuotaCommand, ReservationRequest, ResourceName, ResourceStatus};
 use crate::time::Tick;
@@ -59,7 +58,7 @@ impl Leader {
     /// Returns the version of the executor's catalog, if it supports quotas.
     pub(super) fn hear_quotas(&mut self, now: Tick, facts: &RenewalFacts) -> Option<u64> {
         let report = facts.quotas.as_ref()?;
-        let follows = facts.claim.manager == self.manager || planted::is(Bug::QuotaForeignHeardCounts);
+        let follows = facts.claim.manager == self.manager;
         self.quotas.hear(now, &self.state, (facts.executor, follows.then_some(facts.heard)), report);
         Some(report.catalog_version)
     }

@@ -6,7 +6,6 @@ use crate::extras::RegistrationExtras;
 use crate::ids::{ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash};
 use crate::membership::Change;
 use crate::message::Registration;
-use crate::planted;
 use crate::refusal::{Mismatch, Refusal};
 use crate::routing::HASH_SCHEME;
 use crate::state::Executor;
@@ -165,9 +164,6 @@ impl Leader {
         if self.state.executor(id).is_some() {
             // Another copy of this registration was quicker.
             return self.register_again(request, id, row.key_hash, out);
-        }
-        if planted::is(planted::Bug::BelievesWhoRegisters) {
-            return self.admit(request, (id, row, extras), None, out);
         }
         let same_address = self.state.executor(predecessor).is_some_and(|earlier| earlier.address == row.address);
         let gone =

@@ -4,7 +4,6 @@ use super::records::Phase;
 use super::{Confirmation, Effect, Leader, Note, RenewalFacts, Reply, RequestId, Waiting};
 use crate::ids::{ExecutorId, GrantSeq, ShardEpoch, ShardId};
 use crate::lease::granter_deadline;
-use crate::planted;
 use crate::refusal::Refusal;
 use crate::set::{Claim, Grant};
 use crate::state::Executor;
@@ -157,7 +156,7 @@ impl Leader {
     /// R5: the deadline is moved, never back, before the answer leaves. R6: never longer than what is stored. R46: not to one that cannot hear.
     fn grant(&mut self, now: Tick, waiting: Waiting, out: &mut Vec<Effect>) {
         let Waiting { request, executor: id, since, catalog } = waiting;
-        let late = now.since(since) >= self.settings.lag_after() && !planted::is(planted::Bug::LateGrantsCount);
+        let late = now.since(since) >= self.settings.lag_after();
         let row = self.state.executor(id).map(|row| (row, self.ttl(row)));
         let (Some((row, ttl)), Some(record)) = (row, self.records.get_mut(id)) else {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
@@ -167,9 +166,7 @@ impl Leader {
             out.extend(successor.map(|address| Effect::Note(Note::Displaced(id, address))));
             return Self::refuse(request, Refusal::Superseded, out);
         }
-        if let Phase::Reaping(parked) = &mut record.phase
-            && !planted::is(planted::Bug::GrantsWhileReaping)
-        {
+        if let Phase::Reaping(parked) = &mut record.phase {
             return parked.push(waiting);
         }
         if record.is_deaf(now, ttl) {
@@ -177,8 +174,7 @@ impl Leader {
             return Self::refuse(request, Refusal::Unheard, out);
         }
         record.heard_at = Some(now);
-        let present = if planted::is(planted::Bug::NoMaxOnRenewal) { Tick::ZERO } else { record.deadline() };
-        let deadline = granter_deadline(present, now, ttl);
+        let deadline = granter_deadline(record.deadline(), now, ttl);
         record.granted = record.granted.next();
         if late {
             // Its caller has given up on it, most likely: that nobody hears it says nothing, nor does what was before (L2).

@@ -2,7 +2,6 @@
 
 use super::SecretHash;
 use crate::ids::{Address, ExecutorId, ExecutorName, GatewayId, Revision, TunnelNumber};
-use crate::planted::{self, Bug};
 use crate::records::{Record, RecordKey};
 use crate::time::Ttl;
 use serde::{Deserialize, Serialize};
@@ -101,21 +100,19 @@ impl TunnelRecord {
     #[must_use]
     pub fn accepts_claim(&self, number: TunnelNumber) -> bool {
         let orphaned = matches!(self.state, TunnelState::Departed { ended: false, .. });
-        number > self.number
-            || (number == self.number && orphaned)
-            || (number < self.number && planted::is(Bug::AnyClaimWins))
+        number > self.number || (number == self.number && orphaned)
     }
 
     /// G11: whether a clean-up of tunnel `number` would change this record. It may overtake the tunnel's claim.
     #[must_use]
     pub fn accepts_clean_up(&self, number: TunnelNumber) -> bool {
         let ended = matches!(self.state, TunnelState::Departed { ended: true, .. });
-        number > self.number || (!ended && (number == self.number || planted::is(Bug::CleansUpByName)))
+        number > self.number || (number == self.number && !ended)
     }
 
     /// G5: this record once tunnel `number` is not held. The departure of one tunnel is dated once.
     pub(super) fn cleared(&self, number: TunnelNumber, at_ms: i64, ended: bool) -> Self {
-        let dated = self.departed_at_ms().filter(|_| number == self.number && !planted::is(Bug::DatesDepartureTwice));
+        let dated = self.departed_at_ms().filter(|_| number == self.number);
         let state = TunnelState::Departed { since_ms: dated.unwrap_or(at_ms), ended };
         Self { number: number.max(self.number), state, ..self.clone() }
     }

@@ -7,7 +7,6 @@ use super::shares::Shares;
 use super::{Hosts, Plan};
 use crate::command::Changes;
 use crate::ids::{ExecutorId, ShardEpoch, ShardId};
-use crate::planted::{self, Bug};
 use crate::state::{ClusterState, Shard, ShardState};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::hash::{Hash, Hasher};
@@ -163,8 +162,7 @@ impl Planner {
         }
         let (row, report) = (state.executor(id), hosts.report(id));
         let unfit = report.is_some_and(|report| report.unfit.is_some());
-        let able = !hosts.is_gone(id) && (!unfit || planted::is(Bug::GivesToUnfit));
-        let Some(row) = row.filter(|row| row.takes_shards() && able) else {
+        let Some(row) = row.filter(|row| row.takes_shards() && !hosts.is_gone(id) && !unfit) else {
             self.restricted.extend(row.map(|_| (id, Vec::new())));
             return self.shares.remove(id).is_some();
         };
@@ -284,7 +282,7 @@ impl Planner {
         while moves.len() < budget
             && let Some(to) = self.shares.receiver(hosts, |id| !passed_over.contains(&id))
         {
-            let refuses = self.restricted.contains_key(&to.id) && !planted::is(Bug::BalanceIgnoresRefusals);
+            let refuses = self.restricted.contains_key(&to.id);
             let mut shares = std::mem::take(&mut self.shares);
             let shard_of = |from| {
                 let mut shards = self.movable(state, from, given_up_to.get(&from).copied());

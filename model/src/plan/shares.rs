@@ -2,7 +2,6 @@
 
 use super::Hosts;
 use crate::ids::ExecutorId;
-use crate::planted::{self, Bug};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +88,6 @@ impl Load {
         match (self.claim_after(0), to.claim_after(1)) {
             (Claim::None, Claim::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),
             (Claim::None, _) => true,
-            (Claim::RoundsUp, Claim::RoundsUp) if planted::is(Bug::RoundsUpAnybody) => to.id < self.id,
             (here, there) => !self.waiting && here < there,
         }
     }

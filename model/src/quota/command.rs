@@ -7,7 +7,6 @@ use super::{
 };
 use crate::ids::{ExecutorId, ExecutorName, InvalidValue, Revision};
 use crate::leader::millis;
-use crate::planted::{self, Bug};
 use crate::state::{ClusterState, Executor};
 use std::fmt;
 
@@ -122,8 +121,11 @@ impl QuotaCommand {
 impl Holding {
     /// `usage` if it is about this allotment, and otherwise only its demand.
     pub(super) fn own(&self, usage: &Usage) -> Usage {
-        let matches = usage.number == self.number || planted::is(Bug::QuotaTotalsOfAnyNumber);
-        if matches && self.number != 0 { *usage } else { Usage { demand: usage.demand, ..Usage::default() } }
+        if usage.number == self.number && self.number != 0 {
+            *usage
+        } else {
+            Usage { demand: usage.demand, ..Usage::default() }
+        }
     }
 
     /// Q2: of each total the greater counts. An executor reports a greater total granted than is stored after it has
@@ -132,8 +134,7 @@ impl Holding {
         let usage = self.own(usage);
         self.granted = self.granted.max(usage.granted);
         self.spent = self.spent.max(usage.spent).min(self.out());
-        let counted = if planted::is(Bug::QuotaReturnsAreAmounts) { self.returned } else { 0 };
-        self.returned = self.returned.max(sum([counted, usage.returned])).min(self.granted - self.spent);
+        self.returned = self.returned.max(usage.returned).min(self.granted - self.spent);
         self
     }
 }
@@ -157,11 +158,7 @@ impl Resource {
 
     /// What can still be granted while `out` counts against the limit (Q1).
     pub(super) fn free(&self, out: u64) -> u64 {
-        if planted::is(Bug::QuotaGrantsInDeficit) {
-            self.limit().abs_diff(out)
-        } else {
-            self.limit().saturating_sub(out)
-        }
+        self.limit().saturating_sub(out)
     }
 
     fn credit(&mut self, amount: u64, id: CreditId) -> Result<(), InvalidValue> {
@@ -228,9 +225,6 @@ impl Ledger {
         }
         if before.renews() != limit.renews() || row.period_ends_ms.is_none() {
             row.period_ends_ms = limit.renews().map(|renews| renews.period_end(at_ms));
-        }
-        if planted::is(Bug::QuotaRedefinitionRefills) {
-            (row.spent, row.written_off) = (0, 0);
         }
         row.saved_tokens = row.saved_tokens.min(row.limit()).min(limit.most_at_once());
         (row.definition, row.removed) = (definition, false);
@@ -327,9 +321,7 @@ impl Ledger {
         for (name, kind, row) in self.held_by(executor) {
             let usage = report.usage.get(&name).map(|usage| row.own(usage)).unwrap_or_default();
             let mut row = row.with_totals(&usage);
-            if !planted::is(Bug::QuotaStopReturnsNothing) {
-                row.returned += row.unspent().saturating_sub(usage.in_use);
-            }
+            row.returned += row.unspent().saturating_sub(usage.in_use);
             if kind == Kind::Capacity {
                 row.spent = row.out();
             }
@@ -344,9 +336,7 @@ impl Ledger {
             match kind {
                 Kind::Capacity => {
                     resource.spent = sum([resource.spent, row.spent]);
-                    if !planted::is(Bug::QuotaLapseReturnsCapacity) {
-                        resource.written_off = sum([resource.written_off, row.unspent()]);
-                    }
+                    resource.written_off = sum([resource.written_off, row.unspent()]);
                 }
                 Kind::Concurrency if row.linger_ms > 0 && row.out() > 0 => {
                     let (name, slots) = (gone.name.clone(), row.out());

@@ -1,10 +1,8 @@
 //! Bugs to plant: what the checker must find, so that its silence about the shipped protocol means something.
 //!
-//! Most sit in what carries the shipped functions: what an executor's shell notes, what a store compares, what a manager is told. Some sit
-//! in the shipped functions themselves, behind the feature `planted` (`model/src/planted.rs`).
+//! They sit in what carries the shipped functions: what an executor's shell notes, what a store compares, what a manager is told.
 
 use crate::truth::Rule;
-use leasehold_model::planted;
 
 macro_rules! bugs {
     ($($bug:ident, $scenario:literal, $rule:ident => $text:literal,)*) => {
@@ -58,12 +56,8 @@ bugs! {
     TtlLongerThanKept, "lone", S5 => "a grant says more than the manager keeps (R5)",
     ReapsEarly, "lone", S5 => "a lease is reaped one step before it ends (R5)",
     LapseKeepsTheFenceOpen, "lone", S5 => "a lapsed lease is noticed, and the fence not told when it ends (R10)",
-    NoMaxOnRenewal, "lone shorter", S5 => "a renewal sets the manager's deadline, also to an earlier one than was told: no maximum (R5)",
-    GrantsWhileReaping, "lone", S5 => "a renewal is granted while the write that removes its executor is under way (R31)",
-    ReapsWhoAsks, "lone", L2 => "whoever renews while the store is slow to confirm the leader is reaped all the same",
     RecoveryNotLatched, "lone healing", L1 => "recovery is not latched: a grant that revives a lease with an unchanged set opens nothing (R21)",
     ShardNotClosed, "move", S5 => "a set came without a shard, and the shard stays open (R20)",
-    EpochKept, "move", S2 => "a shard's next owner gets it at the epoch of the last one (R24)",
     OldClaimProves, "late claim", S5 => "a claim proves a release that it is older than (R26)",
     MovesInOneCommit, "move", S5 => "a shard is granted elsewhere as soon as its release was pushed (R25)",
     AcknowledgesDrainEarly, "move", HandOff => "a claim leaves out shards whose agents are still being stopped (R20)",
@@ -84,7 +78,6 @@ bugs! {
     GrantsLongerThanStored, "lone longer", S5 => "a longer lease is granted before its length is stored (R6)",
     CountsItsOwnLength, "lone shorter", S5 => "a successor counts its own, shorter lease where its predecessor granted longer ones (R6)",
     AssumesPredecessorGone, "names", S5 => "a process elsewhere takes the shards of one with its name that still runs (R35)",
-    BelievesWhoRegisters, "late registration", Ends => "whoever registers is taken to be there: a dead process takes its successor's name (R35)",
     LoadsByJoin, "both die", S7 => "a successor reads executors with their shards, and misses those that have none (R39)",
     ReapsNoHeirloom, "both die", L1 => "a successor never removes executors that its predecessor had registered (R39)",
     AppendsUnfenced, "return", S6 => "the record is looked at before an append is sent, and not with it (F2)",
@@ -92,67 +85,7 @@ bugs! {
     IgnoresUnknown, "lone healing", L1 => "an executor that hears that it is unknown keeps asking as the same life (R16)",
     ForgetsLateReleases, "move", L1 => "a claim that proves a release is heard and not acted on (R26)",
     RefusalLetsGo, "refusal", HandOff => "a refused shard leaves the claim before its host has let go (E1)",
-    BalanceIgnoresRefusals, "refusal and failover", L1 => "a shard is released for the sake of a host that has refused it (E4)",
-    GivesToUnfit, "unfit", L1 => "a host that is unfit is still given shards (E4)",
     HostReusesEpoch, "follower lapse", E8 => "a host loads a shard again under the epoch at which it lost it (E8)",
     KeepaliveAnchoredAtReceipt, "late leader", OneLeader => "the leader's own lease is counted from when its keepalive was answered",
     GateStaysOpen, "late leader", OneLeader => "a leader's gate stays open until somebody notices that its lease is over",
-    QuotaShareFreedEarly, "rate", Q1 => "a lowered share is given away before it is confirmed (Q1)",
-    QuotaToldBeforeStored, "slots", Q1 => "an increase of an allotment is told before it is stored (Q1)",
-    QuotaReturnsInUse, "slot orders", Q1 => "an executor returns slots that are in use (Q1)",
-    QuotaStoresLowerShare, "rate orders", Q1 => "the store keeps a lowered share before it is confirmed (Q2)",
-    QuotaForeignHeardCounts, "rate", Q1 => "a grant of another manager confirms this one's shares (Q2)",
-    QuotaReturnsAreAmounts, "slots", Q1 => "returns are added up, so a repeated report counts twice (Q2)",
-    QuotaTotalsOfAnyNumber, "midnight orders", Q1 => "the leader takes totals that belong to another allotment (Q2)",
-    QuotaTotalsKept, "slots", Q1 => "an executor keeps its totals under a new registration (Q2)",
-    QuotaAnyManager, "rate", Q1 => "a late grant of a manager that is not followed counts (Q2)",
-    QuotaAnyOrder, "rate orders", Q1 => "the grant that arrives last counts, not the newest (Q2)",
-    QuotaGreaterShare, "rate orders", Q1 => "an executor keeps the greater share, not the newer one (Q2)",
-    QuotaSlotsOutliveLease, "slot orders", Q3 => "work keeps its slots after the lease has ended (Q3)",
-    QuotaLapseReturnsCapacity, "capacity orders", Q4 => "capacity that a lapsed executor may have spent is handed out again (Q4)",
-    QuotaStopReturnsNothing, "capacity orders", Q4 => "a clean stop does not give back what was not spent (Q4)",
-    QuotaFreshBurst, "rate", Q1 => "a new leader begins with a full bucket (Q6)",
-    QuotaRedefinitionRefills, "capacity orders", Q7 => "a redefinition forgets what former executors spent (Q7)",
-    QuotaGrantsInDeficit, "capacity orders", Q7 => "a limit below what is out does not stop grants (Q7)",
-}
-
-/// The bugs that sit in the shipped functions.
-const IN_THE_MODEL: &[(Bug, planted::Bug)] = &[
-    (Bug::BalanceIgnoresRefusals, planted::Bug::BalanceIgnoresRefusals),
-    (Bug::GivesToUnfit, planted::Bug::GivesToUnfit),
-    (Bug::NoMaxOnRenewal, planted::Bug::NoMaxOnRenewal),
-    (Bug::GrantsWhileReaping, planted::Bug::GrantsWhileReaping),
-    (Bug::ReapsWhoAsks, planted::Bug::ReapsWhoAsks),
-    (Bug::BelievesWhoRegisters, planted::Bug::BelievesWhoRegisters),
-    (Bug::EpochKept, planted::Bug::EpochKept),
-    (Bug::QuotaShareFreedEarly, planted::Bug::QuotaShareFreedEarly),
-    (Bug::QuotaToldBeforeStored, planted::Bug::QuotaToldBeforeStored),
-    (Bug::QuotaReturnsInUse, planted::Bug::QuotaReturnsInUse),
-    (Bug::QuotaStoresLowerShare, planted::Bug::QuotaStoresLowerShare),
-    (Bug::QuotaForeignHeardCounts, planted::Bug::QuotaForeignHeardCounts),
-    (Bug::QuotaReturnsAreAmounts, planted::Bug::QuotaReturnsAreAmounts),
-    (Bug::QuotaTotalsOfAnyNumber, planted::Bug::QuotaTotalsOfAnyNumber),
-    (Bug::QuotaTotalsKept, planted::Bug::QuotaTotalsKept),
-    (Bug::QuotaAnyManager, planted::Bug::QuotaAnyManager),
-    (Bug::QuotaAnyOrder, planted::Bug::QuotaAnyOrder),
-    (Bug::QuotaGreaterShare, planted::Bug::QuotaGreaterShare),
-    (Bug::QuotaSlotsOutliveLease, planted::Bug::QuotaSlotsOutliveLease),
-    (Bug::QuotaLapseReturnsCapacity, planted::Bug::QuotaLapseReturnsCapacity),
-    (Bug::QuotaStopReturnsNothing, planted::Bug::QuotaStopReturnsNothing),
-    (Bug::QuotaFreshBurst, planted::Bug::QuotaFreshBurst),
-    (Bug::QuotaRedefinitionRefills, planted::Bug::QuotaRedefinitionRefills),
-    (Bug::QuotaGrantsInDeficit, planted::Bug::QuotaGrantsInDeficit),
-];
-
-impl Bug {
-    /// Plants what of this bug sits in the shipped functions, in this process and for good.
-    ///
-    /// # Errors
-    /// When that is not built in.
-    pub fn plant(self) -> Result<(), String> {
-        match IN_THE_MODEL.iter().find(|(bug, _)| *bug == self) {
-            None => Ok(()),
-            Some((_, bug)) => planted::plant(*bug).map_err(|why| format!("{self:?}: {why}")),
-        }
-    }
 }

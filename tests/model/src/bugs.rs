@@ -24,10 +24,6 @@ pub fn one(name: &str) -> bool {
         eprintln!("no bug is called {name:?}; there are {:?}", Bug::ALL);
         return false;
     };
-    if let Err(why) = bug.plant() {
-        eprintln!("{why}");
-        return false;
-    }
     let bound = Bound { steps: Some(STEPS), progress: None };
     let Some(report) = worlds::explore(bug.scenario(), Some(bug), bound) else { return false };
     let Found { well, columns } = judge(bug, &report);

@@ -102,10 +102,6 @@ fn row(name: &str, report: &Report) -> [String; 8] {
 
 fn trace(name: &str, bug: Option<&str>) -> bool {
     let bug = bug.and_then(Bug::named);
-    if let Err(why) = bug.map_or(Ok(()), Bug::plant) {
-        eprintln!("{why}");
-        return false;
-    }
     let Some(report) = worlds::explore(name, bug, bound(bugs::STEPS)) else {
         eprintln!("no scenario is called {name:?}; there are {:?}", worlds::names().collect::<Vec<_>>());
         return false;

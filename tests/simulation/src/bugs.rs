@@ -1,9 +1,6 @@
 //! Trust in the simulation: bugs that are planted, and what finds each of them.
-//!
-//! Those of the actors and of the model sit behind their features `planted`; those of what surrounds the actors sit in the simulation.
 
 use crate::many::{self, Report};
-use leasehold_model::planted;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -39,27 +36,6 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
-const IN_THE_MODEL: &[(&str, planted::Bug)] = &[
-    ("a second tunnel claim is unconditional", planted::Bug::AnyClaimWins),
-    ("tunnels are cleaned up by name", planted::Bug::CleansUpByName),
-    ("a tunnel's departure is dated twice", planted::Bug::DatesDepartureTwice),
-    ("balance ignores what a host refuses", planted::Bug::BalanceIgnoresRefusals),
-    ("an unfit host is given shards", planted::Bug::GivesToUnfit),
-    ("late grants count as unheard", planted::Bug::LateGrantsCount),
-    ("whoever registers is taken to be there", planted::Bug::BelievesWhoRegisters),
-    ("anybody is rounded up", planted::Bug::RoundsUpAnybody),
-    ("epoch kept for the next owner", planted::Bug::EpochKept),
-    ("torn writes begin with their removals", planted::Bug::RemovesFirst),
-    ("quota slots in use are returned", planted::Bug::QuotaReturnsInUse),
-    ("quota returns are added up", planted::Bug::QuotaReturnsAreAmounts),
-    ("quota slots outlive the lease", planted::Bug::QuotaSlotsOutliveLease),
-    ("quota capacity comes back after a lapse", planted::Bug::QuotaLapseReturnsCapacity),
-    ("quota redefinition refills", planted::Bug::QuotaRedefinitionRefills),
-];
-
-/// Bugs that change nothing here, because something else guards against what they do; the model checker finds them (`make model-bugs`).
-const LEFT_TO_THE_MODEL: [&str; 1] = ["keepalive anchored at receipt"];
-
 static PLANTED: OnceLock<Around> = OnceLock::new();
 
 /// Whether `bug` is planted in this process.
@@ -68,24 +44,15 @@ pub fn is(bug: Around) -> bool {
 }
 
 fn names() -> Vec<&'static str> {
-    let names = IN_THE_MODEL.iter().map(|(name, _)| *name).chain(AROUND.iter().map(|(name, _)| *name));
-    #[cfg(feature = "planted")]
-    let names = leasehold_actors::planted::Bug::ALL.iter().map(|(name, _)| *name).chain(names);
-    names.collect()
+    AROUND.iter().map(|(name, _)| *name).collect()
 }
 
 /// Plants the bug called `name` in this process.
 pub fn plant(name: &str) {
-    #[cfg(feature = "planted")]
-    if let Some((_, bug)) = leasehold_actors::planted::Bug::ALL.iter().find(|(known, _)| *known == name) {
-        return leasehold_actors::planted::plant(*bug);
-    }
-    if let Some((_, bug)) = IN_THE_MODEL.iter().find(|(known, _)| *known == name) {
-        return planted::plant(*bug).unwrap_or_else(|why| panic!("{name}: {why}"));
-    }
-    let (_, bug) = AROUND.iter().find(|(known, _)| *known == name).unwrap_or_else(|| {
-        panic!("no bug is called {name:?}; there are {:?}. Those of the actors need the feature `planted`", names())
-    });
+    let (_, bug) = AROUND
+        .iter()
+        .find(|(known, _)| *known == name)
+        .unwrap_or_else(|| panic!("no bug is called {name:?}; there are {:?}", names()));
     assert!(PLANTED.set(*bug).is_ok(), "one bug at a time");
 }
 
@@ -124,9 +91,6 @@ pub fn hunt(seeds: u64, jobs: usize, only: &str) -> bool {
                 let what: String = what.chars().take(100).collect();
                 let seconds = took.as_secs_f64();
                 println!("{name:<width$}  {id:<12} {:>5} {tried:>6} {seconds:>7.1}  {what}", report.seed);
-            }
-            None if LEFT_TO_THE_MODEL.contains(&name) => {
-                println!("{name:<width$}  not found in {seeds} seeds; `make model-bugs` finds it");
             }
             None => {
                 survivors += 1;

@@ -3,7 +3,6 @@
 use super::{Account, QuotaError};
 use crate::ids::{GrantSeq, ManagerId};
 use crate::lease::Allowance;
-use crate::planted::{self, Bug};
 use crate::quota::{Catalog, QuotaGrant, QuotaReport, ResourceName, Usage};
 use crate::time::Tick;
 use std::collections::BTreeMap;
@@ -80,14 +79,12 @@ impl Accounts {
 
     /// Takes a grant. Only the one with the highest `seq` of the manager that is followed changes an allotment (Q2).
     pub fn hear(&mut self, now: Tick, receipt: &Receipt, grant: Option<&QuotaGrant>) {
-        if !receipt.followed && !planted::is(Bug::QuotaAnyManager) {
+        if !receipt.followed {
             return;
         }
         self.renewing = false;
         match self.heard.filter(|(manager, _)| *manager == receipt.manager) {
-            Some((_, seq)) if receipt.seq <= seq && !planted::is(Bug::QuotaAnyOrder) => {
-                return self.set_deadline(now, receipt.deadline);
-            }
+            Some((_, seq)) if receipt.seq <= seq => return self.set_deadline(now, receipt.deadline),
             Some(_) => {}
             None => self.iter_mut().for_each(Account::follow_another_manager),
         }

@@ -2,7 +2,6 @@
 
 use super::bucket::Bucket;
 use super::{Account, Receipt};
-use crate::planted::{self, Bug};
 use crate::quota::{Allotment, Definition, Kind, Supply, Usage};
 use crate::time::Tick;
 use std::time::Duration;
@@ -79,9 +78,7 @@ impl Account {
             self.reported.acknowledged = self.reported.acknowledged.max(self.reported.granted).max(allotment.granted);
             return;
         }
-        if !(planted::is(Bug::QuotaGreaterShare) && allotment.share.rate < self.bucket.share.rate) {
-            self.bucket.share = allotment.share;
-        }
+        self.bucket.share = allotment.share;
         if in_time {
             self.bucket.add(allotment.tokens);
         }
@@ -123,9 +120,6 @@ impl Account {
 
     /// Q2: totals and reservations belong to one allotment. The debt stays, because the units were really used.
     fn start_over(&mut self, now: Tick) {
-        if planted::is(Bug::QuotaTotalsKept) {
-            return;
-        }
         self.lingering.insert(self.generation, self.deadline.min(now).plus(self.terms.linger));
         self.lingering.retain(|_, until| now < *until);
         self.generation += 1;

@@ -18,7 +18,6 @@ pub use loans::Loan;
 pub use queue::{MAX_OVERTAKES, MAX_WAITING, WaitId};
 
 use super::{Definition, Kind, ResourceName, Share, Usage};
-use crate::planted::{self, Bug};
 use crate::time::Tick;
 use bucket::Bucket;
 use grants::Terms;
@@ -163,9 +162,7 @@ impl Account {
     /// Q3: when work that holds the slots of `ticket` must have stopped. Renewals move this on.
     #[must_use]
     pub fn held_until(&self, ticket: Ticket) -> Tick {
-        if planted::is(Bug::QuotaSlotsOutliveLease) {
-            Tick::NEVER
-        } else if ticket.generation == self.generation {
+        if ticket.generation == self.generation {
             self.deadline.plus(self.terms.linger)
         } else {
             self.lingering.get(&ticket.generation).copied().unwrap_or(Tick::ZERO)

@@ -2,7 +2,6 @@
 
 use super::queue::Waiter;
 use super::{Account, MAX_OVERTAKES, QuotaError, Ticket, WaitId};
-use crate::planted::{self, Bug};
 use crate::quota::shortage::DEFAULT_RETRY;
 use crate::quota::{Kind, Limit, Shortage, Supply, WhenExhausted};
 use crate::time::Tick;
@@ -62,7 +61,7 @@ impl Account {
     }
 
     fn give_back(&mut self, most: u64) {
-        self.totals.returned += if planted::is(Bug::QuotaReturnsInUse) { most } else { most.min(self.idle()) };
+        self.totals.returned += most.min(self.idle());
     }
 
     /// Q10: first come, first served. While the first does not fit, a few smaller ones may overtake it.

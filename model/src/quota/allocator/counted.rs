@@ -4,7 +4,6 @@ use super::callers::Offer;
 use super::turns::{Claimant, Decision, Round};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
-use crate::planted::{self, Bug};
 use crate::quota::{Allotment, Demand, HolderStatus, HoldingUpdate, QuotaCommand, Shortage, Supply, Usage, sum};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -247,10 +246,7 @@ impl CountedPool {
     /// The executor's allotment, and whether telling it calls for a new plan.
     pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> (Allotment, bool) {
         let user = self.users.entry(executor).or_default();
-        let (mut row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), user.decision);
-        if planted::is(Bug::QuotaToldBeforeStored) && row.number != 0 {
-            row.granted += more;
-        }
+        let (row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), user.decision);
         let increase = row.granted.saturating_sub(row.own(&user.usage).granted);
         if increase > 0 {
             user.last_increase = (increase, context.now);

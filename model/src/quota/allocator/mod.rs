@@ -21,7 +21,6 @@ use super::{
 use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::leader::{Reply, RequestId};
-use crate::planted::{self, Bug};
 use crate::state::ClusterState;
 use crate::time::Tick;
 use callers::{Callers, Offer};
@@ -139,7 +138,7 @@ impl Allocator {
             stopping: false,
         };
         for (name, _) in state.quotas().resources() {
-            allocator.track(now, state, name, planted::is(Bug::QuotaFreshBurst));
+            allocator.track(now, state, name, false);
         }
         allocator.catalog = versioned_catalog(state);
         allocator

@@ -11,7 +11,6 @@ use super::sharing::{scale, share_out};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::leader::millis;
-use crate::planted::{self, Bug};
 use crate::quota::{Allotment, Demand, HolderStatus, NANO, QuotaCommand, Share, Usage, sum};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,9 +63,6 @@ impl User {
 
     /// Q1: any share since the confirmed one may be in use.
     fn may_use(&self) -> Share {
-        if planted::is(Bug::QuotaShareFreedEarly) {
-            return self.told();
-        }
         self.unconfirmed.iter().fold(self.confirmed, |most, (_, share)| most.at_least(*share))
     }
 
@@ -309,8 +305,7 @@ impl RatePool {
         }
         // Targets stay as they are until this write has ended, so no grant meanwhile tells more than it leaves stored.
         let kept = |executor: &ExecutorId, user: &User| {
-            let lowered = user.target.at_most(context.holding(*executor).share);
-            if planted::is(Bug::QuotaStoresLowerShare) { lowered } else { lowered.at_least(user.may_use()) }
+            user.target.at_most(context.holding(*executor).share).at_least(user.may_use())
         };
         let mut free = self.executors().fold(self.whole, |free, (executor, user)| free.minus(kept(executor, user)));
         let (mut changes, settled) = (Vec::new(), self.is_settled());
