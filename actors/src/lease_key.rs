@@ -1,5 +1,6 @@
 //! Lease keys (R36): how one is made, hashed and compared. Only the hash is ever stored or sent to an executor.
 
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
 use leasehold_model::{ExecutorId, LeaseKeyHash};
@@ -17,14 +18,14 @@ pub fn fresh() -> (ExecutorId, LeaseKey) {
 #[must_use]
 pub fn fresh_life() -> Life {
     let (executor, lease_key) = fresh();
-    Life { executor, lease_key }
+    Life { executor, lease_key, kind: ExecutorKind::Dialled }
 }
 
 /// A new life of a follower: managers never dial it, and its `LeaseHolder` opens `FollowShards`.
 #[must_use]
 pub fn fresh_follower() -> Life {
     let (executor, lease_key) = fresh();
-    Life { executor: executor.into_follower(), lease_key }
+    Life { executor: executor.into_follower(), lease_key, kind: ExecutorKind::Follower }
 }
 
 /// SHA-256 of `key`.

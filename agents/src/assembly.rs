@@ -21,7 +21,7 @@ use leasehold_actors::quotas::Quotas;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_persistence::OplogStore;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
 use std::convert::Infallible;
 use std::io;
@@ -93,13 +93,13 @@ impl ExecutorParts {
     pub fn start(
         self,
         registry: &mut Registry,
-        connect: impl FnOnce() -> Arc<dyn ManagerApi> + Send + 'static,
+        connect: impl FnOnce() -> Arc<dyn Manager> + Send + 'static,
     ) -> io::Result<Executor> {
         self.assemble(registry, |parts| spawn_on_own_thread(parts, connect))
     }
 
     /// Starts everything on the current `LocalSet`, as simulated time requires.
-    pub fn start_on_this_thread(self, registry: &mut Registry, manager: Arc<dyn ManagerApi>) -> Executor {
+    pub fn start_on_this_thread(self, registry: &mut Registry, manager: Arc<dyn Manager>) -> Executor {
         let Ok(executor) = self.assemble::<Infallible>(registry, |parts| {
             let (holder, exit) = LeaseHolder::new(parts, manager);
             Ok((holder.launch(), exit))

@@ -12,11 +12,11 @@ use leasehold_model::membership::Routing;
 use leasehold_model::message::Route;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{CallError, InvalidValue, ShardCount};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
 
 /// The route of a manager, together with that for presence. One that does not lead answers `NOT_LEADER`.
-pub fn at_manager(manager: impl ManagerApi + Clone) -> axum::Router {
+pub fn at_manager(manager: impl Manager + Clone) -> axum::Router {
     crate::presence::at_manager(manager.clone()).merge(routes(move || {
         let manager = manager.clone();
         async move { manager.routing().await }

@@ -9,7 +9,7 @@ use axum::http::{Uri, header};
 use axum::routing::get;
 use leasehold_model::membership::PresenceReport;
 use leasehold_model::{CallError, ExecutorName};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const FRESH: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// The route of a manager. One that does not lead answers `NOT_LEADER`.
-pub(crate) fn at_manager(manager: impl ManagerApi + Clone) -> axum::Router {
+pub(crate) fn at_manager(manager: impl Manager + Clone) -> axum::Router {
     route(move |name| async move { Ok((manager.presence(name).await?, Duration::ZERO)) })
 }
 

@@ -9,19 +9,18 @@ use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use leasehold_model::agents::DeletionAnswer;
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Invocation, InvocationAnswer, Owner, Registration, Renewal, Route, RoutingTable,
-    ShardExplanation,
-};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::{Invocation, InvocationAnswer, Owner, Route, RoutingTable};
 use leasehold_model::quota::{ReservationAction, ReservationRequest, ReservationState};
+use leasehold_model::routing::Pace;
 use leasehold_model::{
-    Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, Grant, ManagerId, Refusal, Revision,
-    ShardEpoch, ShardId,
+    Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, ManagerId, Refusal, Revision, ShardEpoch,
+    ShardId,
 };
-use leasehold_rpc::api::{InvokeApi, ManagerApi};
+use leasehold_rpc::api::InvokeApi;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::routing::Updates;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use serde_json::{Value, json};
@@ -48,17 +47,8 @@ fn owner() -> Owner {
 }
 
 #[async_trait]
-impl ManagerApi for Manager {
-    async fn register(&self, _: Registration) -> Result<Grant, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn renew(&self, _: Renewal) -> Result<Grant, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
+impl leasehold_rpc::manager::Manager for Manager {
+    async fn routing(&self) -> Result<Routing, CallError> {
         if !self.answers {
             return Err(CallError::Unreachable("away".into()));
         }
@@ -70,13 +60,11 @@ impl ManagerApi for Manager {
             revision,
             owners: vec![owner()],
             routes,
-        }))
+        })
+        .into())
     }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         Ok(futures::stream::pending().boxed())
-    }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
     }
     async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
         self.asked.lock().unwrap().push(request.clone());
@@ -91,12 +79,6 @@ impl ManagerApi for Manager {
             tokio::time::sleep(patience).await;
         }
         answer.unwrap_or_else(|| Err(Refusal::UnknownMethod { what: "reservations".into() }.into()))
-    }
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
     }
 }
 
@@ -163,7 +145,9 @@ impl Answer {
 }
 
 fn only(manager: Arc<Manager>) -> Managers {
-    Managers::with(&[Address::new("manager:1").unwrap()], move |_| Arc::clone(&manager) as Arc<dyn ManagerApi>)
+    Managers::over(&[Address::new("manager:1").unwrap()], move |_| {
+        Arc::clone(&manager) as Arc<dyn leasehold_rpc::manager::Manager>
+    })
 }
 
 impl Scene {

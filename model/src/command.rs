@@ -278,8 +278,6 @@ impl Draft {
         // What an operator asked of the name holds for whoever takes it.
         let draining = row.draining || self.state.inherits_drain(&row.name);
         let is_gone = |earlier: &Arc<Executor>| earlier.name == row.name && earlier.address == row.address;
-        // A follower need not have bound its address, so another process there does not prove that it is gone.
-        let replaces = replaces.filter(|earlier| !earlier.is_follower());
         if let Some(gone) = replaces.filter(|earlier| self.state.executor(*earlier).is_some_and(is_gone)) {
             let _: Outcome = self.remove(&[gone], Cause::Replaced);
         }

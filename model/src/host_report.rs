@@ -2,9 +2,9 @@
 //!
 //! Reports steer placement only. A shard is still freed by a claim or by the end of a lease, never by a report.
 
+pub use crate::compat::protocol::RenewalExtras;
+
 use crate::ids::{ShardEpoch, ShardId};
-use crate::program::Program;
-use crate::quota::QuotaReport;
 use std::collections::BTreeMap;
 
 /// The longest reason, in bytes.
@@ -47,24 +47,6 @@ impl HostReport {
     #[must_use]
     pub fn rules_out(&self, shard: ShardId, epoch: ShardEpoch) -> bool {
         self.unfit.is_some() || self.refused_at(shard) == Some(epoch)
-    }
-}
-
-/// What travels beside a [`crate::message::Renewal`], whose fields are fixed by the released API.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-#[non_exhaustive]
-pub struct RenewalExtras {
-    /// What the host cannot serve.
-    pub report: HostReport,
-    /// Its service and version.
-    pub program: Program,
-    /// What it uses and wants of quotas. `None` from an executor without quota support.
-    pub quotas: Option<QuotaReport>,
-}
-
-impl From<HostReport> for RenewalExtras {
-    fn from(report: HostReport) -> Self {
-        Self { report, ..Self::default() }
     }
 }
 

@@ -8,8 +8,9 @@
 //! | module | what it decides |
 //! | --- | --- |
 //! | [`ids`], [`time`] | newtypes for identities, epochs, revisions, instants |
-//! | [`set`] | shard sets, claims, grants |
-//! | [`message`], [`extras`], [`report`], [`agents`] | what the two sides say to each other, as plain values |
+//! | [`set`] | shard sets and claims |
+//! | [`protocol`], [`message`], [`agents`] | what the two sides say to each other, as plain values |
+//! | [`status`], [`report`] | what operators are shown |
 //! | [`refusal`] | the error contract: every refusal with its evidence |
 //! | [`state`], [`command`] | the stored cluster state and the only ways to change it |
 //! | [`records`] | keyed records that are stored beside shards and executors |
@@ -35,7 +36,7 @@
 //! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard, and differences between routing tables |
 //! | [`uses`] | what methods reserve of quotas |
-//! | [`compat`] | formats of earlier releases |
+//! | [`compat`] | shapes and formats of earlier releases |
 
 pub mod agents;
 pub mod archive;
@@ -46,7 +47,6 @@ pub mod compat;
 mod deadlines;
 mod departures;
 pub mod election;
-pub mod extras;
 pub mod fence;
 pub mod follow;
 pub mod history;
@@ -61,6 +61,7 @@ pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
 pub mod program;
+pub mod protocol;
 pub mod quota;
 pub mod records;
 pub mod refusal;
@@ -71,13 +72,20 @@ pub mod secret;
 pub mod security;
 pub mod set;
 pub mod state;
+pub mod status;
 pub mod time;
 pub mod uses;
 
+/// The released path of [`compat::protocol::RegistrationExtras`].
+pub mod extras {
+    pub use crate::compat::protocol::RegistrationExtras;
+}
+
+pub use compat::protocol::Grant;
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
     ServiceName, ShardCount, ShardEpoch, ShardId, StoreMark, Version,
 };
 pub use refusal::{CallError, Refusal};
-pub use set::{Claim, Grant, ShardSet};
+pub use set::{Claim, ShardSet};
 pub use time::{Tick, Ttl};

@@ -1,8 +1,12 @@
 //! What the parties say to each other, as plain values. `rpc` carries them, `actors` exchange them.
 
+pub use crate::compat::protocol::{Deregistration, Registration, Renewal};
+pub use crate::compat::status::{ClusterStatus, ExecutorStatus};
+pub use crate::status::NOBODY_TAKES;
+
 use crate::ids::{
-    Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
-    ShardCount, ShardEpoch, ShardId,
+    Address, AgentId, ClusterName, ExecutorId, ExecutorName, InvalidValue, LeaseKeyHash, ManagerId, Revision,
+    ShardEpoch, ShardId,
 };
 use crate::set::{Claim, Holdings, ShardSet};
 use serde::{Deserialize, Serialize};
@@ -29,29 +33,6 @@ impl LeaseKey {
             .map(Self)
             .map_err(|_| InvalidValue::new("lease_key", format!("{} bytes", bytes.len()), "32 bytes"))
     }
-}
-
-/// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Registration {
-    /// The cluster it means to join.
-    pub cluster: ClusterName,
-    /// The shard count it was configured with, if it was.
-    pub shard_count: Option<ShardCount>,
-    /// How it maps keys to shards; must be [`crate::routing::HASH_SCHEME`].
-    pub hash_scheme: String,
-    /// This life.
-    pub executor: ExecutorId,
-    /// Stable across restarts.
-    pub name: ExecutorName,
-    /// Where managers and routers dial it.
-    pub address: Address,
-    /// Failure domain, if any.
-    pub zone: Option<String>,
-    /// Its share relative to others, `1..=1000`.
-    pub weight: Weight,
-    /// Its secret.
-    pub lease_key: LeaseKey,
 }
 
 /// An executor's share of the shards relative to the others': `1..=1000`, 100 by default.
@@ -114,32 +95,6 @@ pub struct Condition {
     pub oplog_failing_ms: u64,
     /// Which oplog store it uses, below 2^48: equal for all who use the same one, 0 if nobody can tell.
     pub oplog_store: u64,
-}
-
-/// `RenewShardLease`: an executor claims what it holds. Repeated, lost or doubled it is harmless (R12).
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Renewal {
-    /// Who.
-    pub executor: ExecutorId,
-    /// Its secret.
-    pub lease_key: LeaseKey,
-    /// What it holds.
-    pub claim: Claim,
-    /// The last grant that it heard from the manager named in the claim; 0 if none (R46).
-    pub heard: GrantSeq,
-    /// Epochs that storage has recorded above the ones this executor was told (R40).
-    pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
-    /// How it is doing.
-    pub condition: Condition,
-}
-
-/// `Deregister`: an executor gives everything back.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Deregistration {
-    /// Who.
-    pub executor: ExecutorId,
-    /// Its secret.
-    pub lease_key: LeaseKey,
 }
 
 /// `AssignShards`: the leader pushes a full set. It has no field that could move a deadline (R4).
@@ -259,37 +214,6 @@ impl RoutingTable {
     }
 }
 
-/// One executor as the leader sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExecutorStatus {
-    /// The life.
-    pub id: ExecutorId,
-    /// Its name.
-    pub name: ExecutorName,
-    /// Where it is dialled.
-    pub address: Address,
-    /// Failure domain, if any.
-    pub zone: Option<String>,
-    /// Its share relative to others.
-    pub weight: Weight,
-    /// Shards owned.
-    pub owned: u32,
-    /// Shards it is still releasing.
-    pub releasing: u32,
-    /// Milliseconds left on its lease by the leader's clock.
-    pub lease_remaining_ms: u64,
-    /// Whether it was asked to leave.
-    pub draining: bool,
-    /// Whether a newer life has its name.
-    pub superseded: bool,
-    /// How long the newest push has gone unanswered, in milliseconds; `None` when it has not.
-    pub lagging_ms: Option<u64>,
-    /// What it last said of itself.
-    pub condition: Condition,
-    /// When it registered, Unix milliseconds; for showing only.
-    pub registered_at_ms: i64,
-}
-
 /// Shards by state, in all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ShardTotals {
@@ -299,46 +223,6 @@ pub struct ShardTotals {
     pub releasing: u32,
     /// Without an owner.
     pub unassigned: u32,
-}
-
-/// A short account of the cluster, for people.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterStatus {
-    /// The cluster's name.
-    pub cluster: ClusterName,
-    /// The process that answers.
-    pub manager: ManagerId,
-    /// Its committed revision.
-    pub revision: Revision,
-    /// How many shards.
-    pub shard_count: ShardCount,
-    /// Shards by state.
-    pub totals: ShardTotals,
-    /// Why shards have no owner, if any has none: never empty while `totals.unassigned > 0`.
-    pub unassigned_because: Option<String>,
-    /// What is wrong at the moment, one sentence each, worst first.
-    pub troubles: Vec<String>,
-    /// Every executor, by name.
-    pub executors: Vec<ExecutorStatus>,
-    /// How long this process has led, in milliseconds.
-    pub leading_ms: u64,
-}
-
-/// What [`ClusterStatus::nobody_takes`] means, and what to do.
-pub const NOBODY_TAKES: &str = "no executor takes shards, all are draining: each keeps what it owns, and what is being handed off \
-    or has no owner stays unserved; let one stay (shard-manager undrain NAME), or start another";
-
-impl ClusterStatus {
-    /// Whether there are executors, and none of them would be given a shard, because all leave.
-    #[must_use]
-    pub fn nobody_takes(&self) -> bool {
-        nobody_takes(&self.executors)
-    }
-}
-
-/// As [`ClusterStatus::nobody_takes`].
-pub(crate) fn nobody_takes(executors: &[ExecutorStatus]) -> bool {
-    !executors.is_empty() && executors.iter().all(|executor| executor.draining || executor.superseded)
 }
 
 /// One shard's row and why it is as it is.

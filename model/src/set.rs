@@ -1,7 +1,6 @@
-//! Shard sets, claims and grants: what owner and manager tell each other about ownership.
+//! Shard sets and claims: what owner and manager tell each other about ownership.
 
-use crate::ids::{GrantSeq, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
-use crate::time::Ttl;
+use crate::ids::{InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -95,15 +94,4 @@ pub struct Claim {
     pub applied: Revision,
     /// The shards.
     pub shards: Holdings,
-}
-
-/// The answer to a registration or a renewal: a set and the time for which it may be used.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Grant {
-    /// The full set.
-    pub set: ShardSet,
-    /// The time to live of the lease, counted by the executor from before it asked (R2).
-    pub ttl: Ttl,
-    /// Numbers this manager's grants to this executor, from 1; the next renewal names it (R46).
-    pub seq: GrantSeq,
 }

@@ -7,14 +7,15 @@
 mod support;
 
 use async_trait::async_trait;
-use futures::stream::BoxStream;
 use leasehold_model::ClusterName;
+use leasehold_model::membership::Routing;
 use leasehold_model::message::*;
+use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::*;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::baseline::{BareClient, BareServer};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::server::{Limits, serve_manager};
 use std::future::Future;
 use std::sync::Arc;
@@ -25,30 +26,15 @@ use std::time::{Duration, Instant};
 struct Ready(Grant, Arc<RoutingTable>);
 
 #[async_trait]
-impl ManagerApi for Ready {
+impl Manager for Ready {
     async fn register(&self, _: Registration) -> Result<Grant, CallError> {
         Ok(self.0.clone())
     }
     async fn renew(&self, _: Renewal) -> Result<Grant, CallError> {
         Ok(self.0.clone())
     }
-    async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
-        Ok(())
-    }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        Ok(Arc::clone(&self.1))
-    }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        Err(Refusal::Superseded.into())
-    }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        Ok(support::status())
-    }
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        Ok(support::explanation())
-    }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        Ok(())
+    async fn routing(&self) -> Result<Routing, CallError> {
+        Ok(Arc::clone(&self.1).into())
     }
 }
 
@@ -100,7 +86,7 @@ async fn main() {
     let (bare_listener, bare_address) = support::listener().await;
     tokio::spawn(BareServer::new(&grant, &table()).serve(bare_listener, std::future::pending()));
     let (listener, address) = support::listener().await;
-    let api: Arc<dyn ManagerApi> = Arc::new(Ready(grant, Arc::new(table())));
+    let api: Arc<dyn Manager> = Arc::new(Ready(grant, Arc::new(table())));
     tokio::spawn(serve_manager(listener, api, Limits::default(), std::future::pending()));
     let bare: Arc<Vec<_>> = Arc::new((0..64).map(|_| BareClient::dial(&bare_address)).collect());
     let ours: Arc<Vec<_>> = Arc::new((0..64).map(|_| ManagerClient::new(Dialer::tcp().dial(&address))).collect());
@@ -128,7 +114,7 @@ async fn main() {
         let clients = Arc::clone(&ours);
         let value = rate(move |at| {
             let clients = Arc::clone(&clients);
-            async move { clients[at].routing_table().await.map(drop).unwrap() }
+            async move { clients[at].routing().await.map(drop).unwrap() }
         })
         .await;
         println!("tables/s {value:.0}, bare {baseline:.0}, ratio {:.2}", value / baseline);

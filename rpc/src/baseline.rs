@@ -5,8 +5,9 @@ use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::{encode, wire};
 use futures::stream::Empty;
-use leasehold_model::message::{Registration, Renewal, RoutingTable};
-use leasehold_model::{Address, Grant};
+use leasehold_model::Address;
+use leasehold_model::message::RoutingTable;
+use leasehold_model::protocol::{Grant, Registration, Renewal};
 use std::future::Future;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint, Server};
@@ -69,7 +70,7 @@ impl BareClient {
     /// # Errors
     /// The status, as text.
     pub async fn renew(&self, renewal: &Renewal) -> Result<(), String> {
-        let message = wire::RenewShardLeaseRequest { quotas: self.1.clone(), ..encode::renewal(renewal) };
+        let message = wire::RenewShardLeaseRequest { quotas: self.1.clone(), ..encode::renewal(renewal.clone()) };
         let call = self.0.clone().renew_shard_lease(message).await;
         call.map(drop).map_err(|status| status.to_string())
     }

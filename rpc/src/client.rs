@@ -1,10 +1,11 @@
-//! Clients: the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
+//! Clients: [`Manager`] and the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
 //! unreachable (nothing left this process) or unknown.
 
-use crate::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
+use crate::api::{ExecutorApi, InvokeApi};
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
-use crate::routing::{self, Updates};
+use crate::manager::{self, Manager, Pushes};
+use crate::routing::Updates;
 use crate::security::client::Relayed;
 use crate::security::peer::PeerCredential;
 use crate::wire::agent_service_client::AgentServiceClient;
@@ -15,23 +16,16 @@ use crate::wire::quota_service_client::QuotaServiceClient;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
-    RoutingTable, ShardExplanation,
-};
-use leasehold_model::quota::{
-    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
-};
-use leasehold_model::report::ClusterReport;
+use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, Grant, InvalidValue, Refusal, ShardId, StoreMark};
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
@@ -65,7 +59,7 @@ where
 
 /// A manager without `QuotaService` has refused the call.
 fn no_quotas(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_quotas()) } else { status }
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_quotas()) } else { status }
 }
 
 /// What was answered cannot be used: the call was handled, how is not known.
@@ -75,12 +69,12 @@ pub(crate) fn unusable(invalid: InvalidValue) -> CallError {
 
 /// A manager without `MembershipService` has refused the call, and is not to be avoided for that.
 fn no_membership(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_membership()) } else { status }
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_membership()) } else { status }
 }
 
 /// A manager without `DrainLife` and `ForgetExecutor` has refused the call, so a stop hook need not retry.
 fn no_departures(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&crate::api::no_departures()) } else { status }
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_departures()) } else { status }
 }
 
 /// A manager, over the network.
@@ -110,58 +104,22 @@ impl ManagerClient {
         self.deadline = deadline;
         self
     }
-
-    async fn table(&self, members: bool) -> Result<Routing, CallError> {
-        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
-        let call = move |request| async move { client.get_routing_table(request).await };
-        let answer = send(wire::GetRoutingTableRequest { members }, self.deadline, call).await?;
-        decode::membership::routing(answer.table).map_err(unusable)
-    }
-
-    async fn updates(&self, members: bool, pace: Pace) -> Result<Updates, CallError> {
-        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
-        let call = move |request| async move { client.watch_routing_table(request).await };
-        let message = wire::WatchRoutingTableRequest { differences: true, coalesce: pace == Pace::Coalesced, members };
-        let decoded = send(message, self.deadline, call).await?.map(|item| match item {
-            Ok(answer) => decode::routing::update(answer).map(Into::into).map_err(unusable),
-            Err(status) => Err(status::call_error(&status, true)),
-        });
-        Ok(decoded.boxed())
-    }
 }
 
 #[async_trait]
-impl ManagerApi for ManagerClient {
+#[deny(clippy::missing_trait_methods)]
+impl Manager for ManagerClient {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
-        let mut client = self.client.clone();
-        let message = encode::registration_with(registration, &extras);
+        let (mut client, message) = (self.client.clone(), encode::registration(registration));
         let answer = send(message, self.deadline, move |request| async move { client.register(request).await }).await?;
-        decode::quota::granted(answer.grant).map_err(unusable)
+        decode::grant(answer.grant).map_err(unusable)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
-        let mut client = self.client.clone();
-        let message = wire::RenewShardLeaseRequest {
-            report: encode::host_report(extras.report),
-            program: encode::program(extras.program),
-            quotas: extras.quotas.as_ref().map(encode::quota::report),
-            ..encode::renewal(&renewal)
-        };
+        let (mut client, message) = (self.client.clone(), encode::renewal(renewal));
         let answer =
             send(message, self.deadline, move |request| async move { client.renew_shard_lease(request).await }).await?;
-        decode::quota::granted(answer.grant).map_err(unusable)
+        decode::grant(answer.grant).map_err(unusable)
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
@@ -177,38 +135,27 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
-    }
-
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
-        let mut client = self.client.clone();
-        let quotas = quotas.as_ref().map(encode::quota::report);
-        let message = wire::DeregisterRequest { quotas, ..encode::deregistration(&deregistration) };
+        let (mut client, message) = (self.client.clone(), encode::deregistration(&deregistration));
         send(message, self.deadline, move |request| async move { client.deregister(request).await }).await.map(drop)
     }
 
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        Ok(self.table(false).await?.table)
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        Ok(routing::tables(self.updates(false, Pace::AtOnce).await?).map(|routing| Ok(routing?.table)).boxed())
-    }
-
     async fn routing(&self) -> Result<Routing, CallError> {
-        self.table(true).await
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
+        let call = move |request| async move { client.get_routing_table(request).await };
+        let answer = send(wire::GetRoutingTableRequest { members: true }, self.deadline, call).await?;
+        decode::membership::routing(answer.table).map_err(unusable)
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        self.routing_updates(Pace::AtOnce).await.map(routing::tables)
-    }
-
-    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.updates(true, pace).await
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
+        let call = move |request| async move { client.watch_routing_table(request).await };
+        let message =
+            wire::WatchRoutingTableRequest { differences: true, coalesce: pace == Pace::Coalesced, members: true };
+        let decoded = send(message, self.deadline, call).await?.map(|item| match item {
+            Ok(answer) => decode::routing::update(answer).map(Into::into).map_err(unusable),
+            Err(status) => Err(status::call_error(&status, true)),
+        });
+        Ok(decoded.boxed())
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
@@ -236,22 +183,13 @@ impl ManagerApi for ManagerClient {
         decode::membership::presence_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
         let mut client = self.client.clone();
-        let message = wire::GetClusterStatusRequest { details: false };
+        let message = wire::GetClusterStatusRequest { details: detail == Detail::Full };
         let answer =
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
                 .await?;
         decode::status(answer).map_err(unusable)
-    }
-
-    async fn report(&self) -> Result<ClusterReport, CallError> {
-        let mut client = self.client.clone();
-        let message = wire::GetClusterStatusRequest { details: true };
-        let answer =
-            send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
-                .await?;
-        decode::report(answer).map_err(unusable)
     }
 
     async fn drain_life(&self, id: ExecutorId, _: Option<String>) -> Result<(), CallError> {
@@ -318,7 +256,7 @@ impl ManagerApi for ManagerClient {
         decode::explanation(answer).map_err(unusable)
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
+    async fn set_draining(&self, name: ExecutorName, draining: bool, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = encode::draining(name, draining);
         send(message, self.deadline, move |request| async move { client.set_draining(request).await }).await.map(drop)

@@ -24,14 +24,14 @@ macro_rules! again {
 #[rustfmt::skip]
 pub fn all() -> Vec<(&'static str, Again)> {
     vec![
-        again!(RegisterRequest, w => decode::registration_with(w), v => encode::registration_with(v.0, &v.1)),
+        again!(RegisterRequest, w => decode::registration(w), v => encode::registration(v)),
         again!(RegisterResponse, w => decode::grant(w.grant), v => wire::RegisterResponse { grant: encode::grant(&v) }),
-        again!(RenewShardLeaseRequest, w => decode::renewal(w), v => encode::renewal(&v)),
+        again!(RenewShardLeaseRequest, w => decode::renewal(w), v => encode::renewal(v)),
         again!(RenewShardLeaseResponse, w => decode::grant(w.grant), v => wire::RenewShardLeaseResponse { grant: encode::grant(&v) }),
-        again!(DeregisterRequest, w => decode::deregistration(&w), v => encode::deregistration(&v)),
+        again!(DeregisterRequest, w => decode::deregistration(w), v => encode::deregistration(&v)),
         again!(GetRoutingTableResponse, w => decode::routing_table(w.table), v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) }),
         again!(WatchRoutingTableResponse, w => decode::routing::update(w), v => encode::routing::update(&v, true)),
-        again!(GetClusterStatusResponse, w => decode::report(w), v => encode::report(v)),
+        again!(GetClusterStatusResponse, w => decode::status(w), v => encode::status(v)),
         again!(JoinGatewayRequest, w => decode::membership::join(w), v => encode::membership::join(v)),
         again!(BeatGatewayRequest, w => decode::membership::beat(w), v => encode::membership::beat(&v)),
         again!(ExplainShardRequest, w => decode::shard(w), v => encode::shard(v)),

@@ -2,7 +2,7 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | [`api`] | the services as traits over plain values |
+//! | [`manager`], [`api`] | the services as traits over plain values |
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`managers`] | several managers as one, of which at most one leads |
 //! | [`probe`] | what answers at an address that was meant for something else |
@@ -22,11 +22,13 @@ pub mod baseline;
 pub mod bounds;
 pub mod channel;
 pub mod client;
+mod compat;
 mod decode;
 mod encode;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod guard;
+pub mod manager;
 pub mod managers;
 pub mod probe;
 pub mod routing;

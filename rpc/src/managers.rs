@@ -17,24 +17,20 @@
 //! Nothing is retried that may have been done (R13): another one is asked after a refusal or a connection that did not come about, which prove
 //! that nothing was, and nobody twice in one call. What only reads, or sets what can be set twice, is asked of everybody in turn within one deadline.
 
-use crate::api::{ManagerApi, Pushes, Routings};
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
+use crate::manager::{Manager, Pushes};
 use crate::routing::Updates;
 use async_trait::async_trait;
-use futures::stream::BoxStream;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::quota::{
-    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
-};
-use leasehold_model::report::ClusterReport;
+use leasehold_model::message::ShardExplanation;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -47,19 +43,17 @@ pub const AVOIDED_LEAST: Duration = Duration::from_secs(1);
 /// How many failed managers are remembered.
 const MAX_AVOIDED: usize = 8;
 
-type Manager = Arc<dyn ManagerApi>;
-
 /// A way to one manager.
 #[derive(Clone)]
 enum Link {
     /// Over the network: the client keeps the deadline, and tells a call that never left from one that was not answered.
     Remote(ManagerClient),
     /// Anything else.
-    Given(Manager),
+    Given(Arc<dyn Manager>),
 }
 
 impl Link {
-    async fn ask<T, F>(&self, within: Duration, call: &(impl Fn(Manager) -> F + Sync)) -> Result<T, CallError>
+    async fn ask<T, F>(&self, within: Duration, call: &(impl Fn(Arc<dyn Manager>) -> F + Sync)) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
@@ -135,7 +129,7 @@ impl Managers {
     /// # Panics
     /// When there are none: configuration refuses that.
     #[must_use]
-    pub fn with(addresses: &[Address], dial: impl Fn(&Address) -> Manager + Send + Sync + 'static) -> Self {
+    pub fn over(addresses: &[Address], dial: impl Fn(&Address) -> Arc<dyn Manager> + Send + Sync + 'static) -> Self {
         Self::new(addresses, Box::new(move |address| Link::Given(dial(address))))
     }
 
@@ -277,7 +271,7 @@ impl Managers {
         mut manager: Asked,
         trail: &mut Trail,
         share: Duration,
-        call: &(impl Fn(Manager) -> F + Sync),
+        call: &(impl Fn(Arc<dyn Manager>) -> F + Sync),
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
@@ -313,7 +307,7 @@ impl Managers {
         &self,
         mut shares: usize,
         goes_on: impl Fn(&CallError) -> bool,
-        call: impl Fn(Manager) -> F + Sync,
+        call: impl Fn(Arc<dyn Manager>) -> F + Sync,
     ) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
@@ -343,7 +337,7 @@ impl Managers {
     }
 
     /// A call that may be made once only: the next one is asked when the last one provably did nothing.
-    async fn once<T, F>(&self, call: impl Fn(Manager) -> F + Sync) -> Result<T, CallError>
+    async fn once<T, F>(&self, call: impl Fn(Arc<dyn Manager>) -> F + Sync) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
@@ -351,7 +345,7 @@ impl Managers {
     }
 
     /// A call that may be made of everybody in turn; each gets an even share of the time left.
-    async fn of_all<T, F>(&self, call: impl Fn(Manager) -> F + Sync) -> Result<T, CallError>
+    async fn of_all<T, F>(&self, call: impl Fn(Arc<dyn Manager>) -> F + Sync) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
@@ -400,68 +394,37 @@ impl Drop for Waiting<'_> {
 }
 
 #[async_trait]
-impl ManagerApi for Managers {
+#[deny(clippy::missing_trait_methods)]
+impl Manager for Managers {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
-        let (registration, extras) = (&registration, &extras);
-        self.once(|manager| async move { manager.register_with(registration.clone(), extras.clone()).await }).await
+        let registration = &registration;
+        self.once(|manager| async move { manager.register(registration.clone()).await }).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
-        let (renewal, extras) = (&renewal, &extras);
-        self.once(|manager| async move { manager.renew_with(renewal.clone(), extras.clone()).await }).await
+        let renewal = &renewal;
+        self.once(|manager| async move { manager.renew(renewal.clone()).await }).await
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
         // Only the manager that answered last is asked. A failure is not held against it: renewals decide whom to ask.
         let preferred = self.next(&Trail::default()).expect("nobody was asked yet");
         let subscription = &subscription;
-        let open = |manager: Manager| async move { manager.follow_shards(subscription.clone()).await };
+        let open = |manager: Arc<dyn Manager>| async move { manager.follow_shards(subscription.clone()).await };
         preferred.link.ask(self.deadline, &open).await
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
-    }
-
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
-        let (deregistration, quotas) = (&deregistration, &quotas);
-        self.once(|manager| async move { manager.deregister_with(deregistration.clone(), quotas.clone()).await }).await
-    }
-
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        self.of_all(|manager| async move { manager.routing_table().await }).await
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        self.of_all(|manager| async move { manager.watch_routing_table().await }).await
+        let deregistration = &deregistration;
+        self.once(|manager| async move { manager.deregister(deregistration.clone()).await }).await
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
         self.of_all(|manager| async move { manager.routing().await }).await
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        self.of_all(|manager| async move { manager.watch_routing().await }).await
-    }
-
-    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.of_all(|manager| async move { manager.routing_updates(pace).await }).await
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.of_all(|manager| async move { manager.watch_routing(pace).await }).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
@@ -484,15 +447,11 @@ impl ManagerApi for Managers {
         self.of_all(|manager| async move { manager.presence(name.clone()).await }).await
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.of_all(|manager| async move { manager.status().await }).await
-    }
-
-    async fn report(&self) -> Result<ClusterReport, CallError> {
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
         // A manager that cannot use its store does not lead, but another one may. If none does, the store is the cause to name.
         let outage = &OnceLock::new();
         let answer = self.of_all(|manager| async move {
-            match manager.report().await {
+            match manager.status(detail).await {
                 Err(error @ CallError::Refused(Refusal::StoreUnavailable { .. })) => {
                     outage.get_or_init(|| error);
                     Err(Refusal::NotLeader { leader: None }.into())
@@ -541,9 +500,9 @@ impl ManagerApi for Managers {
         self.of_all(|manager| async move { manager.explain(shard).await }).await
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        let name = &name;
-        self.of_all(|manager| async move { manager.set_draining(name.clone(), draining).await }).await
+    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+        let (name, by) = (&name, &by);
+        self.of_all(|manager| async move { manager.set_draining(name.clone(), draining, by.clone()).await }).await
     }
 }
 

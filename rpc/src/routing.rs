@@ -1,6 +1,5 @@
 //! Routing updates. A server encodes each once for all watchers, and a client turns them into whole tables.
 
-use crate::api::Routings;
 use crate::client::unusable;
 use crate::{encode, wire};
 use futures::stream::{self, BoxStream};
@@ -15,6 +14,9 @@ const MAX_BATCH: usize = 1024;
 
 /// A table, then differences. Another table may come at any time.
 pub type Updates = BoxStream<'static, Result<SharedUpdate, CallError>>;
+
+/// Whole tables, each with its members.
+pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
 
 /// An update whose clones share its encoding.
 #[derive(Debug, Clone)]

@@ -25,7 +25,8 @@ pub use health::Health;
 pub use manager::ManagerServer;
 pub use relay::RelayedCall;
 
-use crate::api::{ExecutorApi, InvokeApi, ManagerApi};
+use crate::api::{ExecutorApi, InvokeApi};
+use crate::manager::Manager;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -96,7 +97,7 @@ pub enum Error {
 /// When the transport gives up.
 pub async fn serve_manager(
     listener: TcpListener,
-    api: Arc<dyn ManagerApi>,
+    api: Arc<dyn Manager>,
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error> {
@@ -109,7 +110,7 @@ pub async fn serve_manager(
 /// When the transport gives up.
 pub async fn serve_manager_with_incoming<T>(
     incoming: impl Stream<Item = io::Result<T>> + Send,
-    api: Arc<dyn ManagerApi>,
+    api: Arc<dyn Manager>,
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error>

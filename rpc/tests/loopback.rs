@@ -2,13 +2,18 @@
 
 use crate::support::*;
 use futures::StreamExt;
+use futures::TryStreamExt;
 use leasehold_model::agents::AgentQuery;
 use leasehold_model::message::PushAnswer;
+use leasehold_model::routing::Pace;
+use leasehold_model::status::Detail;
 use leasehold_model::*;
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::bounds::MAX_PAYLOAD;
 use leasehold_rpc::channel::{ChannelSettings, Dialer};
 use leasehold_rpc::client::{AgentClient, ExecutorClient, ManagerClient};
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::routing::tables;
 use leasehold_rpc::server::{Limits, ManagerServer};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -26,12 +31,12 @@ async fn what_a_manager_is_asked_and_answers_crosses_the_network_whole() {
     assert_eq!(fake.last(), Some(Asked::Renew(renewal())));
     assert_eq!(client.deregister(deregistration()).await, Ok(()));
     assert_eq!(fake.last(), Some(Asked::Deregister(deregistration())));
-    assert_eq!(client.routing_table().await, Ok(table(42)));
-    assert_eq!(client.status().await, Ok(status()));
+    assert_eq!(client.routing().await, Ok(table(42).into()));
+    assert_eq!(client.status(Detail::Brief).await, Ok(status()));
     assert_eq!(client.explain(ShardId(0)).await, Ok(explanation()));
     assert_eq!(fake.last(), Some(Asked::Explain(ShardId(0))));
     let name = owner().name;
-    assert_eq!(client.set_draining(name.clone(), true).await, Ok(()));
+    assert_eq!(client.set_draining(name.clone(), true, None).await, Ok(()));
     assert_eq!(fake.last(), Some(Asked::SetDraining(name, true)));
 }
 
@@ -71,7 +76,7 @@ async fn a_watch_sees_the_table_now_and_after_each_change_and_ends_when_the_mana
     let fake = Fake::open();
     let mut served = manager(&fake, Limits::default()).await;
     let client = ManagerClient::new(served.channel());
-    let mut tables = client.watch_routing_table().await.unwrap();
+    let mut tables = tables(client.watch_routing(Pace::AtOnce).await.unwrap()).map_ok(|it| it.table);
     assert_eq!(soon(tables.next()).await, Some(Ok(table(42))));
     fake.tables.send_replace(table(43));
     assert_eq!(soon(tables.next()).await, Some(Ok(table(43))));
@@ -84,7 +89,8 @@ async fn a_watch_sees_the_table_now_and_after_each_change_and_ends_when_the_mana
 async fn a_watch_carries_refusals_too() {
     let fake = Fake::failing(Refusal::NotLeader { leader: Some(owner().address) });
     let served = manager(&fake, Limits::default()).await;
-    let mut tables = ManagerClient::new(served.channel()).watch_routing_table().await.unwrap();
+    let mut tables =
+        tables(ManagerClient::new(served.channel()).watch_routing(Pace::AtOnce).await.unwrap()).map_ok(|it| it.table);
     let expected = CallError::Refused(Refusal::NotLeader { leader: Some(owner().address) });
     assert_eq!(soon(tables.next()).await, Some(Err(expected)));
 }
@@ -180,7 +186,7 @@ async fn a_channel_dials_anew_when_its_server_is_back_at_the_same_address() {
     assert!(matches!(error, CallError::Unreachable(_)), "{error:?}");
     let back = tokio::net::TcpListener::bind(address.as_str()).await.unwrap();
     let (_stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let api: Arc<dyn ManagerApi> = fake;
+    let api: Arc<dyn Manager> = fake;
     tokio::spawn(ManagerServer::new(api).serve(back, async {
         let _ = stopped.await;
     }));
@@ -330,7 +336,7 @@ async fn calls_beyond_their_bound_are_refused_and_renewals_are_not_among_them() 
         .collect();
     fake.arrival().await;
     fake.arrival().await;
-    let error = client.status().await.unwrap_err();
+    let error = client.status(Detail::Brief).await.unwrap_err();
     let expected = Refusal::Overloaded { resource: "calls at once".to_owned(), used: 2, limit: 2 };
     assert_eq!(error, CallError::Refused(expected));
     assert_eq!(client.renew(renewal()).await, Ok(grant()));
@@ -338,7 +344,7 @@ async fn calls_beyond_their_bound_are_refused_and_renewals_are_not_among_them() 
     for call in two {
         assert_eq!(soon(call).await.unwrap(), Ok(grant()));
     }
-    assert_eq!(client.status().await, Ok(status()), "the places were given back");
+    assert_eq!(client.status(Detail::Brief).await, Ok(status()), "the places were given back");
 }
 
 /// R45
@@ -349,11 +355,11 @@ async fn renewals_and_watches_have_bounds_of_their_own() {
     let client = ManagerClient::new(served.channel());
     let CallError::Refused(refusal) = client.renew(renewal()).await.unwrap_err() else { panic!() };
     assert_eq!(refusal.reason(), "OVERLOADED");
-    let first = client.watch_routing_table().await.unwrap();
-    assert!(client.watch_routing_table().await.is_err());
+    let first = client.watch_routing(Pace::AtOnce).await.unwrap();
+    assert!(client.watch_routing(Pace::AtOnce).await.is_err());
     drop(first);
-    soon(async { while client.watch_routing_table().await.is_err() {} }).await;
-    assert_eq!(client.status().await, Ok(status()));
+    soon(async { while client.watch_routing(Pace::AtOnce).await.is_err() {} }).await;
+    assert_eq!(client.status(Detail::Brief).await, Ok(status()));
 }
 
 #[tokio::test]
@@ -498,7 +504,7 @@ async fn health_says_serving_while_the_server_is_open_and_what_it_is_told_otherw
 async fn a_server_and_a_client_meet_over_any_kind_of_stream() {
     let (connect, accept) = tokio::sync::mpsc::unbounded_channel::<std::io::Result<tokio::io::DuplexStream>>();
     let accepted = tokio_stream::wrappers::UnboundedReceiverStream::new(accept);
-    let api: Arc<dyn ManagerApi> = Fake::open();
+    let api: Arc<dyn Manager> = Fake::open();
     let server =
         leasehold_rpc::server::serve_manager_with_incoming(accepted, api, Limits::default(), std::future::pending());
     tokio::spawn(server);
@@ -518,7 +524,7 @@ async fn a_server_whose_listener_is_dead_ends_and_says_so() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().into_std().unwrap();
     let same = std::net::TcpStream::from(std::os::fd::OwnedFd::from(listener.try_clone().unwrap()));
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-    let api: Arc<dyn ManagerApi> = Fake::open();
+    let api: Arc<dyn Manager> = Fake::open();
     let server = leasehold_rpc::server::serve_manager(listener, api, Limits::default(), std::future::pending());
     let kill = async { same.shutdown(std::net::Shutdown::Both).unwrap() };
     let served = async { tokio::time::timeout(Duration::from_secs(30), server).await.expect("it ends") };

@@ -1,10 +1,11 @@
 //! Several managers as one, over real connections.
 
 use crate::support::*;
+use leasehold_model::status::Detail;
 #[allow(dead_code, reason = "shared with other test crates")]
 use leasehold_model::*;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::{ChannelSettings, Dialer};
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::server::Limits;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ async fn a_standby_over_the_network_is_followed_to_the_leader() {
     let managers = Managers::dial(Dialer::tcp(), std::slice::from_ref(&other.address));
     assert_eq!(managers.register(registration()).await, Ok(grant()));
     assert_eq!(managers.renew(renewal()).await, Ok(grant()));
-    assert_eq!(managers.status().await, Ok(status()));
+    assert_eq!(managers.status(Detail::Brief).await, Ok(status()));
     assert_eq!(leads.last(), Some(Asked::Renew(renewal())), "what is asked arrives whole");
     leader.kill().await;
     managers.renew(renewal()).await.unwrap_err();
@@ -62,7 +63,7 @@ async fn a_manager_that_accepts_and_never_answers_costs_a_share_of_the_deadline(
     let addresses = [address, leader.address.clone()];
     let managers = Managers::dial(Dialer::tcp().settings(settings), &addresses).deadline(Duration::from_secs(6));
     let began = std::time::Instant::now();
-    assert_eq!(managers.status().await, Ok(status()), "asked of all: half of the time for each of two");
+    assert_eq!(managers.status(Detail::Brief).await, Ok(status()), "asked of all: half of the time for each of two");
     assert!(began.elapsed() < Duration::from_secs(6), "{:?}", began.elapsed());
     assert_eq!(managers.renew(renewal()).await, Ok(grant()));
     drop(black_hole);

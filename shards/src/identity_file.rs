@@ -6,7 +6,8 @@
 use crate::Error;
 use leasehold_model::ExecutorId;
 use leasehold_model::holder::Life;
-use leasehold_model::message::{Deregistration, LeaseKey};
+use leasehold_model::message::LeaseKey;
+use leasehold_model::protocol::Deregistration;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
@@ -65,9 +66,11 @@ impl IdentityFile {
         }
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
         let place = format!("{}/{}/{}", boot.trim(), metadata.dev(), metadata.ino());
-        let predecessor = read(&file)?
-            .filter(|record| record.place == place)
-            .map(|record| Deregistration { executor: record.executor, lease_key: LeaseKey(record.lease_key) });
+        let predecessor = read(&file)?.filter(|record| record.place == place).map(|record| Deregistration {
+            executor: record.executor,
+            lease_key: LeaseKey(record.lease_key),
+            quotas: None,
+        });
         Ok(Self { path: path.to_owned(), file, place, predecessor })
     }
 

@@ -4,8 +4,8 @@ use crate::member::Member;
 use futures::StreamExt;
 use leasehold_model::CallError;
 use leasehold_model::routing::Pace;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::backoff::Backoff;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::routing;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ pub(crate) async fn follow(member: &Member, managers: Managers) -> Infallible {
     let mut warned = false;
     loop {
         let watch = async {
-            let mut tables = routing::tables(managers.routing_updates(Pace::Coalesced).await?);
+            let mut tables = routing::tables(managers.watch_routing(Pace::Coalesced).await?);
             while let Some(routing) = tables.next().await.transpose()? {
                 let table = &routing.table;
                 if table.cluster != member.identity.cluster {

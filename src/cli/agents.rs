@@ -12,9 +12,10 @@ use leasehold_model::agents::ShardsQuery;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::refusal::Class;
 use leasehold_model::{Address, AgentId, CallError, ShardId};
-use leasehold_rpc::api::{ExecutorApi, ManagerApi};
+use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use listing::{List, Listed};
 use serde::Serialize;
@@ -160,8 +161,8 @@ impl Lister {
 
     async fn table(&self) -> Result<Arc<RoutingTable>, Failure> {
         loop {
-            match self.in_time(self.managers.routing_table()).await {
-                Ok(table) => return Ok(table),
+            match self.in_time(self.managers.routing()).await {
+                Ok(routing) => return Ok(routing.table),
                 Err(error) if self.later(&error).await => {}
                 Err(error) => return Err(Failure::from(error).about(&self.asked)),
             }

@@ -8,7 +8,7 @@ use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
 use leasehold_config::{ManagerConfig, Sources, load_with_security};
 use leasehold_model::quota::QuotaChange;
 use leasehold_model::{Address, ExecutorName};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;

@@ -4,9 +4,10 @@ use super::status::when;
 use super::{Exit, Failure, say, table};
 use chrono::Utc;
 use leasehold_model::history::{Entry, Query, Run, Transfer};
-use leasehold_model::report::{ClusterReport, span};
+use leasehold_model::report::span;
+use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{CallError, ExecutorName, ShardId};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ impl From<Filter> for Query {
 }
 
 /// Reads all pages.
-pub(super) async fn read(manager: &impl ManagerApi, mut query: Query) -> Result<Vec<Entry>, CallError> {
+pub(super) async fn read(manager: &impl Manager, mut query: Query) -> Result<Vec<Entry>, CallError> {
     let mut entries = Vec::new();
     loop {
         let page = manager.history(query.clone()).await?;
@@ -79,9 +80,9 @@ fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
 }
 
 /// Prints each move after `first`, and the first sentence whenever it changes. It goes on while no manager answers.
-pub(super) async fn watch(manager: &impl ManagerApi, first: ClusterReport, json: bool) -> Result<Exit, Failure> {
-    let sentence_of = |report: ClusterReport| report.summary.map(|summary| summary.sentence);
-    let mut query = Query { after: first.status.revision, ..Query::default() };
+pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bool) -> Result<Exit, Failure> {
+    let sentence_of = |report: ClusterStatus| report.summary.map(|summary| summary.sentence);
+    let mut query = Query { after: first.revision, ..Query::default() };
     let too_old = || Failure::new(Exit::Failed, "this manager is too old for `watch`: upgrade it");
     let (mut sentence, mut shown) = (sentence_of(first).ok_or_else(too_old)?, String::new());
     loop {
@@ -92,10 +93,10 @@ pub(super) async fn watch(manager: &impl ManagerApi, first: ClusterReport, json:
             shown = sentence;
         }
         tokio::time::sleep(POLL).await;
-        sentence = match tokio::try_join!(manager.report(), read(manager, query.clone())) {
+        sentence = match tokio::try_join!(manager.status(Detail::Full), read(manager, query.clone())) {
             Ok((report, entries)) => {
                 // A restored backup takes the revision back.
-                query.after = entries.last().map_or(query.after.min(report.status.revision), |last| last.revision);
+                query.after = entries.last().map_or(query.after.min(report.revision), |last| last.revision);
                 entries.iter().try_for_each(|entry| print_entry(entry, json))?;
                 sentence_of(report).ok_or_else(too_old)?
             }

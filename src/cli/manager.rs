@@ -22,11 +22,11 @@ use leasehold_actors::manager::LeadershipEnd;
 use leasehold_config::{Configuration as _, ManagerConfig};
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
-use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::shard_of_key;
+use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, AgentId, CallError, ExecutorName, InvalidValue, ShardId, StoreMark};
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
 use serde::Serialize;
@@ -216,7 +216,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Watch(ask) => {
             let ask = ask.find(&cli.config)?;
             let manager = ask.manager();
-            history::watch(&manager, ask.answer(manager.report()).await?, ask.json).await
+            history::watch(&manager, ask.answer(manager.status(Detail::Full)).await?, ask.json).await
         }
         Command::Drain { drain, ask } => drain::start(drain, &ask.find(&cli.config)?).await,
         Command::Undrain { executor, ask } => drain::end(&executor, &ask.find(&cli.config)?).await,
@@ -308,20 +308,20 @@ async fn stop_at(signal: Signal, stopped: impl Future<Output = ()>, signals: &mu
 #[derive(Serialize)]
 struct Status<'a> {
     #[serde(flatten)]
-    report: &'a ClusterReport,
+    report: &'a ClusterStatus,
     security: &'a [Finding],
 }
 
 async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> Result<Exit, Failure> {
     let manager = ask.manager();
-    let report = match ask.answer(manager.report()).await {
+    let report = match ask.answer(manager.status(Detail::Full)).await {
         Ok(report) => report,
         Err(failure) => return Err(explain_silence(failure, options).await),
     };
     let security = security_status::gather(&ask.dialer, &manager.preferred(), &report, gateways).await;
     let text = || render_status(&report) + &security_status::render(&security);
     show(&Status { report: &report, security: &security }, ask.json, text)?;
-    let well = report.status.troubles.is_empty() && report.status.totals.unassigned == 0;
+    let well = report.troubles.is_empty() && report.totals.unassigned == 0;
     Ok(if well { Exit::Fine } else { Exit::Failed })
 }
 
@@ -378,7 +378,7 @@ async fn with_epoch(row: ShardRow, manager: &Managers) -> Result<ShardRow, CallE
 
 async fn shards(ask: &Asked) -> Result<Exit, Failure> {
     let manager = ask.manager();
-    let routing = ask.answer(manager.routing_table()).await?;
+    let routing = ask.answer(manager.routing()).await?.table;
     let rows = stream::iter(shard_rows(&routing)).map(|row| with_epoch(row, &manager)).buffered(EXPLAINED_AT_ONCE);
     let rows: Vec<ShardRow> = ask.answer(rows.try_collect()).await?;
     show(&rows, ask.json, || {
@@ -395,7 +395,7 @@ async fn shards(ask: &Asked) -> Result<Exit, Failure> {
 }
 
 async fn executors(ask: &Asked) -> Result<Exit, Failure> {
-    let status = ask.answer(ask.manager().status()).await?;
+    let status = ask.answer(ask.manager().status(Detail::Brief)).await?;
     show(&status.executors, ask.json, || render_executors(&status.executors))?;
     Ok(Exit::Fine)
 }
@@ -417,7 +417,7 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
         let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
         (None, ShardId(number))
     } else {
-        let count = ask.answer(manager.status()).await?.shard_count;
+        let count = ask.answer(manager.status(Detail::Brief)).await?.shard_count;
         (Some(what.to_owned()), shard_of_key(what, count))
     };
     let explanation = ask.answer(manager.explain(shard)).await?;

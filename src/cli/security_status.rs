@@ -2,7 +2,9 @@
 
 use futures::{StreamExt, stream};
 use leasehold_model::Address;
-use leasehold_model::report::{ClusterReport, ManagerRole};
+use leasehold_model::follow::ExecutorKind;
+use leasehold_model::report::ManagerRole;
+use leasehold_model::status::ClusterStatus;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{InsecureCaller, SecurityStatus, security_status};
 use serde::Serialize;
@@ -25,10 +27,10 @@ pub(super) struct Finding {
 }
 
 /// The standbys and the executors that have a port, each with the name to show.
-fn members(report: &ClusterReport) -> impl Iterator<Item = (String, &Address)> {
+fn members(report: &ClusterStatus) -> impl Iterator<Item = (String, &Address)> {
     let standbys = report.managers.iter().filter(|manager| manager.role == ManagerRole::Standby);
     let standbys = standbys.map(|manager| (format!("manager {}", manager.address), &manager.address));
-    let executors = report.status.executors.iter().filter(|executor| !executor.id.is_follower());
+    let executors = report.executors.iter().filter(|executor| executor.kind == ExecutorKind::Dialled);
     standbys.chain(executors.map(|executor| (format!("executor {}", executor.name), &executor.address)))
 }
 
@@ -36,7 +38,7 @@ fn members(report: &ClusterReport) -> impl Iterator<Item = (String, &Address)> {
 pub(super) async fn gather(
     dialer: &Dialer,
     leader: &Address,
-    report: &ClusterReport,
+    report: &ClusterStatus,
     gateways: &[Address],
 ) -> Vec<Finding> {
     let ask = async |(process, address): (String, &Address)| match security_status(

@@ -6,10 +6,8 @@ use crate::serve::replica;
 use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
 use leasehold_model::membership::{GatewayStatus, PresenceReport};
-use leasehold_model::message::ExecutorStatus;
-use leasehold_model::report::{
-    ClusterReport, ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span,
-};
+use leasehold_model::report::{ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span};
+use leasehold_model::status::{ClusterStatus, ExecutorStatus};
 use leasehold_persistence::election::Roster;
 
 /// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
@@ -28,8 +26,7 @@ pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -
     Failure::new(failure.exit, format!("{failure}; {cause}"))
 }
 
-pub(crate) fn render_status(report: &ClusterReport) -> String {
-    let status = &report.status;
+pub(crate) fn render_status(status: &ClusterStatus) -> String {
     let totals = status.totals;
     let mut lines = vec![
         format!("cluster    {} ({} shards)", status.cluster, status.shard_count),
@@ -40,33 +37,33 @@ pub(crate) fn render_status(report: &ClusterReport) -> String {
     if let Some(why) = &status.unassigned_because {
         lines.push(format!("           unassigned because {why}"));
     }
-    lines.extend(report.version.iter().map(|version| format!("version    {version}")));
-    lines.extend(report.oplog_store.iter().map(|store| format!("oplogs     {store}")));
-    if let Some(summary) = &report.summary {
+    lines.extend(status.version.iter().map(|version| format!("version    {version}")));
+    lines.extend(status.oplog_store.iter().map(|store| format!("oplogs     {store}")));
+    if let Some(summary) = &status.summary {
         lines.insert(0, format!("{}\n", summary.sentence));
         lines.push(format!("restart    {}", summary.may_restart()));
     }
-    if !report.managers.is_empty() {
-        lines.extend([String::new(), render_managers(&report.managers)]);
+    if !status.managers.is_empty() {
+        lines.extend([String::new(), render_managers(&status.managers)]);
     }
-    if !report.store_members.is_empty() {
-        lines.extend([String::new(), render_members(&report.store_members)]);
+    if !status.store_members.is_empty() {
+        lines.extend([String::new(), render_members(&status.store_members)]);
     }
-    if !report.gateways.is_empty() {
-        lines.extend([String::new(), render_gateways(&report.gateways)]);
+    if !status.gateways.is_empty() {
+        lines.extend([String::new(), render_gateways(&status.gateways)]);
     }
-    if !report.presence.is_empty() {
-        lines.extend([String::new(), render_presence(&report.presence)]);
+    if !status.presence.is_empty() {
+        lines.extend([String::new(), render_presence(&status.presence)]);
     }
     lines.push(String::new());
     lines.push(render_executors(&status.executors));
-    if !report.programs.is_empty() {
-        lines.extend([String::new(), render_programs(&report.programs)]);
+    if !status.programs.is_empty() {
+        lines.extend([String::new(), render_programs(&status.programs)]);
     }
-    if !status.troubles.is_empty() || !report.notes.is_empty() {
+    if !status.troubles.is_empty() || !status.notes.is_empty() {
         lines.push(String::new());
         lines.extend(status.troubles.iter().map(|trouble| format!("! {trouble}")));
-        lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
+        lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     }
     lines.join("\n")
 }

@@ -15,7 +15,8 @@ use crate::serve::manager::ManagerProcess;
 use executor::ExecutorThread;
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, ManagerConfig, Sources, load};
 use leasehold_model::ExecutorName;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::status::Detail;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -171,7 +172,7 @@ impl Cluster {
     async fn wait_until_served(&self, executors: usize) -> Result<(), Failure> {
         let until = Instant::now() + START_WITHIN;
         loop {
-            let status = self.manager.handle.status().await?;
+            let status = self.manager.handle.status(Detail::Brief).await?;
             if status.executors.len() == executors && status.totals.owned == status.shard_count.get() {
                 return Ok(());
             }

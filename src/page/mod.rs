@@ -20,7 +20,7 @@ use axum::{Json, Router};
 use leasehold_gateway::problem::Problem;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorName, InvalidValue, ShardId, history};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;

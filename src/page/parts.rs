@@ -4,9 +4,9 @@ use super::Page;
 use super::source::NoReport;
 use axum::body::Bytes;
 use leasehold_model::history::{Entry, not_served};
-use leasehold_model::leader::Overview;
-use leasehold_model::report::ClusterReport;
+use leasehold_model::leader::ClusterOverview;
 use leasehold_model::state::ClusterState;
+use leasehold_model::status::ClusterStatus;
 use leasehold_model::{ExecutorId, ManagerId, Revision};
 use leasehold_rpc::security::TokenKind;
 use serde::Serialize;
@@ -37,7 +37,7 @@ pub(super) struct Parts {
 
 impl Parts {
     /// Asks the leader. Returns the frame if viewers should get it. `roster` is the last full report.
-    pub(super) async fn update(&mut self, page: &Page, roster: &Result<ClusterReport, NoReport>) -> Option<Frame> {
+    pub(super) async fn update(&mut self, page: &Page, roster: &Result<ClusterStatus, NoReport>) -> Option<Frame> {
         let now_ms = chrono::Utc::now().timestamp_millis();
         let overview = self.ask_leader(page, roster, now_ms).await;
         if overview.is_none() {
@@ -46,7 +46,7 @@ impl Parts {
         if !self.changed && self.sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT) {
             return None;
         }
-        let status = overview.as_ref().map(|overview| &overview.report.status);
+        let status = overview.as_ref().map(|overview| &overview.status);
         let left: Vec<_> = status.iter().flat_map(|it| &it.executors).map(|it| it.lease_remaining_ms).collect();
         self.set("leases", &json!({ "now_ms": now_ms, "leading_ms": status.map(|it| it.leading_ms), "left_ms": left }));
         (self.changed, self.sent_at) = (false, Some(Instant::now()));
@@ -57,20 +57,20 @@ impl Parts {
     async fn ask_leader(
         &mut self,
         page: &Page,
-        roster: &Result<ClusterReport, NoReport>,
+        roster: &Result<ClusterStatus, NoReport>,
         now_ms: i64,
-    ) -> Option<Overview> {
+    ) -> Option<ClusterOverview> {
         let leader = page.source.leader().ok()?;
-        let mut overview = leader.overview().await.ok()?;
-        let report = &mut overview.report;
+        let mut overview = leader.cluster_overview().await.ok()?;
+        let status = &mut overview.status;
         if let Ok(roster) = roster {
-            report.add_managers(roster.managers.clone());
-            report.add_store_members(roster.store_members.clone());
+            status.add_managers(roster.managers.clone());
+            status.add_store_members(roster.store_members.clone());
         }
-        if report.managers.is_empty() && matches!(page.source, super::Source::Replica(..)) {
-            report.block_restarts("the other managers are unknown");
+        if status.managers.is_empty() && matches!(page.source, super::Source::Replica(..)) {
+            status.block_restarts("the other managers are unknown");
         }
-        let (manager, revision) = (report.status.manager, report.status.revision);
+        let (manager, revision) = (status.manager, status.revision);
         self.set("head", &head(page, &overview));
         self.set("processes", &processes(&overview));
         if self.map_of.replace((manager, revision)) != Some((manager, revision)) {
@@ -94,18 +94,18 @@ impl Parts {
     }
 }
 
-fn head(page: &Page, Overview { report, lease_ms, .. }: &Overview) -> Value {
+fn head(page: &Page, ClusterOverview { status, lease_ms, .. }: &ClusterOverview) -> Value {
     json!({
-        "cluster": report.status.cluster,
+        "cluster": status.cluster,
         "leader": page.source.address(),
-        "revision": report.status.revision,
+        "revision": status.revision,
         "lease_ms": lease_ms,
-        "summary": report.summary,
-        "troubles": report.status.troubles,
-        "missing": report.missing_executors.iter().map(|it| &it.name).collect::<Vec<_>>(),
-        "managers": report.managers,
-        "gateways": report.gateways.iter().map(|it| (&it.address, it.tunnels)).collect::<Vec<_>>(),
-        "store_members": report.store_members,
+        "summary": status.summary,
+        "troubles": status.troubles,
+        "missing": status.missing_executors.iter().map(|it| &it.name).collect::<Vec<_>>(),
+        "managers": status.managers,
+        "gateways": status.gateways.iter().map(|it| (&it.address, it.tunnels)).collect::<Vec<_>>(),
+        "store_members": status.store_members,
         "changes": page.security.has(TokenKind::Admin),
     })
 }
@@ -122,8 +122,8 @@ struct Process<'a> {
     says: Option<&'a String>,
 }
 
-fn processes(overview: &Overview) -> Vec<Process<'_>> {
-    let rows = overview.report.status.executors.iter().map(|it| Process {
+fn processes(overview: &ClusterOverview) -> Vec<Process<'_>> {
+    let rows = overview.status.executors.iter().map(|it| Process {
         id: it.id,
         name: it.name.as_str(),
         zone: it.zone.as_deref(),

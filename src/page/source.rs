@@ -1,10 +1,10 @@
 //! Where the page's answers come from: the leader in this process, or nowhere.
 
 use leasehold_actors::manager::{ManagerFront, ManagerHandle};
-use leasehold_model::report::ClusterReport;
+use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, CallError, Refusal};
 use leasehold_persistence::election::EtcdRoster;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use serde::Serialize;
 use std::fmt;
 use std::sync::Arc;
@@ -53,10 +53,10 @@ impl Source {
     }
 
     /// The report of `status`. On etcd this asks every member.
-    pub(super) async fn report(&self) -> Result<ClusterReport, NoReport> {
+    pub(super) async fn report(&self) -> Result<ClusterStatus, NoReport> {
         let report = match self {
-            Self::Local(handle, _) => handle.report(),
-            Self::Replica(front, ..) => front.report(),
+            Self::Local(handle, _) => handle.status(Detail::Full),
+            Self::Replica(front, ..) => front.status(Detail::Full),
         };
         let mut leader_http = None;
         let reason = match timeout(DEADLINE, report).await {

@@ -5,20 +5,22 @@ use crate::figure::Result;
 use crate::load::{Serving, listener};
 use async_trait::async_trait;
 use leasehold_actors::clock::GranterClock;
-use leasehold_actors::lease_key::{fresh, key_hash};
+use leasehold_actors::lease_key::fresh_life;
+use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::manager::{self, ExecutorLinks, ManagerHandle, ManagerMetrics, Running, Settings, Surroundings};
 use leasehold_model::command::{Command, Draft};
-use leasehold_model::message::{
-    Inspection, Invocation, InvocationAnswer, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight,
-};
+use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, LeaseKey, Push, PushAnswer};
 use leasehold_model::plan::{Limits, plan};
+use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::state::{ClusterState, Executor};
+use leasehold_model::status::Detail;
 use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, Grant, GrantSeq, ShardCount, Ttl, leader, routing,
+    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ShardCount, Ttl, leader,
 };
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::{Counters, SqliteClusterStore, Write};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::manager::Manager as _;
 use leasehold_rpc::server::{Limits as ServerLimits, serve_manager};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,18 +50,8 @@ pub fn lease() -> Result<Ttl> {
 
 /// What the executor with this number says of itself.
 pub fn registration(number: usize) -> Result<Registration> {
-    let (executor, lease_key) = fresh();
-    Ok(Registration {
-        cluster: cluster_name()?,
-        shard_count: None,
-        hash_scheme: routing::HASH_SCHEME.to_owned(),
-        executor,
-        name: ExecutorName::new(format!("executor-{number}"))?,
-        address: Address::new(format!("127.0.{}.{}:7101", number / 250, number % 250 + 1))?,
-        zone: None,
-        weight: Weight::default(),
-        lease_key,
-    })
+    let address = Address::new(format!("127.0.{}.{}:7101", number / 250, number % 250 + 1))?;
+    Ok(Registration::new(cluster_name()?, fresh_life(), ExecutorName::new(format!("executor-{number}"))?, address))
 }
 
 /// Applies every push, and counts them.
@@ -127,7 +119,7 @@ pub async fn manage(
 pub async fn settled(handle: &ManagerHandle) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while Instant::now() < until {
-        let status = handle.status().await?;
+        let status = handle.status(Detail::Brief).await?;
         let lagging = status.executors.iter().any(|executor| executor.lagging_ms.is_some());
         if status.totals.owned == status.shard_count.get() && !lagging {
             return Ok(());
@@ -176,7 +168,7 @@ impl Manager {
         let links = Arc::new(Obedient(Arc::clone(&pushed)));
         let handle = manage(store, links, (shards, settle), lease).await?;
         let (listener, address) = listener().await?;
-        let api: Arc<dyn ManagerApi> = Arc::new(handle.clone());
+        let api: Arc<dyn leasehold_rpc::manager::Manager> = Arc::new(handle.clone());
         let server = Serving::start(|stop| serve_manager(listener, api, ServerLimits::default(), stop));
         Ok(Self { handle, address, counters, pushed, server })
     }
@@ -210,14 +202,8 @@ impl Member {
     /// What it says next; each answer that it gets is one grant more.
     pub fn renewal(&self) -> Renewal {
         let set = &self.grant.set;
-        Renewal {
-            executor: self.id,
-            lease_key: self.key.clone(),
-            claim: Claim { manager: set.manager, applied: set.revision, shards: set.shards.clone() },
-            heard: GrantSeq(self.heard.load(Ordering::Relaxed)),
-            epoch_floors: Vec::new(),
-            condition: leasehold_model::message::Condition::default(),
-        }
+        let claim = Claim { manager: set.manager, applied: set.revision, shards: set.shards.clone() };
+        Renewal::new(self.id, self.key.clone(), claim, GrantSeq(self.heard.load(Ordering::Relaxed)))
     }
 
     pub fn granted(&self) {

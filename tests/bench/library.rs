@@ -5,7 +5,7 @@ use crate::cluster::{Manager, cluster_name, folder};
 use crate::figure::{Measured, Result};
 use crate::rounds::{in_turns_sync, median};
 use leasehold_actors::clock::{Clock, HolderClock};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager as _;
 use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards, join};
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -69,11 +69,11 @@ pub async fn handover() -> Result<Measured> {
     let mut gaps = Vec::new();
     for _ in 0..MOVES {
         let [(from_name, from), (to_name, to)] = hosts.clone();
-        manager.handle.set_draining(to_name.parse()?, false).await?;
+        manager.handle.set_draining(to_name.parse()?, false, None).await?;
         let served = Instant::now();
         from.enter("key")?;
         let calling = tokio::task::spawn_blocking(move || gap_ms(&from, &to, served));
-        manager.handle.set_draining(from_name.parse()?, true).await?;
+        manager.handle.set_draining(from_name.parse()?, true, None).await?;
         gaps.push(calling.await??);
         hosts.reverse();
     }

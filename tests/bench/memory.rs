@@ -37,7 +37,7 @@ pub async fn child(arguments: &[&str]) -> Result<()> {
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     // Routers have asked, as they do.
-    drop(leasehold_rpc::api::ManagerApi::routing_table(&manager.handle).await?);
+    drop(leasehold_rpc::manager::Manager::routing(&manager.handle).await?);
     println!("{}", resident_kib("self")?);
     manager.stop().await
 }

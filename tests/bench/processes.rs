@@ -4,9 +4,9 @@ use crate::cluster::{folder, store};
 use crate::figure::{Error, Measured, Result};
 use crate::rounds::in_turns;
 use leasehold_model::Address;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -97,7 +97,7 @@ async fn first_answer(address: &Address) -> Result<()> {
     while Instant::now() < until {
         if std::net::TcpStream::connect(target).is_ok() {
             let client = ManagerClient::new(Dialer::tcp().deadline(PATIENCE).dial(address));
-            client.routing_table().await?;
+            client.routing().await?;
             return Ok(());
         }
         std::thread::sleep(PAUSE);

@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use leasehold_actors::clock::{Clock, HolderClock};
 use leasehold_model::Ttl;
 use leasehold_model::quota::{Definition, Limit, MAX_AMOUNT, NANO, QuotaChange, Rate, TimeUnit, WhenExhausted};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager as _;
 use leasehold_shards::{QuotaError, Quotas, Shards};
 use std::hint::black_box;
 use std::time::Duration;

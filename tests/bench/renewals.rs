@@ -7,12 +7,11 @@ use crate::quotas::{AMPLE, define};
 use crate::rounds::{in_turns, median};
 use crate::state_cas::{Form, Place, StateCas};
 use leasehold_model::Address;
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::quota::{QuotaReport, WhenExhausted};
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::Counters;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::baseline::{BareClient, BareServer};
+use leasehold_rpc::manager::Manager as _;
 use leasehold_rpc::server::{Limits, serve_manager};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,7 +106,8 @@ impl Subject {
         let state = Arc::clone(&published.state);
         let api = Arc::new(StateCas::new(place, state, published.table(), (&self.members, lease()?, form)));
         let (listener, address) = listener().await?;
-        let served: Arc<dyn ManagerApi> = Arc::clone(&api) as Arc<dyn ManagerApi>;
+        let served: Arc<dyn leasehold_rpc::manager::Manager> =
+            Arc::clone(&api) as Arc<dyn leasehold_rpc::manager::Manager>;
         let server = Serving::start(|stop| serve_manager(listener, served, Limits::default(), stop));
         let copies = self.members.iter().map(|member| {
             let renewal = member.renewal();
@@ -124,9 +124,9 @@ impl Subject {
         for (number, limit) in AMPLE.into_iter().cycle().take(RESOURCES).enumerate() {
             define(&self.manager, &format!("resource-{number}"), limit, WhenExhausted::Wait).await?;
         }
-        let mut extras = RenewalExtras::default();
-        extras.quotas = Some(QuotaReport::default());
-        let granted = self.manager.handle.renew_with(self.members[0].renewal(), extras).await?;
+        let mut renewal = self.members[0].renewal();
+        renewal.quotas = Some(QuotaReport::default());
+        let granted = self.manager.handle.renew(renewal).await?;
         self.members[0].granted();
         Ok(granted.quotas.ok_or("the grant has no quotas")?.catalog_version)
     }

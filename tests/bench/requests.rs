@@ -4,10 +4,11 @@ use crate::cluster::{Manager, folder, populate, registration};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, clients, listener, rate, rate_of};
 use crate::rounds::in_turns;
-use leasehold_model::message::Registration;
+use leasehold_model::protocol::Registration;
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, ManagerId, leader};
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::baseline::BareServer;
+use leasehold_rpc::manager::Manager as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,7 +50,7 @@ pub async fn registrations() -> Result<Measured> {
         let before = manager.counters.read();
         let rate = register_all(&manager.address).await?;
         writes = manager.counters.read().since(before).commits;
-        let registered = manager.handle.status().await?.executors.len();
+        let registered = manager.handle.status(Detail::Brief).await?.executors.len();
         assert_eq!(registered, EXECUTORS, "all of them are in the state");
         manager.stop().await?;
         Ok(rate)

@@ -11,11 +11,12 @@ use crate::cluster::Member;
 use crate::figure::Result;
 use async_trait::async_trait;
 use etcd_client::{CompactionOptions, Compare, CompareOp, Txn, TxnOp};
-use futures::stream::BoxStream;
-use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::RoutingTable;
+use leasehold_model::protocol::{Grant, Renewal};
 use leasehold_model::state::{ClusterState, Executor, Shard, ShardState};
-use leasehold_model::{CallError, ExecutorId, ExecutorName, Grant, GrantSeq, Refusal, ShardId, Ttl};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::{CallError, ExecutorId, GrantSeq, Refusal, ShardId, Ttl};
+use leasehold_rpc::manager::Manager;
 use serde::Serialize;
 use sqlx::Connection;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
@@ -288,16 +289,8 @@ pub fn packed(state: &ClusterState, deadlines: &HashMap<ExecutorId, u64>) -> Vec
     body
 }
 
-fn absent<T>() -> std::result::Result<T, CallError> {
-    Err(Refusal::NotLeader { leader: None }.into())
-}
-
 #[async_trait]
-impl ManagerApi for StateCas {
-    async fn register(&self, _: Registration) -> std::result::Result<Grant, CallError> {
-        absent()
-    }
-
+impl Manager for StateCas {
     async fn renew(&self, renewal: Renewal) -> std::result::Result<Grant, CallError> {
         let mut grant = self.grants.get(&renewal.executor).cloned().ok_or(Refusal::UnknownExecutor)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -309,29 +302,7 @@ impl ManagerApi for StateCas {
         Ok(grant)
     }
 
-    async fn deregister(&self, _: Deregistration) -> std::result::Result<(), CallError> {
-        absent()
-    }
-
-    async fn routing_table(&self) -> std::result::Result<Arc<RoutingTable>, CallError> {
-        Ok(Arc::clone(&self.table))
-    }
-
-    async fn watch_routing_table(
-        &self,
-    ) -> std::result::Result<BoxStream<'static, std::result::Result<Arc<RoutingTable>, CallError>>, CallError> {
-        absent()
-    }
-
-    async fn status(&self) -> std::result::Result<ClusterStatus, CallError> {
-        absent()
-    }
-
-    async fn explain(&self, _: ShardId) -> std::result::Result<ShardExplanation, CallError> {
-        absent()
-    }
-
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> std::result::Result<(), CallError> {
-        absent()
+    async fn routing(&self) -> std::result::Result<Routing, CallError> {
+        Ok(Arc::clone(&self.table).into())
     }
 }

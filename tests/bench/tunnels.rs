@@ -21,11 +21,11 @@ use leasehold::serve::manager::ManagerProcess;
 use leasehold_actors::lease_key::{fresh, key_hash};
 use leasehold_config::{Sources, load};
 use leasehold_model::Address;
-use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::membership::Members;
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::AgentClient;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::tunnel::{TunnelClient, TunnelLife, TunnelService};
 use std::process::Command;
@@ -187,10 +187,11 @@ pub async fn p99_beside_bulk() -> Result<Measured> {
 }
 
 async fn register(manager: &ManagerProcess, number: usize) -> Result<watch::Sender<Option<TunnelLife>>> {
-    let (mut registration, mut extras, (_, secret)) = (registration(number)?, RegistrationExtras::default(), fresh());
+    let (mut registration, (_, secret)) = (registration(number)?, fresh());
     let executor = registration.executor.into_follower();
-    (registration.executor, extras.tunnel_hash) = (executor, Some(key_hash(&secret)));
-    manager.handle.register_with(registration, extras).await?;
+    (registration.executor, registration.kind) = (executor, ExecutorKind::Follower);
+    registration.tunnel_hash = Some(key_hash(&secret));
+    manager.handle.register(registration).await?;
     Ok(watch::Sender::new(Some(TunnelLife { executor, secret, manager_losses: 0 })))
 }
 

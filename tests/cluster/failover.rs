@@ -5,6 +5,7 @@ use crate::network::{MANAGER, Seat, Way};
 use crate::world::{LEASE, SHARDS, Terms, World, cluster};
 use leasehold_actors::clock::Clock;
 use leasehold_model::state::Shard;
+use leasehold_model::status::Detail;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -29,7 +30,7 @@ async fn undisturbed(world: &World, before: &[Shard]) {
     sleep(LEASE / 2).await;
     assert!(world.checker.unserved().is_empty());
     assert_eq!(rows(world), before, "no shard moved");
-    let status = leasehold_rpc::api::ManagerApi::status(&world.manager()).await.unwrap();
+    let status = leasehold_rpc::manager::Manager::status(&world.manager(), Detail::Brief).await.unwrap();
     assert!(status.executors.iter().all(|executor| executor.lease_remaining_ms > 20_000), "{status:?}");
     let table = world.router.subscribe().borrow().clone().unwrap();
     assert_eq!(table.manager, status.manager, "the router follows the one that leads");
@@ -229,7 +230,7 @@ async fn a_wall_clock_stepped_an_hour_either_way_changes_nothing_but_what_is_sho
 
 /// What status shows are ages that can be: minutes, not hours, and a lease that is no longer than a lease.
 async fn sane(world: &Rc<World>) {
-    let status = leasehold_rpc::api::ManagerApi::status(&world.manager()).await.unwrap();
+    let status = leasehold_rpc::manager::Manager::status(&world.manager(), Detail::Brief).await.unwrap();
     assert_eq!(status.troubles, Vec::<String>::new());
     assert!(status.leading_ms < 30 * 60 * 1000, "{status:?}");
     for executor in &status.executors {

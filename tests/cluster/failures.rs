@@ -6,9 +6,10 @@ use crate::world::{LEASE, SHARDS, Terms, cluster};
 use leasehold_model::ShardId;
 use leasehold_model::message::Invocation;
 use leasehold_model::routing::shard_of;
+use leasehold_model::status::Detail;
 use leasehold_persistence::oplog::Gate;
 use leasehold_persistence::oplog::memory::{Call, Fault};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -243,11 +244,11 @@ async fn a_wedged_executor_shows_in_status_and_its_shards_can_be_moved() {
         for (after, trouble) in [(LEASE / 2, "a looks wedged"), (LEASE * 3 / 2, "a cannot use its oplog store")] {
             sleep(after).await;
             assert!(a.admits_any(), "renewals go on");
-            let status = world.manager().status().await.unwrap();
+            let status = world.manager().status(Detail::Brief).await.unwrap();
             assert!(status.troubles.iter().any(|told| told.contains(trouble)), "{status:?}");
         }
         let b = world.executor("b", 2, 0);
-        world.manager().set_draining("a".parse().unwrap(), true).await.unwrap();
+        world.manager().set_draining("a".parse().unwrap(), true, None).await.unwrap();
         stuck.await.unwrap().unwrap();
         world.settled().await;
         assert_eq!(world.owned(&b), SHARDS as usize);

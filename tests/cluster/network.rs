@@ -2,21 +2,20 @@
 
 use async_trait::async_trait;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use leasehold::router::ExecutorDialer;
 use leasehold_actors::manager::{ExecutorLinks, ManagerHandle};
 use leasehold_agents::front::ExecutorFront;
 use leasehold_model::Refusal;
-use leasehold_model::extras::RegistrationExtras;
-use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
-    RoutingTable, ShardExplanation,
-};
-use leasehold_model::quota::{Granted, QuotaReport};
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, ShardEpoch, ShardId, ShardSet};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::routing::Pace;
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardEpoch, ShardId, ShardSet};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::routing::Updates;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -176,7 +175,7 @@ impl Network {
     pub fn managers(&self, from: &str, seats: &[usize]) -> Managers {
         let (network, from) = (self.clone(), from.to_owned());
         let addresses: Vec<_> = seats.iter().map(|seat| seat_address(*seat)).collect();
-        Managers::with(&addresses, move |address| {
+        Managers::over(&addresses, move |address| {
             let seat = (0..SEATS).find(|seat| seat_address(*seat) == *address).expect("a manager's address");
             let name = if seat == 0 { MANAGER.to_owned() } else { format!("{MANAGER}-{seat}") };
             Arc::new(ToManager { network: network.clone(), from: from.clone(), seat, name })
@@ -225,51 +224,31 @@ impl ToManager {
 }
 
 #[async_trait]
-impl ManagerApi for ToManager {
+impl Manager for ToManager {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
         let id = registration.executor;
-        let grant = self.ask("register", move |m| async move { m.register_with(registration, extras).await }).await?;
-        self.network.told(id, &grant.grant.set);
+        let grant = self.ask("register", move |m| async move { m.register(registration).await }).await?;
+        self.network.told(id, &grant.set);
         Ok(grant)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let id = renewal.executor;
-        let grant = self.ask("renew", move |m| async move { m.renew_with(renewal, extras).await }).await?;
-        self.network.told(id, &grant.grant.set);
+        let grant = self.ask("renew", move |m| async move { m.renew(renewal).await }).await?;
+        self.network.told(id, &grant.set);
         Ok(grant)
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
+        self.ask("deregister", move |m| async move { m.deregister(deregistration).await }).await
     }
 
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
-        self.ask("deregister", move |m| async move { m.deregister_with(deregistration, quotas).await }).await
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.ask("table", |m| async move { m.routing().await }).await
     }
 
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        self.ask("table", |m| async move { m.routing_table().await }).await
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        let stream = self.ask("watch", |m| async move { m.watch_routing_table().await }).await?;
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
+        let stream = self.ask("watch", move |m| async move { m.watch_routing(pace).await }).await?;
         let (network, from, name) = (self.network.clone(), self.from.clone(), self.name.clone());
         // A cut swallows what is streamed meanwhile.
         Ok(stream
@@ -280,16 +259,16 @@ impl ManagerApi for ToManager {
             .boxed())
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.ask("status", |m| async move { m.status().await }).await
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
+        self.ask("status", move |m| async move { m.status(detail).await }).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         self.ask("explain", move |m| async move { m.explain(shard).await }).await
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        self.ask("drain", move |m| async move { m.set_draining(name, draining).await }).await
+    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+        self.ask("drain", move |m| async move { m.set_draining(name, draining, by).await }).await
     }
 }
 

@@ -3,9 +3,10 @@
 use crate::library::Named;
 use crate::processes::{Place, wait_for};
 use leasehold_harness::Proxy;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::routing::Pace;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager;
 use leasehold_shards::{Shards, join};
 use tokio::runtime::Runtime;
 
@@ -71,7 +72,7 @@ async fn a_manager_admits_as_many_watchers_as_connections_also_on_one_connection
     let client = ManagerClient::new(Dialer::tcp().dial(&manager.address().parse().unwrap()));
     let mut watches = Vec::new();
     for _ in 0..1100 {
-        watches.push(client.watch_routing().await.unwrap());
+        watches.push(client.watch_routing(Pace::AtOnce).await.unwrap());
     }
-    assert_eq!(client.watch_routing().await.err().unwrap().reason(), "OVERLOADED");
+    assert_eq!(client.watch_routing(Pace::AtOnce).await.err().unwrap().reason(), "OVERLOADED");
 }

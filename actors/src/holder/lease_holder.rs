@@ -31,9 +31,9 @@ use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, HostEvent, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
-use leasehold_model::quota::Granted;
+use leasehold_model::protocol::Grant;
 use leasehold_model::{CallError, LeaseKeyHash, Refusal, Tick};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ struct Timer {
 pub struct LeaseHolder {
     core: Holder,
     key_hash: LeaseKeyHash,
-    manager: Arc<dyn ManagerApi>,
+    manager: Arc<dyn Manager>,
     mint: Box<dyn FnMut() -> Life + Send>,
     seed: u64,
     keeper: FenceKeeper,
@@ -126,7 +126,7 @@ pub struct LeaseHolder {
 impl LeaseHolder {
     /// A holder that begins when it is started. `manager` must belong to the thread that it will run on.
     #[must_use]
-    pub fn new(parts: HolderParts, manager: Arc<dyn ManagerApi>) -> (Self, ExitWatch) {
+    pub fn new(parts: HolderParts, manager: Arc<dyn Manager>) -> (Self, ExitWatch) {
         let HolderParts { settings, identity, mut mint, seed, keeper, clock, current, quotas, host, metrics } = parts;
         let life = mint();
         current.begin(life.executor);
@@ -267,34 +267,34 @@ impl LeaseHolder {
     fn answered(
         &mut self,
         attempt: Attempt,
-        answer: Result<Granted, CallError>,
+        result: Result<Grant, CallError>,
         within: Duration,
         ctx: &mut Context<Self>,
     ) {
-        let result = answer.as_ref().map(|granted| granted.grant.clone()).map_err(Clone::clone);
         self.follow(&result, within, ctx);
-        self.step_with(Event::Answered { attempt, result }, answer.ok().map(|granted| (attempt, granted)), ctx);
+        self.step(Event::Answered { attempt, result }, ctx);
     }
 
+    /// Takes one step, and those that its effects bring about at once.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
-        self.step_with(event, None, ctx);
-    }
-
-    /// Takes one step, and those that its effects bring about at once. `granted` is the whole answer that `event` tells of.
-    fn step_with(&mut self, event: Event, mut granted: Option<(Attempt, Granted)>, ctx: &mut Context<Self>) {
         // A sweep may clear its shards one by one. They are logged together with the next other step.
         let within_sweep = matches!(event, Event::Cleared { .. });
         let mut events = VecDeque::from([event]);
         let mut effects = Vec::new();
         while let Some(event) = events.pop_front() {
+            let granted = if let Event::Answered { attempt, result: Ok(grant) } = &event {
+                Some((*attempt, grant.clone()))
+            } else {
+                None
+            };
             self.core.step(self.clock.now(), event, &mut effects);
             // Before the effects: whoever finds a shard closed finds the revision that closed it.
             self.keeper.know(self.core.applied());
             // Also before the effects: a renewal among them confirms this grant's allotments.
-            if let Some((attempt, granted)) = granted.take()
-                && let Some(receipt) = self.core.receipt(attempt, &granted.grant)
+            if let Some((attempt, grant)) = granted
+                && let Some(receipt) = self.core.receipt(attempt, &grant)
             {
-                self.quotas.hear(&receipt, granted.quotas.as_ref());
+                self.quotas.hear(&receipt, grant.quotas.as_ref());
             }
             for effect in effects.drain(..) {
                 events.extend(self.perform(effect, ctx));
@@ -382,9 +382,9 @@ impl LeaseHolder {
         let manager = Arc::clone(&self.manager);
         let gone = !self.host.is_alive();
         let handle = match request {
-            Request::Register(registration, mut extras) => {
-                extras.tunnel_hash = self.tunnel.hash(self.core.life());
-                let answer = timed(within, async move { manager.register_with(registration, *extras).await });
+            Request::Register(mut registration) => {
+                registration.tunnel_hash = self.tunnel.hash(self.core.life());
+                let answer = timed(within, async move { manager.register(*registration).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.registrations, "granted", &result);
                     if result.is_ok() {
@@ -393,18 +393,18 @@ impl LeaseHolder {
                     holder.answered(attempt, result, within, ctx);
                 }))
             }
-            Request::Renew(mut renewal, mut extras) => {
-                extras.quotas = Some(self.quotas.report());
+            Request::Renew(mut renewal) => {
+                renewal.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
-                let answer = timed(within, async move { manager.renew_with(renewal, *extras).await });
+                let answer = timed(within, async move { manager.renew(*renewal).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);
                     holder.answered(attempt, result, within, ctx);
                 }))
             }
-            Request::Deregister(deregistration) => {
-                let totals = Some(self.quotas.final_report());
-                let answer = timed(within, async move { manager.deregister_with(deregistration, totals).await });
+            Request::Deregister(mut deregistration) => {
+                deregistration.quotas = Some(self.quotas.final_report());
+                let answer = timed(within, async move { manager.deregister(deregistration).await });
                 let handle = ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.deregistrations, "done", &result);
                     holder.step(Event::Deregistered { attempt, result }, ctx);
@@ -532,7 +532,7 @@ fn count<T>(
 /// When the thread or its runtime cannot be made.
 pub fn spawn_on_own_thread(
     parts: HolderParts,
-    connect: impl FnOnce() -> Arc<dyn ManagerApi> + Send + 'static,
+    connect: impl FnOnce() -> Arc<dyn Manager> + Send + 'static,
 ) -> std::io::Result<(Addr<LeaseHolder>, ExitWatch)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (started, address) = std::sync::mpsc::sync_channel(1);

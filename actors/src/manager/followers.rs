@@ -5,7 +5,7 @@
 use futures::StreamExt;
 use leasehold_model::ExecutorId;
 use leasehold_model::message::Push;
-use leasehold_rpc::api::Pushes;
+use leasehold_rpc::manager::Pushes;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;

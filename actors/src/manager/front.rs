@@ -6,22 +6,19 @@ use super::handle::ManagerHandle;
 use super::older_managers::OlderManagers;
 use async_trait::async_trait;
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
+use leasehold_model::message::ShardExplanation;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{
-    Granted, QuotaChange, QuotaReport, ReservationAction, ReservationRequest, ReservationState, ResourceName,
-    ResourceStatus,
+    QuotaChange, ReservationAction, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
-use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::Pace;
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
-use leasehold_rpc::api::{ManagerApi, Pushes, Routings};
+use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -109,27 +106,16 @@ impl Leadership {
 }
 
 #[async_trait]
-impl ManagerApi for ManagerFront {
+#[deny(clippy::missing_trait_methods)]
+impl Manager for ManagerFront {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.register_with(registration, extras).await)
+        leadership.still(leadership.handle.register(registration).await)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.renew_with(renewal, extras).await)
+        leadership.still(leadership.handle.renew(renewal).await)
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
@@ -140,35 +126,15 @@ impl ManagerApi for ManagerFront {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
-    }
-
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
-        self.leadership()?.handle.deregister_with(deregistration, quotas).await
-    }
-
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        self.leadership()?.handle.routing_table().await
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        self.leadership()?.handle.watch_routing_table().await
+        self.leadership()?.handle.deregister(deregistration).await
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
         self.leadership()?.handle.routing().await
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        self.leadership()?.handle.watch_routing().await
-    }
-
-    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.leadership()?.handle.routing_updates(pace).await
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.leadership()?.handle.watch_routing(pace).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
@@ -187,30 +153,26 @@ impl ManagerApi for ManagerFront {
         self.leadership()?.handle.presence(name).await
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.leadership()?.handle.status().await
-    }
-
-    async fn report(&self) -> Result<ClusterReport, CallError> {
-        let report = async { self.leadership()?.handle.report().await }.await;
-        let Some(roster) = &self.roster else { return report };
-        let mut report = match report {
-            Ok(report) => report,
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
+        let status = async { self.leadership()?.handle.status(detail).await }.await;
+        let (Some(roster), Detail::Full) = (&self.roster, detail) else { return status };
+        let mut status = match status {
+            Ok(status) => status,
             Err(error) => {
                 return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
             }
         };
         let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
         match (managers, outage) {
-            (Ok(managers), _) => report.add_managers(managers),
+            (Ok(managers), _) => status.add_managers(managers),
             (Err(_), Some(outage)) => {
-                report.block_restarts(&outage);
-                report.status.troubles.insert(0, outage);
+                status.block_restarts(&outage);
+                status.troubles.insert(0, outage);
             }
-            (Err(error), None) => report.add_trouble(format!("the managers cannot be listed: {error}")),
+            (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
         }
-        report.add_store_members(members);
-        Ok(report)
+        status.add_store_members(members);
+        Ok(status)
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
@@ -249,11 +211,7 @@ impl ManagerApi for ManagerFront {
         self.leadership()?.handle.explain(shard).await
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        self.leadership()?.handle.set_draining(name, draining).await
-    }
-
-    async fn set_draining_by(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
-        self.leadership()?.handle.set_draining_by(name, draining, by).await
+    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+        self.leadership()?.handle.set_draining(name, draining, by).await
     }
 }

@@ -12,27 +12,21 @@ use super::registration_queue::RegistrationQueue;
 use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
 use async_trait::async_trait;
-use futures::StreamExt;
-use futures::stream::BoxStream;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
-use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::{Overview, Published};
+use leasehold_model::leader::{ClusterOverview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{ClusterStatus, Deregistration, Registration, Renewal, RoutingTable, ShardExplanation};
-use leasehold_model::quota::{
-    Granted, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
-};
-use leasehold_model::report::ClusterReport;
+use leasehold_model::message::ShardExplanation;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
-use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
+use leasehold_rpc::api::ExecutorApi;
+use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
-use tokio_stream::wrappers::WatchStream;
 
 /// How executors are reached.
 pub trait ExecutorLinks: Send + Sync + 'static {
@@ -42,9 +36,6 @@ pub trait ExecutorLinks: Send + Sync + 'static {
 
 /// The most registrations, departures and operators' calls that may wait at a time; renewals have the rest of the mailbox to themselves (R45).
 pub const MAX_REGISTRATIONS: usize = 4096;
-
-/// The pause after each table sent to a watcher that takes no differences, per tunnel record: 100 ms at 10,000. Many changes then share one table.
-const PAUSE_PER_TUNNEL: Duration = Duration::from_micros(10);
 
 /// Talks to the `Leader`. Cheap to clone; works from any thread.
 #[derive(Clone)]
@@ -93,17 +84,21 @@ impl ManagerHandle {
     ///
     /// # Errors
     /// `NOT_LEADER` or `OVERLOADED`.
-    pub async fn overview(&self) -> Result<Overview, CallError> {
-        let _room = self.room()?;
-        let Snapshot { view, gateways, wall_ms } = self.leader.send(AskSnapshot).await.map_err(closed)?;
+    pub async fn cluster_overview(&self) -> Result<ClusterOverview, CallError> {
+        let Snapshot { view, gateways, wall_ms } = self.snapshot().await?;
         // Read first: a history that is loaded while the overview is made may not be in it.
         let is_loaded = self.history.is_loaded();
         let mut overview = view.overview(wall_ms, || self.history.lock());
-        gateways.report(view.now(), overview.state.members(), &mut overview.report);
+        gateways.report(view.now(), overview.state.members(), &mut overview.status);
         if !is_loaded {
-            overview.report.block_restarts(LOADING);
+            overview.status.block_restarts(LOADING);
         }
         Ok(overview)
+    }
+
+    async fn snapshot(&self) -> Result<Snapshot, CallError> {
+        let _room = self.room()?;
+        self.leader.send(AskSnapshot).await.map_err(closed)
     }
 
     /// Waits until the leader has answered, behind what waits for it already, or is over.
@@ -157,27 +152,16 @@ fn closed(_: MailboxError) -> CallError {
 }
 
 #[async_trait]
-impl ManagerApi for ManagerHandle {
+#[deny(clippy::missing_trait_methods)]
+impl Manager for ManagerHandle {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
         let _room = self.room()?;
         let place = self.queue.enter()?;
-        self.ask(|reply| Register(registration, extras, place, reply)).await
+        self.ask(|reply| Register(Box::new(registration), place, reply)).await
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
-        self.ask(|reply| Renew(renewal, extras, reply)).await
+        self.ask(|reply| Renew(renewal, reply)).await
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
@@ -186,44 +170,15 @@ impl ManagerApi for ManagerHandle {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
-    }
-
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
         let _room = self.room()?;
-        self.ask(|reply| Deregister(deregistration, quotas, reply)).await
-    }
-
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        Ok(self.published.borrow().table())
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        Ok(WatchStream::new(self.published.clone()).map(|published| Ok(published.table())).boxed())
+        self.ask(|reply| Deregister(deregistration, reply)).await
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
         Ok(self.members.routing(&self.published()))
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        let start = (WatchStream::new(self.published.clone()), self.members.clone(), Duration::ZERO);
-        let tables = futures::stream::unfold(start, |(mut states, members, pause)| async move {
-            if pause >= Duration::from_millis(1) {
-                tokio::time::sleep(pause).await;
-            }
-            let routing = members.routing(&*states.next().await?);
-            let pause = PAUSE_PER_TUNNEL * u32::try_from(routing.members.tunnels.len()).unwrap_or(u32::MAX);
-            Some((Ok(routing), (states, members, pause)))
-        });
-        Ok(tables.boxed())
-    }
-
-    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
         Ok(self.feeds.watch(pace))
     }
 
@@ -245,13 +200,11 @@ impl ManagerApi for ManagerHandle {
         Ok(self.members.presence(&self.published(), name))
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        let _room = self.room()?;
-        Ok(self.leader.send(AskSnapshot).await.map_err(closed)?.view.status())
-    }
-
-    async fn report(&self) -> Result<ClusterReport, CallError> {
-        Ok(self.overview().await?.report)
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
+        match detail {
+            Detail::Brief => Ok(self.snapshot().await?.view.status()),
+            Detail::Full => Ok(self.cluster_overview().await?.status),
+        }
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
@@ -298,11 +251,7 @@ impl ManagerApi for ManagerHandle {
         Ok(self.leader.send(Explain(shard)).await.map_err(closed)??)
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        self.set_draining_by(name, draining, None).await
-    }
-
-    async fn set_draining_by(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
         let _room = self.room()?;
         self.ask(|reply| SetDraining { name, draining, by, reply }).await
     }

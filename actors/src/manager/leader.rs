@@ -23,18 +23,16 @@ use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::command::Changes;
-use leasehold_model::extras::RegistrationExtras;
-use leasehold_model::follow::Subscription;
-use leasehold_model::host_report::RenewalExtras;
-use leasehold_model::leader::{self, Effect, Event, Published, RenewalFacts, Reply, RequestId, View};
+use leasehold_model::follow::{ExecutorKind, Subscription};
+use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, View};
 use leasehold_model::membership::Tracker;
-use leasehold_model::message::{Deregistration, Push, Registration, Renewal, ShardExplanation};
-use leasehold_model::quota::{Granted, QuotaReport};
+use leasehold_model::message::{Push, ShardExplanation};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
     Address, CallError, ExecutorId, ExecutorName, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
 };
-use leasehold_rpc::api::Pushes;
+use leasehold_rpc::manager::Pushes;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,19 +46,19 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 const SESSION_MAILBOX: usize = 64;
 
 /// Where the answer to a registration or a renewal goes.
-pub type GrantReply = oneshot::Sender<Result<Granted, CallError>>;
+pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
 /// Where the answer to another request goes.
 pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 
 /// An executor introduces itself.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Register(pub Registration, pub RegistrationExtras, pub Place, pub GrantReply);
+pub struct Register(pub Box<Registration>, pub Place, pub GrantReply);
 
 /// An executor renews.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Renew(pub Renewal, pub RenewalExtras, pub GrantReply);
+pub struct Renew(pub Renewal, pub GrantReply);
 
 /// A follower opens the stream of its sets.
 #[derive(Debug, Message)]
@@ -70,7 +68,7 @@ pub struct Follow(pub Subscription);
 /// An executor leaves.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Deregister(pub Deregistration, pub Option<QuotaReport>, pub DoneReply);
+pub struct Deregister(pub Deregistration, pub DoneReply);
 
 /// An operator asks an executor to leave, or to stay.
 #[derive(Debug, Message)]
@@ -252,7 +250,7 @@ impl Leader {
                         session.do_send(Close);
                     }
                 }
-                Effect::Push(push) if push.executor.is_follower() => {
+                Effect::Push(push) if self.core.kind_of(push.executor) == Some(ExecutorKind::Follower) => {
                     self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
@@ -366,9 +364,9 @@ impl Leader {
     }
 }
 
-fn granted(reply: Reply) -> Result<Granted, CallError> {
+fn granted(reply: Reply) -> Result<Grant, CallError> {
     match reply {
-        Reply::Granted(grant, quotas) => Ok(Granted::new(grant, quotas)),
+        Reply::Granted(grant) => Ok(grant),
         Reply::Refused(refusal) => Err(refusal.into()),
         Reply::Unknown(why) => Err(CallError::Unknown(why)),
         Reply::Done | Reply::Reservation(_) => {
@@ -377,7 +375,7 @@ fn granted(reply: Reply) -> Result<Granted, CallError> {
     }
 }
 
-fn outcome(answer: &Result<Granted, CallError>) -> &'static str {
+fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
     match answer {
         Ok(_) => "granted",
         Err(error) => error.reason(),
@@ -412,23 +410,20 @@ impl Actor for Leader {
 
 impl Handler<Register> for Leader {
     type Result = ();
-    fn handle(&mut self, Register(registration, extras, place, reply): Register, ctx: &mut Self::Context) {
+    fn handle(&mut self, Register(registration, place, reply): Register, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Register(place, reply));
         let key_hash = key_hash(&registration.lease_key);
         let at_ms = self.clock.wall_ms();
-        self.step(Event::Register { request, registration, extras, key_hash, at_ms }, ctx);
+        self.step(Event::Register { request, registration, key_hash, at_ms }, ctx);
     }
 }
 
 impl Handler<Renew> for Leader {
     type Result = ();
-    fn handle(&mut self, Renew(renewal, extras, reply): Renew, ctx: &mut Self::Context) {
+    fn handle(&mut self, Renew(renewal, reply): Renew, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Renew(reply));
-        let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
-        let key_hash = key_hash(&lease_key);
-        let RenewalExtras { report, program, quotas, .. } = extras;
-        let facts = RenewalFacts { executor, key_hash, claim, heard, epoch_floors, condition, report, program, quotas };
-        self.step(Event::Renew { request, facts }, ctx);
+        let key_hash = key_hash(&renewal.lease_key);
+        self.step(Event::Renew { request, renewal, key_hash }, ctx);
     }
 }
 
@@ -442,10 +437,13 @@ impl Handler<Follow> for Leader {
 
 impl Handler<Deregister> for Leader {
     type Result = ();
-    fn handle(&mut self, Deregister(deregistration, quotas, reply): Deregister, ctx: &mut Self::Context) {
+    fn handle(
+        &mut self,
+        Deregister(Deregistration { executor, lease_key, quotas }, reply): Deregister,
+        ctx: &mut Self::Context,
+    ) {
         let request = self.request(ReplyTo::Done(reply));
-        let key_hash = key_hash(&deregistration.lease_key);
-        self.step(Event::Deregister { request, id: deregistration.executor, key_hash, quotas }, ctx);
+        self.step(Event::Deregister { request, id: executor, key_hash: key_hash(&lease_key), quotas }, ctx);
     }
 }
 

@@ -5,6 +5,7 @@
 //! what the network side talks to. Where managers are several, [`Election`] does that each time that its process is elected, and
 //! [`ManagerFront`] is what the network side talks to.
 
+mod compat;
 mod election;
 mod election_metrics;
 mod executor_session;

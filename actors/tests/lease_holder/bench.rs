@@ -2,7 +2,6 @@
 
 use actix::{Actor, ActorContext, Addr, Context, Handler, Message, ResponseFuture};
 use async_trait::async_trait;
-use futures::stream::BoxStream;
 use leasehold_actors::clock::{Clock, VirtualClock};
 use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder};
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
@@ -14,15 +13,14 @@ use leasehold_agents::message::Pulse;
 use leasehold_model::fence::{Closed, Fence, FenceKeeper};
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_model::lease::Allowance;
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Push, PushAnswer, Registration, Renewal, RoutingTable, ShardExplanation, Weight,
-};
+use leasehold_model::message::{Push, PushAnswer, Weight};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
-    Address, CallError, ClusterName, ExecutorId, ExecutorName, Grant, GrantSeq, LeaseKeyHash, ManagerId, Refusal,
-    Revision, ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
+    Address, CallError, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal, Revision,
+    ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
 };
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -168,7 +166,7 @@ impl ScriptedManager {
                 Conduct::Grant | Conduct::LoseAnswers | Conduct::Deaf | Conduct::Down | Conduct::Panic => {
                     script.seq += 1;
                     script.deadline = script.deadline.max(now.plus(script.ttl.as_duration()));
-                    Ok(Grant { set: script.set.clone(), ttl: script.ttl, seq: GrantSeq(script.seq) })
+                    Ok(Grant { set: script.set.clone(), ttl: script.ttl, seq: GrantSeq(script.seq), quotas: None })
                 }
             };
             (answer, script.answer_takes)
@@ -179,7 +177,7 @@ impl ScriptedManager {
 }
 
 #[async_trait]
-impl ManagerApi for ScriptedManager {
+impl Manager for ScriptedManager {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
         self.answer(registration.executor, Asked::Register(registration)).await
     }
@@ -190,26 +188,6 @@ impl ManagerApi for ScriptedManager {
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
         self.answer(deregistration.executor, Asked::Deregister(deregistration)).await.map(|_| ())
-    }
-
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        unreachable!("a lease holder does not route")
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        unreachable!("a lease holder does not route")
-    }
-
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        unreachable!("a lease holder asks for no status")
-    }
-
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        unreachable!("a lease holder asks for no explanation")
-    }
-
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        unreachable!("a lease holder drains nobody")
     }
 }
 
@@ -347,7 +325,7 @@ impl Bench {
             mint: Box::new(move || {
                 let (executor, lease_key) = fresh();
                 *minted.lock().unwrap() = key_hash(&lease_key);
-                Life { executor, lease_key }
+                Life { executor, lease_key, kind: Default::default() }
             }),
             seed: 11,
             keeper,

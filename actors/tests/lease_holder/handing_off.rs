@@ -79,7 +79,7 @@ impl Executor {
             quotas: Quotas::new(shared.clone()),
             settings: settings(FLOOR),
             identity: identity(),
-            mint: Box::new(|| Life { executor: LIFE, lease_key: KEY }),
+            mint: Box::new(|| Life { executor: LIFE, lease_key: KEY, kind: Default::default() }),
             seed: 11,
             keeper,
             clock: shared.clone(),

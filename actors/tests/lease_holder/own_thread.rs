@@ -47,7 +47,7 @@ async fn renewals_go_out_while_the_works_runtime_is_blocked_for_two_leases() {
             identity: identity(),
             mint: Box::new(|| {
                 let (executor, lease_key) = fresh();
-                Life { executor, lease_key }
+                Life { executor, lease_key, kind: Default::default() }
             }),
             seed: 5,
             keeper,

@@ -1,6 +1,7 @@
 use crate::world::{LEASE, Scripted, World, local};
+use leasehold_model::status::Detail;
 use leasehold_persistence::cluster::memory::{Fault, Op};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -46,7 +47,7 @@ async fn no_absurd_ages_are_shown() {
         let a = Scripted::new(1);
         w.join(&[&a]).await;
         sleep(Duration::from_secs(30)).await;
-        let status = w.manager.status().await.unwrap();
+        let status = w.manager.status(Detail::Brief).await.unwrap();
         let row = &status.executors[0];
         assert!((25_000..=30_500).contains(&row.lease_remaining_ms), "{}", row.lease_remaining_ms);
         assert!((30_000..40_000).contains(&status.leading_ms));

@@ -1,6 +1,7 @@
 use crate::world::{LEASE, Pushes, Scripted, World, local, refused, settings};
 use leasehold_model::Refusal;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::status::Detail;
+use leasehold_rpc::manager::Manager;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -75,7 +76,7 @@ async fn one_silent_target_delays_only_its_own_shards() {
         sleep(Duration::from_millis(50)).await;
         assert!(w.owned(&b) > 4, "served elsewhere at once");
         w.live(&[&b], Duration::from_secs(30)).await;
-        let status = w.manager.status().await.unwrap();
+        let status = w.manager.status(Detail::Brief).await.unwrap();
         assert!(status.troubles.iter().any(|trouble| trouble.starts_with("e3 is")), "{:?}", status.troubles);
         assert!(w.owned(&c) >= before);
         c.pushes(Pushes::Prompt);
@@ -195,7 +196,7 @@ async fn a_frozen_executor_in_the_stored_state_delays_no_start() {
         b.renew(&next.manager).await.unwrap();
         assert_eq!(began.elapsed(), Duration::ZERO);
         next.live(&[&b], Duration::from_secs(40)).await;
-        let troubles = next.manager.status().await.unwrap().troubles;
+        let troubles = next.manager.status(Detail::Brief).await.unwrap().troubles;
         assert!(troubles.iter().any(|trouble| trouble.contains("e1 is silent")), "{troubles:?}");
         next.live(&[&b], Duration::from_secs(25)).await;
         assert_eq!(next.owned(&b), 12);

@@ -3,11 +3,13 @@
 use crate::managers::{CALL, Manager, Managers, TTL, until};
 use crate::world::{Pushes, Scripted, local, refused};
 use leasehold_actors::manager::ElectionEnd;
+use leasehold_model::routing::Pace;
+use leasehold_model::status::Detail;
 use leasehold_model::{CallError, Refusal};
 use leasehold_persistence::cluster::Error as StoreError;
 use leasehold_persistence::cluster::memory::{Fault as StoreFault, Op};
 use leasehold_persistence::election::memory::Network;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -41,8 +43,8 @@ async fn the_first_leads_and_the_others_answer_with_its_address() {
         let a = Scripted::new(1);
         for standby in &w.all[1..] {
             assert_eq!(refused(a.register(&standby.front).await), not_leader(Some(&w.all[0])));
-            assert!(standby.front.status().await.is_err() && standby.front.routing_table().await.is_err());
-            assert!(standby.front.watch_routing_table().await.is_err());
+            assert!(standby.front.status(Detail::Brief).await.is_err() && standby.front.routing().await.is_err());
+            assert!(standby.front.watch_routing(Pace::AtOnce).await.is_err());
         }
         w.executors(2).await;
         assert_eq!(w.all[0].metric("leasehold_is_leader"), Some(1.0));
@@ -296,7 +298,7 @@ async fn nothing_of_an_ended_leadership_is_pushed_or_answered() {
             w.network.place(&late);
             let (front, old) = (w.all[0].front.clone(), w.all[0].manager_id());
             hidden.register(&front).await.unwrap();
-            let watching = front.watch_routing_table().await.unwrap();
+            let watching = front.watch_routing(Pace::AtOnce).await.unwrap();
             sleep(Duration::from_secs(1)).await;
             assert!(hidden.received_of(old) > 1, "it is being pushed to again and again");
             w.root.data().inject(Op::Commit, [StoreFault::DelayBefore(Duration::from_secs(2))]);

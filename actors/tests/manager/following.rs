@@ -12,7 +12,7 @@ use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::{HostEvent, Identity, Settings};
 use leasehold_model::message::Condition;
 use leasehold_model::{Address, ExecutorName, Tick};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub fn holder_parts(name: &str) -> HolderParts {
     }
 }
 
-async fn follower(name: &str, manager: Arc<dyn ManagerApi>) -> (Addr<LeaseHolder>, Fence) {
+async fn follower(name: &str, manager: Arc<dyn Manager>) -> (Addr<LeaseHolder>, Fence) {
     let parts = holder_parts(name);
     let fence = parts.keeper.fence();
     let holder = LeaseHolder::new(parts, manager).0.launch();
@@ -92,7 +92,7 @@ async fn a_follower_gets_its_sets_at_once_also_from_the_next_leader() {
     local(async {
         let first = World::new(6).await;
         let (leads, leader) = watch::channel(first.manager.clone());
-        let managers = Arc::new(Managers::with(&[address()], move |_| Arc::new(leader.borrow().clone())));
+        let managers = Arc::new(Managers::over(&[address()], move |_| Arc::new(leader.borrow().clone())));
         let (_a, a) = follower("a", managers.clone()).await;
         let (_b, b) = follower("b", managers.clone()).await;
         assert_eq!([&a, &b].map(|fence| fence.held().len()), [3, 3]);

@@ -4,14 +4,17 @@ use crate::store::refuse_writes;
 use crate::world::{Scripted, World, local, settings};
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::lease_key::key_hash;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::membership::{
     Beat, BeatAnswer, GatewayId, Join, MAX_GATEWAYS, Member, Notice, Presence, Settings, TunnelNumber, TunnelRecord,
     TunnelState,
 };
-use leasehold_model::message::{LeaseKey, Registration};
+use leasehold_model::message::LeaseKey;
+use leasehold_model::protocol::Registration;
+use leasehold_model::routing::Pace;
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, CallError, ShardId};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::routing::tables;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{advance, sleep};
@@ -42,10 +45,8 @@ fn clean_up(executor: &Scripted, number: u64) -> Notice {
     Notice { ended: true, ..claim(executor, number) }
 }
 
-fn extras(executor: &Scripted) -> RegistrationExtras {
-    let mut extras = RegistrationExtras::default();
-    extras.tunnel_hash = Some(key_hash(&claim(executor, 1).secret));
-    extras
+fn tunnelled(executor: &Scripted) -> Registration {
+    Registration { tunnel_hash: Some(key_hash(&claim(executor, 1).secret)), ..executor.registration() }
 }
 
 impl World {
@@ -56,7 +57,7 @@ impl World {
 
     async fn edge(&self, n: u128) -> Scripted {
         let executor = follower(n);
-        self.manager.register_with(executor.registration(), extras(&executor)).await.unwrap();
+        self.manager.register(tunnelled(&executor)).await.unwrap();
         executor
     }
 
@@ -226,12 +227,12 @@ fn g5_an_unregistered_executor_departs_without_a_clean_up() {
 fn g6_status_and_explain_show_gateways_and_presence() {
     with_tunnel(async |w, g1, e1| {
         sleep(16 * SECOND).await;
-        let report = w.manager.report().await.unwrap();
+        let report = w.manager.status(Detail::Full).await.unwrap();
         assert_eq!((report.gateways[0].tunnels, report.gateways[0].lease_remaining_ms), (1, 14_000));
         assert_eq!(report.presence[0].presence, Presence::Present { gateway: g1.gateway, by: address(1) });
-        assert!(report.status.troubles.concat().contains("gateway g1:1 is silent"));
+        assert!(report.troubles.concat().contains("gateway g1:1 is silent"));
         w.beat(&g1, &[clean_up(&e1, 1)]).await.unwrap();
-        assert!(w.manager.status().await.unwrap().troubles[0].starts_with("e1 has no tunnel"));
+        assert!(w.manager.status(Detail::Brief).await.unwrap().troubles[0].starts_with("e1 has no tunnel"));
         let because = w.manager.explain(ShardId(0)).await.unwrap().because;
         assert_eq!(because.last().unwrap(), "e1 is reached through a tunnel: reconnecting for 0 ms");
         assert_eq!(w.presence("nobody").await, "unknown");
@@ -256,7 +257,7 @@ fn g7_a_departure_is_purged_after_the_retention_unless_its_executor_is_registere
 #[test]
 fn g10_watchers_see_the_gateways_address_also_after_it_is_reaped() {
     with_tunnel(async |w, _, e1| {
-        let mut tables = w.manager.watch_routing().await.unwrap();
+        let mut tables = tables(w.manager.watch_routing(Pace::AtOnce).await.unwrap());
         let mut newest = || tables.next().now_or_never().unwrap().unwrap().unwrap().table.owners[0].address.clone();
         assert_eq!(newest(), address(1));
         w.beat(&w.gateway(2).await, &[claim(&e1, 2)]).await.unwrap();
@@ -289,14 +290,16 @@ fn g11_the_higher_number_wins_and_its_clean_up_beats_its_claim_in_any_order() {
 fn g13_the_table_has_the_hashes_also_of_a_registration_that_was_stored_without_one() {
     with_tunnel(async |w, g1, _| {
         follower(2).register(&w.manager).await.unwrap();
-        let stranger = Registration { lease_key: LeaseKey([9; 32]), ..follower(2).registration() };
-        assert_eq!(
-            w.manager.register_with(stranger, extras(&follower(9))).await.unwrap_err().reason(),
-            "BAD_LEASE_KEY"
-        );
+        let stranger = Registration {
+            lease_key: LeaseKey([9; 32]),
+            executor: follower(2).id,
+            name: follower(2).registration().name,
+            ..tunnelled(&follower(9))
+        };
+        assert_eq!(w.manager.register(stranger).await.unwrap_err().reason(), "BAD_LEASE_KEY");
         let e2 = w.edge(2).await;
         let members = w.manager.routing().await.unwrap().members;
-        assert_eq!(members.tunnels.get(&e2.id).map(|record| record.secret_hash), extras(&e2).tunnel_hash);
+        assert_eq!(members.tunnels.get(&e2.id).map(|record| record.secret_hash), tunnelled(&e2).tunnel_hash);
         assert_eq!(members.gateways.get(&g1.gateway).unwrap().peer_hash, join(1).peer_hash);
     });
 }
@@ -337,12 +340,12 @@ fn r35_a_new_life_behind_the_same_gateway_leaves_its_predecessor_its_lease() {
     with_tunnel(async |w, g1, e1| {
         let mut next = follower(2);
         (next.name, next.address) = (e1.name.clone(), e1.address.clone());
-        let dialled = Registration { executor: Scripted::new(2).id, ..next.registration() };
-        let mut extras = extras(&next);
-        assert_eq!(w.manager.register_with(dialled, extras.clone()).await.unwrap_err().reason(), "INVALID_FIELD");
-        w.manager.register_with(next.registration(), extras.clone()).await.unwrap_err();
-        extras.report.number += 1;
-        w.manager.register_with(next.registration(), extras).await.unwrap();
+        let dialled = Registration { executor: Scripted::new(2).id, kind: Default::default(), ..tunnelled(&next) };
+        let mut registration = tunnelled(&next);
+        assert_eq!(w.manager.register(dialled).await.unwrap_err().reason(), "INVALID_FIELD");
+        w.manager.register(registration.clone()).await.unwrap_err();
+        registration.report.number += 1;
+        w.manager.register(registration).await.unwrap();
         w.beat(&g1, &[claim(&next, 1), clean_up(&e1, 1)]).await.unwrap();
         sleep(SECOND).await;
         assert!(w.stored().shards().all(|(_, row)| row.state.executor() == Some(e1.id)));
@@ -365,8 +368,8 @@ fn an_executor_that_is_gone_hands_its_shards_over_while_another_can_take_them() 
     with_tunnel(async |w, g1, e1| {
         let e2 = follower(2);
         for executor in [&e1, &e2] {
-            let granted = w.manager.register_with(executor.registration(), extras(executor)).await.unwrap();
-            executor.hear(tokio::time::Instant::now(), &granted.grant);
+            let granted = w.manager.register(tunnelled(executor)).await.unwrap();
+            executor.hear(tokio::time::Instant::now(), &granted);
         }
         for (notice, seconds, owned, why) in [
             (clean_up(&e1, 1), 70, [4, 0], "nobody else has a tunnel"),
@@ -390,7 +393,7 @@ fn status_reports_two_running_gateways_with_one_address_and_not_a_restarted_one(
         let twin = Member { gateway: join(2).gateway, membership, key: join(2).key };
         for (beating, reported) in [(&twin, false), (&g1, true)] {
             w.beat_for(beating, 1).await;
-            let troubles = w.manager.report().await.unwrap().status.troubles.concat();
+            let troubles = w.manager.status(Detail::Full).await.unwrap().troubles.concat();
             assert_eq!(troubles.contains("tunnels.address g1:1"), reported, "{troubles}");
         }
     });

@@ -1,9 +1,8 @@
 //! The leader's hints and quota gauges.
 
 use crate::world::{Scripted, World, local};
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::quota::{Demand, Options, QuotaChange, QuotaReport, ResourceName, Usage};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -17,9 +16,9 @@ async fn a_stored_allotment_is_hinted_at_and_shown_in_the_gauges_while_the_leade
         let pushes = executor.received().len();
         let usage =
             Usage { demand: Demand { total: 2, first: 1, smallest: 1, ..Demand::default() }, ..Usage::default() };
-        let mut extras = RenewalExtras::default();
-        extras.quotas = Some(QuotaReport { usage: [(jobs, usage)].into(), ..QuotaReport::default() });
-        world.manager.renew_with(executor.renewal(), extras).await.unwrap();
+        let mut renewal = executor.renewal();
+        renewal.quotas = Some(QuotaReport { usage: [(jobs, usage)].into(), ..QuotaReport::default() });
+        world.manager.renew(renewal).await.unwrap();
         sleep(Duration::from_secs(2)).await;
         assert_eq!(executor.received().len(), pushes + 1);
         assert_eq!(world.counter(r#"leasehold_quota_units{resource="jobs",state="held"}"#), 2);

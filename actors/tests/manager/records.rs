@@ -7,7 +7,7 @@ use leasehold_actors::manager::{ManagerMetrics, Surroundings, start};
 use leasehold_model::CallError;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, WhenExhausted};
 use leasehold_persistence::cluster::memory::{Fault, Op};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
 

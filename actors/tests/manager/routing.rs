@@ -4,7 +4,7 @@ use crate::world::{Scripted, World, local};
 use futures::{FutureExt, StreamExt};
 use leasehold_model::ExecutorName;
 use leasehold_model::routing::{Pace, Update};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::routing::{SharedUpdate, Updates, tables};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ fn waiting(updates: &mut Updates) -> Vec<SharedUpdate> {
 
 /// A watcher that has received its table.
 async fn watcher(w: &World, pace: Pace) -> Updates {
-    let mut updates = w.manager.routing_updates(pace).await.unwrap();
+    let mut updates = w.manager.watch_routing(pace).await.unwrap();
     assert!(matches!(updates.next().await.unwrap().unwrap().update(), Update::Table(_)));
     updates
 }
 
 /// A commit that changes the revision and no route. `e2` must own nothing.
 async fn commit_without_a_move(w: &World, draining: bool) {
-    w.manager.set_draining(ExecutorName::new("e2").unwrap(), draining).await.unwrap();
+    w.manager.set_draining(ExecutorName::new("e2").unwrap(), draining, None).await.unwrap();
     sleep(MS).await;
 }
 
@@ -42,7 +42,7 @@ async fn one_shard_and_two_executors() -> World {
 async fn all_watchers_get_the_same_table_and_then_the_same_differences() {
     local(async {
         let w = World::new(8).await;
-        let watch = async || w.manager.routing_updates(Pace::AtOnce).await.unwrap();
+        let watch = async || w.manager.watch_routing(Pace::AtOnce).await.unwrap();
         let (mut first, mut second) = (watch().await, watch().await);
         let (mut one, mut other) = (waiting(&mut first), waiting(&mut second));
         w.join(&[&Scripted::new(1), &Scripted::new(2)]).await;
@@ -53,7 +53,7 @@ async fn all_watchers_get_the_same_table_and_then_the_same_differences() {
         assert!(one.iter().zip(&other).all(|(one, other)| std::ptr::eq(one.update(), other.update())));
         assert!(one[1..].iter().all(|it| matches!(it.update(), Update::Difference(_))));
         let applied = tables(futures::stream::iter(one).map(Ok).boxed()).next().await.unwrap().unwrap();
-        assert_eq!(applied.table, w.manager.routing_table().await.unwrap());
+        assert_eq!(applied.table, w.manager.routing().await.unwrap().table);
     })
     .await;
 }
@@ -82,7 +82,7 @@ async fn only_gateways_hear_of_a_commit_that_changes_no_route() {
     local(async {
         let w = one_shard_and_two_executors().await;
         let mut gateway = watcher(&w, Pace::AtOnce).await;
-        let mut host = tables(w.manager.routing_updates(Pace::Coalesced).await.unwrap());
+        let mut host = tables(w.manager.watch_routing(Pace::Coalesced).await.unwrap());
         host.next().await.unwrap().unwrap();
         commit_without_a_move(&w, true).await;
         assert!(waiting(&mut gateway).len() == 1 && host.next().now_or_never().is_none());
@@ -114,7 +114,7 @@ async fn nothing_is_kept_once_the_last_watcher_has_left() {
     local(async {
         let w = one_shard_and_two_executors().await;
         let updates = watcher(&w, Pace::AtOnce).await;
-        let table = Arc::downgrade(&w.manager.routing_table().await.unwrap());
+        let table = Arc::downgrade(&w.manager.routing().await.unwrap().table);
         assert!(table.upgrade().is_some());
         drop(updates);
         sleep(MS).await;

@@ -13,7 +13,7 @@ use leasehold_model::quota::WhenExhausted::{self, Reject, Wait};
 use leasehold_model::quota::{Definition, Limit, QuotaChange};
 use leasehold_persistence::cluster::MemoryClusterStore;
 use leasehold_persistence::cluster::memory::Fault;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 use crate::world::{LEASE, Scripted, World, local, refused, settings};
 use leasehold_actors::manager::LeadershipEnd;
+use leasehold_model::status::Detail;
 use leasehold_model::{CallError, Refusal};
 use leasehold_persistence::cluster::memory::{Fault, Op};
 use std::io::{Read, Seek};
@@ -423,7 +424,7 @@ async fn renewals_and_status_are_answered_while_registrations_are_shed() {
     local(async {
         let first = Scripted::new(1);
         let w = behind_with_registrations(&first).await;
-        leasehold_rpc::api::ManagerApi::status(&w.manager).await.unwrap();
+        leasehold_rpc::manager::Manager::status(&w.manager, Detail::Brief).await.unwrap();
         first.renew(&w.manager).await.unwrap();
     })
     .await;

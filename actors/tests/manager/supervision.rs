@@ -5,10 +5,12 @@ use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{ExecutorLinks, LeadershipEnd, ManagerMetrics, Surroundings, start};
 use leasehold_model::state::ClusterState;
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, CallError, ClusterName, Revision, ShardCount};
 use leasehold_persistence::ClusterStore;
 use leasehold_persistence::cluster::{Error, MemoryClusterStore, Write};
-use leasehold_rpc::api::{ExecutorApi, ManagerApi};
+use leasehold_rpc::api::ExecutorApi;
+use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +102,7 @@ async fn a_dead_persistence_ends_the_leadership() {
         assert!(renewed.is_err(), "nothing is granted any more");
         let ended = running.ended.borrow().clone();
         assert!(matches!(ended, Some(LeadershipEnd::Lost(_))), "{ended:?}");
-        assert!(running.handle.status().await.is_err());
+        assert!(running.handle.status(Detail::Brief).await.is_err());
     })
     .await;
 }

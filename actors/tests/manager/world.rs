@@ -6,19 +6,20 @@ use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::manager::{
     ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Settings, Surroundings, start,
 };
+use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::holder::Life;
 use leasehold_model::leader;
-use leasehold_model::message::{
-    Condition, Deregistration, Inspection, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight,
-};
-use leasehold_model::routing::HASH_SCHEME;
+use leasehold_model::message::{Condition, Inspection, LeaseKey, Push, PushAnswer};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, Grant, GrantSeq, ManagerId, Refusal, Revision,
+    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ManagerId, Refusal, Revision,
     ShardCount, Ttl,
 };
 use leasehold_persistence::cluster::MemoryClusterStore;
-use leasehold_rpc::api::{ExecutorApi, ManagerApi};
+use leasehold_rpc::api::ExecutorApi;
+use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -102,31 +103,15 @@ impl Scripted {
     }
 
     pub fn registration(&self) -> Registration {
-        Registration {
-            cluster: ClusterName::new("test").unwrap(),
-            shard_count: None,
-            hash_scheme: HASH_SCHEME.to_owned(),
-            executor: self.id,
-            name: ExecutorName::new(self.name.clone()).unwrap(),
-            address: self.address.clone(),
-            zone: None,
-            weight: Weight::default(),
-            lease_key: self.key.clone(),
-        }
+        let life = Life { executor: self.id, lease_key: self.key.clone(), kind: kind_of(self.id) };
+        Registration::new("test".parse().unwrap(), life, self.name.parse().unwrap(), self.address.clone())
     }
 
     pub fn renewal(&self) -> Renewal {
         let state = self.state.lock().unwrap();
         let nothing =
             Claim { manager: ManagerId::from_u128(u128::MAX), applied: Revision(0), shards: Holdings::default() };
-        Renewal {
-            executor: self.id,
-            lease_key: self.key.clone(),
-            claim: state.claim.clone().unwrap_or(nothing),
-            heard: state.heard,
-            epoch_floors: Vec::new(),
-            condition: Condition::default(),
-        }
+        Renewal::new(self.id, self.key.clone(), state.claim.clone().unwrap_or(nothing), state.heard)
     }
 
     /// Takes in a grant that was asked for at `noted`.
@@ -140,22 +125,22 @@ impl Scripted {
         state.lease_ends = Some(noted + grant.ttl.as_duration().mul_f64(0.999));
     }
 
-    pub async fn register(&self, manager: &impl ManagerApi) -> Result<Grant, CallError> {
+    pub async fn register(&self, manager: &impl Manager) -> Result<Grant, CallError> {
         let noted = Instant::now();
         let grant = manager.register(self.registration()).await?;
         self.hear(noted, &grant);
         Ok(grant)
     }
 
-    pub async fn renew(&self, manager: &impl ManagerApi) -> Result<Grant, CallError> {
+    pub async fn renew(&self, manager: &impl Manager) -> Result<Grant, CallError> {
         let noted = Instant::now();
         let grant = manager.renew(self.renewal()).await?;
         self.hear(noted, &grant);
         Ok(grant)
     }
 
-    pub async fn deregister(&self, manager: &impl ManagerApi) -> Result<(), CallError> {
-        manager.deregister(Deregistration { executor: self.id, lease_key: self.key.clone() }).await
+    pub async fn deregister(&self, manager: &impl Manager) -> Result<(), CallError> {
+        manager.deregister(Deregistration { executor: self.id, lease_key: self.key.clone(), quotas: None }).await
     }
 }
 

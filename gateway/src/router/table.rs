@@ -11,10 +11,13 @@ use futures::StreamExt;
 use leasehold_model::backoff::doubled;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, RoutingTable};
+use leasehold_model::routing::Pace;
 use leasehold_model::routing::{Heard, judge, shard_of};
 use leasehold_model::{Address, AgentId, CallError, ClusterName, ExecutorId, Refusal, ShardCount, ShardEpoch, ShardId};
-use leasehold_rpc::api::{ManagerApi, Routings};
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::routing::Routings;
+use leasehold_rpc::routing::tables;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -93,8 +96,8 @@ impl Tables {
 
     /// Whether `executor` is reached through a tunnel.
     pub(super) fn is_tunnelled(&self, executor: ExecutorId) -> bool {
-        executor.is_follower()
-            && self.routing().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
+        let routing = self.routing.read().unwrap_or_else(PoisonError::into_inner);
+        routing.as_ref().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
     }
 
     /// Without a manager the table cannot show that a tunnel moved. This then gives `named` and each other gateway in turn.
@@ -295,7 +298,7 @@ impl Follower {
         // Since when, and how often, the credentials were refused without a watch in between.
         let mut refused = None;
         loop {
-            match self.managers.watch_routing().await {
+            match self.managers.watch_routing(Pace::AtOnce).await.map(tables) {
                 Ok(stream) => {
                     refused = None;
                     self.tables.rejected.send_replace(None);

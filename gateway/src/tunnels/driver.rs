@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use leasehold_model::membership::{Beat, Join, Member, Notice};
 use leasehold_model::{CallError, Refusal, Revision, Tick};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::mem::discriminant;
 use std::pin::pin;

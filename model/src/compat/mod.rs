@@ -1,3 +1,6 @@
-//! Formats of earlier releases that are still spoken at the edges.
+//! Shapes and formats of earlier releases. Only the edges use them; the paths under which they were released lead here.
 
+pub mod follower_mark;
+pub mod protocol;
 pub mod reservation;
+pub mod status;

@@ -1,18 +1,16 @@
 //! Registering and renewing: one call in flight, one place that retries (R11, R13).
 
-use super::event::{Attempt, Effect, Exit, Life, Loss, Note, Purpose, Request};
+use super::event::{Attempt, Effect, Exit, Identity, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
 use super::{Following, Holder, Phase};
-use crate::extras::RegistrationExtras;
-use crate::host_report::RenewalExtras;
+use crate::follow::ExecutorKind;
 use crate::ids::{GrantSeq, ManagerId, Revision};
 use crate::lease::{attempt_deadline, holder_deadline, retry_pause};
-use crate::message::{Condition, Registration, Renewal};
 use crate::program::is_wrong_service;
+use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::account::Receipt;
 use crate::refusal::{CallError, Refusal};
-use crate::routing::HASH_SCHEME;
-use crate::set::{Grant, Holdings};
+use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;
 
@@ -75,8 +73,8 @@ impl Holder {
         self.again = false;
         self.asked = true;
         let request = match self.following {
-            None => Request::Register(self.registration(), Box::new(self.registration_extras())),
-            Some(following) => Request::Renew(self.renewal(following), Box::new(self.renewal_extras())),
+            None => Request::Register(Box::new(self.registration())),
+            Some(following) => Request::Renew(Box::new(self.renewal(following))),
         };
         let within = if self.ttl.is_none() { self.first_deadline() } else { self.within() };
         out.push(Effect::Call { attempt, request, within });
@@ -90,42 +88,26 @@ impl Holder {
     }
 
     fn registration(&self) -> Registration {
-        let identity = &self.identity;
+        let Identity { cluster, name, address, zone, weight, oplog_store, program, .. } = self.identity.clone();
         Registration {
-            cluster: identity.cluster.clone(),
             shard_count: self.shard_count,
-            hash_scheme: HASH_SCHEME.to_owned(),
-            executor: self.life.executor,
-            name: identity.name.clone(),
-            address: identity.address.clone(),
-            zone: identity.zone.clone(),
-            weight: identity.weight,
-            lease_key: self.life.lease_key.clone(),
-        }
-    }
-
-    fn registration_extras(&self) -> RegistrationExtras {
-        RegistrationExtras {
-            tunnel_hash: None,
-            oplog_store: self.identity.oplog_store.clone(),
+            zone,
+            weight,
+            oplog_store,
             previous_life: self.previous_life,
-            program: self.identity.program.clone(),
+            program,
             report: self.report.clone(),
+            ..Registration::new(cluster, self.life.clone(), name, address)
         }
-    }
-
-    fn renewal_extras(&self) -> RenewalExtras {
-        RenewalExtras { program: self.identity.program.clone(), ..self.report.clone().into() }
     }
 
     fn renewal(&self, following: Following) -> Renewal {
+        let claim = self.claim().expect("a manager is followed");
         Renewal {
-            executor: self.life.executor,
-            lease_key: self.life.lease_key.clone(),
-            claim: self.claim().expect("a manager is followed"),
-            heard: following.heard,
             epoch_floors: self.floors.iter().map(|(shard, epoch)| (*shard, *epoch)).collect(),
-            condition: Condition::default(),
+            report: self.report.clone(),
+            program: self.identity.program.clone(),
+            ..Renewal::new(self.life.executor, self.life.lease_key.clone(), claim, following.heard)
         }
     }
 
@@ -248,7 +230,7 @@ impl Holder {
     fn failed(&mut self, now: Tick, error: CallError, out: &mut Vec<Effect>) {
         if let CallError::Refused(refusal) = &error {
             // The leader cannot dial a follower to see that it is alive. A retry with a higher number shows that.
-            if self.life.executor.is_follower() && matches!(refusal, Refusal::NameTaken { .. }) {
+            if self.life.kind == ExecutorKind::Follower && matches!(refusal, Refusal::NameTaken { .. }) {
                 self.report.number += 1;
             }
             match verdict(refusal, self.following.is_none()) {

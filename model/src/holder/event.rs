@@ -1,16 +1,15 @@
 //! What happens to a holder, and what it wants done.
 
 use super::host::HostEvent;
-use crate::extras::RegistrationExtras;
-use crate::host_report::RenewalExtras;
+use crate::follow::ExecutorKind;
 use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
 };
-use crate::message::{Deregistration, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
+use crate::message::{LeaseKey, Push, PushAnswer, Weight};
 use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
+use crate::protocol::{Deregistration, Grant, Registration, Renewal};
 use crate::refusal::{CallError, Refusal};
-use crate::set::Grant;
 use crate::time::Tick;
 use std::time::Duration;
 
@@ -42,6 +41,8 @@ pub struct Life {
     pub executor: ExecutorId,
     /// The secret (R36).
     pub lease_key: LeaseKey,
+    /// How it gets its sets.
+    pub kind: ExecutorKind,
 }
 
 /// One call to the manager.
@@ -146,11 +147,11 @@ pub enum Event {
 /// A call to the manager.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Introduces this life.
-    Register(Registration, Box<RegistrationExtras>),
-    /// Claims and asks for more time. The shell fills in the condition.
-    Renew(Renewal, Box<RenewalExtras>),
-    /// Gives everything back.
+    /// Introduces this life. The shell fills in the tunnel.
+    Register(Box<Registration>),
+    /// Claims and asks for more time. The shell fills in the condition and the quotas.
+    Renew(Box<Renewal>),
+    /// Gives everything back. The shell fills in the quotas.
     Deregister(Deregistration),
 }
 

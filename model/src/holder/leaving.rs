@@ -3,7 +3,7 @@
 use super::event::{Attempt, Effect, Exit, Loss, Note, Purpose, Request};
 use super::{Holder, Phase};
 use crate::lease::retry_pause;
-use crate::message::Deregistration;
+use crate::protocol::Deregistration;
 use crate::refusal::{CallError, Class, Refusal};
 use crate::set::Holdings;
 use crate::time::Tick;
@@ -102,8 +102,11 @@ impl Holder {
         let attempt = self.attempt(now);
         let within = self.within().min(DEREGISTER_LIMIT / 2);
         let Self { life, .. } = self;
-        let request =
-            Request::Deregister(Deregistration { executor: life.executor, lease_key: life.lease_key.clone() });
+        let request = Request::Deregister(Deregistration {
+            executor: life.executor,
+            lease_key: life.lease_key.clone(),
+            quotas: None,
+        });
         out.push(Effect::Call { attempt, request, within });
     }
 

@@ -3,6 +3,7 @@
 use super::event::{Effect, Exit, Ignored, Loss, Note, Purpose, WorkId};
 use super::leaving::Manner;
 use super::{Holder, Phase};
+use crate::follow::ExecutorKind;
 use crate::ids::{ShardCount, ShardEpoch, ShardId};
 use crate::lease::{HolderLease, holder_deadline};
 use crate::message::{Push, PushAnswer};
@@ -43,7 +44,7 @@ impl Holder {
             }
             Err(Ignored::Foreign) => self.look_for_leader(now, out),
             // A stream carries no answer, so a follower sends its claim with a renewal.
-            Ok(()) | Err(Ignored::Stale) if self.life.executor.is_follower() => self.call_at_once(now, out),
+            Ok(()) | Err(Ignored::Stale) if self.life.kind == ExecutorKind::Follower => self.call_at_once(now, out),
             Ok(()) | Err(Ignored::TooEarly | Ignored::Stale | Ignored::Leaving) => {}
         }
         Ok(PushAnswer { applied: verdict.is_ok(), claim: self.claim() })

@@ -2,16 +2,12 @@
 
 use super::Note;
 use crate::command::{Changes, Command, Outcome};
-use crate::extras::RegistrationExtras;
-use crate::host_report::HostReport;
-use crate::ids::{Address, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, Revision, ShardEpoch, ShardId, StoreMark};
-use crate::message::{Condition, Push, Registration};
-use crate::program::Program;
-use crate::quota::{
-    Definitions, QuotaChange, QuotaGrant, QuotaReport, ReservationRequest, ReservationState, ResourceName,
-};
+use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, StoreMark};
+use crate::message::Push;
+use crate::protocol::{Grant, Registration, Renewal};
+use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
 use crate::refusal::Refusal;
-use crate::set::{Claim, Grant};
+use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::time::Tick;
 use std::sync::Arc;
@@ -23,29 +19,6 @@ pub struct RequestId(pub u64);
 /// Ties the outcome of a commit to its cause. Minted by the core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId(pub u64);
-
-/// The facts of a renewal. The key has been hashed by the shell.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RenewalFacts {
-    /// Who.
-    pub executor: ExecutorId,
-    /// Hash of the key that was presented.
-    pub key_hash: LeaseKeyHash,
-    /// What it says it holds.
-    pub claim: Claim,
-    /// The last grant it heard.
-    pub heard: GrantSeq,
-    /// Epochs recorded by storage above what it was told.
-    pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
-    /// How it is doing.
-    pub condition: Condition,
-    /// What its host cannot serve.
-    pub report: HostReport,
-    /// Its service and version.
-    pub program: Program,
-    /// What it uses and wants of quotas, if it supports them.
-    pub quotas: Option<QuotaReport>,
-}
 
 /// What a commit came to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -84,9 +57,7 @@ pub enum Event {
         /// Who waits.
         request: RequestId,
         /// What it said.
-        registration: Registration,
-        /// What it added.
-        extras: RegistrationExtras,
+        registration: Box<Registration>,
         /// Hash of its key.
         key_hash: LeaseKeyHash,
         /// Unix milliseconds, for showing only.
@@ -113,7 +84,9 @@ pub enum Event {
         /// Who waits.
         request: RequestId,
         /// What it said.
-        facts: RenewalFacts,
+        renewal: Renewal,
+        /// Hash of the key that was presented.
+        key_hash: LeaseKeyHash,
     },
     /// `Deregister` arrived.
     Deregister {
@@ -179,7 +152,7 @@ pub enum Event {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// To `Register` and `RenewShardLease`.
-    Granted(Grant, Option<QuotaGrant>),
+    Granted(Grant),
     /// To [`Event::Reserve`].
     Reservation(ReservationState),
     /// To the others.

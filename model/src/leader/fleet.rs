@@ -23,10 +23,9 @@ impl Hosts for Fleet<'_> {
     fn may_gain(&self, id: ExecutorId) -> bool {
         self.records.get(id).is_some_and(|record| {
             let unheard = record.unheard.is_some_and(|(_, given)| self.now.since(given) > self.half_lease());
-            let unreported = id.is_follower() && record.report().is_none();
             let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
             record.talks(self.now, self.half_lease())
-                && !(unheard || unreported || record.lags(self.now, self.settings.lag_after()))
+                && !(unheard || record.is_unreported() || record.lags(self.now, self.settings.lag_after()))
                 && !(self.state.lacks_tunnel(id) || (record.is_found() == Some(false) && some_are_found()))
         })
     }

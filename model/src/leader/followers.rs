@@ -1,12 +1,19 @@
 //! Followers: their streams, and how one takes over a name without being dialled.
 
 use super::Leader;
+use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, InvalidValue, LeaseKeyHash};
 use crate::message::Push;
+use crate::protocol::Registration;
 use crate::refusal::Refusal;
-use crate::state::Executor;
 
 impl Leader {
+    /// How a registered executor gets its sets.
+    #[must_use]
+    pub fn kind_of(&self, executor: ExecutorId) -> Option<ExecutorKind> {
+        self.records.get(executor).map(|record| record.kind)
+    }
+
     /// The set that a new `FollowShards` stream begins with. Later ones come as [`super::Effect::Push`].
     ///
     /// # Errors
@@ -16,7 +23,7 @@ impl Leader {
             return Err(Refusal::NotLeader { leader: None });
         }
         self.authenticated(executor, key_hash)?;
-        if !executor.is_follower() {
+        if self.kind_of(executor) != Some(ExecutorKind::Follower) {
             let accepted = "the id of a follower; this executor gets its sets by AssignShards";
             return Err(Refusal::InvalidField(InvalidValue::new("executor_id", executor, accepted)));
         }
@@ -27,12 +34,8 @@ impl Leader {
     ///
     /// The late registration of a dead process must not displace its successor. So the first request is refused, and a live
     /// follower asks again with a higher report `number`. Copies of one request have the same number.
-    pub(super) fn challenge(
-        &mut self,
-        (id, row): (ExecutorId, &Executor),
-        number: u64,
-        predecessor: ExecutorId,
-    ) -> Result<(), Refusal> {
+    pub(super) fn challenge(&mut self, registration: &Registration, predecessor: ExecutorId) -> Result<(), Refusal> {
+        let (id, number) = (registration.executor, registration.report.number);
         if let Some(record) = self.records.get_mut(predecessor) {
             record.challenger.take_if(|(challenger, _)| *challenger != id);
             let (_, first) = *record.challenger.get_or_insert((id, number));
@@ -41,6 +44,6 @@ impl Leader {
             }
         }
         let why = format!("executor {predecessor} has it; the next attempt takes it over");
-        Err(Refusal::NameTaken { name: row.name.to_string(), why })
+        Err(Refusal::NameTaken { name: registration.name.to_string(), why })
     }
 }

@@ -48,8 +48,9 @@ impl Leader {
 
     /// Takes in a report, unless a newer one is known. Returns whether a pass should see it.
     pub(super) fn hear_report(&mut self, id: ExecutorId, report: HostReport, out: &mut Vec<Effect>) -> bool {
-        let Some(known) = self.records.get(id).map(|record| record.report()) else { return false };
-        let is_news = known.map_or(id.is_follower() || report.number > 0, |known| report.number > known.number);
+        let Some(record) = self.records.get(id) else { return false };
+        let known = record.report();
+        let is_news = record.is_unreported() || report.number > known.map_or(0, |known| known.number);
         if !is_news {
             return false;
         }

@@ -21,16 +21,19 @@ mod search;
 mod standstill;
 mod views;
 
-pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, RenewalFacts, Reply, RequestId};
+pub use crate::compat::status::Overview;
+pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
 pub use note::Note;
 pub(crate) use views::millis;
-pub use views::{Overview, Published, View, routing_table};
+pub use views::{ClusterOverview, Published, View, routing_table};
 
 use crate::command::{Command, Outcome};
-use crate::extras::RegistrationExtras;
-use crate::ids::{ExecutorId, ExecutorName, LeaseKeyHash, ManagerId};
+use crate::compat::follower_mark::kind_of;
+use crate::follow::ExecutorKind;
+use crate::ids::{ExecutorId, LeaseKeyHash, ManagerId};
 use crate::plan::Planner;
 use crate::program::Program;
+use crate::protocol::Registration;
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::refusal::Refusal;
@@ -87,7 +90,7 @@ struct Waiting {
 /// Why a batch was committed: what to do when it ends.
 #[derive(Debug, Clone, Hash)]
 enum Purpose {
-    Register(RequestId, ExecutorId, ExecutorName, Box<RegistrationExtras>),
+    Register(RequestId, Box<Registration>),
     Answer(RequestId),
     Reap(Vec<ExecutorId>),
     Quota(ResourceName),
@@ -176,17 +179,13 @@ impl Leader {
         }
         self.notice_standstill(now, out);
         match event {
-            Event::Register { request, registration, extras, key_hash, at_ms } => {
-                if let Err(refusal) = self.screen(&registration, &extras) {
-                    return Self::refuse(request, refusal, out);
-                }
-                let (id, row) = self.introduce(registration, key_hash, at_ms);
-                self.on_register(request, (id, row), extras, out);
+            Event::Register { request, registration, key_hash, at_ms } => {
+                self.on_register(request, registration, (key_hash, at_ms), out);
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
             Event::Gone(executors) => self.on_gone(now, executors, out),
-            Event::Renew { request, facts } => self.on_renew(now, request, facts, out),
+            Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (renewal, key_hash), out),
             Event::Deregister { request, id, key_hash, quotas } => {
                 self.on_deregister(request, (id, key_hash), quotas, out)
             }
@@ -319,8 +318,8 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let Some(purpose) = self.batches.remove(&batch) else { return };
-        if let Purpose::Register(_, id, name, _) = &purpose {
-            self.registrations.written(*id, name);
+        if let Purpose::Register(_, registration) = &purpose {
+            self.registrations.written(registration);
         }
         match result {
             Ok(committed) => {
@@ -351,15 +350,16 @@ impl Leader {
             ) => {
                 Self::refuse(request, refusal, out);
             }
-            (Purpose::Register(request, id, _, extras), None) => {
+            (Purpose::Register(request, registration), None) => {
+                let id = registration.executor;
                 if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
                     out.push(Effect::Note(Note::StaysDrained(id)));
                 }
                 if let Some(record) = self.records.get_mut(id) {
                     record.heard_at = Some(now);
                 }
-                self.hear_program(id, &extras.program);
-                self.hear_report(id, extras.report, out);
+                self.hear_program(id, &registration.program);
+                self.hear_report(id, registration.report, out);
                 self.settle_if_cold(now, out);
                 self.await_confirmation(request, id, Some(0), out);
                 self.want_pass(now, out);
@@ -432,7 +432,8 @@ impl Leader {
         if self.records.get(id).is_some() {
             return;
         }
-        if !id.is_follower() {
+        let kind = kind_of(id);
+        if kind == ExecutorKind::Dialled {
             self.search.dialled.insert(id);
             out.push(Effect::OpenSession(id, row.address.clone()));
         }
@@ -440,7 +441,7 @@ impl Leader {
             self.pass.other_lengths.set(id, now);
         }
         let deadline = now.plus(row.lease_length.as_duration());
-        self.records.add(id, deadline);
+        self.records.add(id, kind, deadline);
         self.arm(deadline, out);
     }
 

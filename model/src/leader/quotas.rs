@@ -1,9 +1,10 @@
 //! Connects the leader to the quota allocator.
 
-use super::{Effect, Leader, Purpose, RenewalFacts, Reply, RequestId};
+use super::{Effect, Leader, Purpose, Reply, RequestId};
 use crate::command::Command;
 use crate::ids::{ExecutorId, InvalidValue};
 use crate::message::Push;
+use crate::protocol::Renewal;
 use crate::quota::allocator::Handling;
 use crate::quota::{QuotaChange, QuotaCommand, ReservationRequest, ResourceName, ResourceStatus};
 use crate::time::Tick;
@@ -56,10 +57,10 @@ impl Leader {
     }
 
     /// Returns the version of the executor's catalog, if it supports quotas.
-    pub(super) fn hear_quotas(&mut self, now: Tick, facts: &RenewalFacts) -> Option<u64> {
-        let report = facts.quotas.as_ref()?;
-        let follows = facts.claim.manager == self.manager;
-        self.quotas.hear(now, &self.state, (facts.executor, follows.then_some(facts.heard)), report);
+    pub(super) fn hear_quotas(&mut self, now: Tick, renewal: &Renewal) -> Option<u64> {
+        let report = renewal.quotas.as_ref()?;
+        let follows = renewal.claim.manager == self.manager;
+        self.quotas.hear(now, &self.state, (renewal.executor, follows.then_some(renewal.heard)), report);
         Some(report.catalog_version)
     }
 

@@ -1,6 +1,7 @@
 //! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
 
 use super::Waiting;
+use crate::follow::ExecutorKind;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, Revision};
 use crate::message::Condition;
@@ -23,6 +24,7 @@ pub(super) enum Phase {
 /// One executor as this leadership knows it. Only [`Records`] changes the private fields, to keep its indexes.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct ExecutorRecord {
+    pub kind: ExecutorKind,
     deadline: Tick,
     pub phase: Phase,
     /// The last grant given to it; 0 if none by this leadership.
@@ -63,6 +65,11 @@ impl ExecutorRecord {
     /// The newest report of its host. `None` until a follower has sent one to this leader.
     pub fn report(&self) -> Option<&HostReport> {
         self.report.as_deref()
+    }
+
+    /// Whether it is a follower that has sent this leader no report.
+    pub fn is_unreported(&self) -> bool {
+        self.kind == ExecutorKind::Follower && self.report.is_none()
     }
 
     pub const fn is_reaping(&self) -> bool {
@@ -131,10 +138,10 @@ impl Records {
         self.by_id.iter().map(|(id, record)| (*id, record.as_ref()))
     }
 
-    pub fn add(&mut self, id: ExecutorId, deadline: Tick) {
-        self.by_id.insert(id, Arc::new(ExecutorRecord { deadline, ..ExecutorRecord::default() }));
+    pub fn add(&mut self, id: ExecutorId, kind: ExecutorKind, deadline: Tick) {
+        self.by_id.insert(id, Arc::new(ExecutorRecord { kind, deadline, ..ExecutorRecord::default() }));
         self.by_deadline.insert((deadline, id));
-        self.unreported += usize::from(id.is_follower());
+        self.unreported += usize::from(kind == ExecutorKind::Follower);
     }
 
     pub fn remove(&mut self, id: ExecutorId) -> Option<ExecutorRecord> {
@@ -142,7 +149,7 @@ impl Records {
         self.by_deadline.remove(&(record.deadline, id));
         self.by_oplog_store.remove(&(record.condition.oplog_store, id));
         self.restricted.remove(&id);
-        self.unreported -= usize::from(id.is_follower() && record.report.is_none());
+        self.unreported -= usize::from(record.is_unreported());
         Some(record)
     }
 
@@ -184,8 +191,9 @@ impl Records {
     pub fn set_report(&mut self, id: ExecutorId, report: HostReport) {
         let is_clear = report.is_clear();
         let Some(record) = self.get_mut(id) else { return };
-        let is_first = record.report.replace(Box::new(report)).is_none();
-        self.unreported -= usize::from(is_first && id.is_follower());
+        let was_unreported = record.is_unreported();
+        record.report = Some(Box::new(report));
+        self.unreported -= usize::from(was_unreported);
         if is_clear {
             self.restricted.remove(&id)
         } else {

@@ -1,45 +1,53 @@
 //! Granting: the renewal path. Nothing here waits for a write (R6); one confirmation serves everyone who waited when it began (R7).
 
 use super::records::Phase;
-use super::{Confirmation, Effect, Leader, Note, RenewalFacts, Reply, RequestId, Waiting};
-use crate::ids::{ExecutorId, GrantSeq, ShardEpoch, ShardId};
+use super::{Confirmation, Effect, Leader, Note, Reply, RequestId, Waiting};
+use crate::follow::ExecutorKind;
+use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
 use crate::lease::granter_deadline;
+use crate::protocol::{Grant, Renewal};
 use crate::refusal::Refusal;
-use crate::set::{Claim, Grant};
+use crate::set::Claim;
 use crate::state::Executor;
 use crate::time::{Tick, Ttl};
 use std::collections::BTreeSet;
 
 impl Leader {
-    pub(super) fn on_renew(&mut self, now: Tick, request: RequestId, facts: RenewalFacts, out: &mut Vec<Effect>) {
-        let id = facts.executor;
-        if let Err(refusal) = self.authenticated(id, facts.key_hash) {
+    pub(super) fn on_renew(
+        &mut self,
+        now: Tick,
+        request: RequestId,
+        (renewal, key_hash): (Renewal, LeaseKeyHash),
+        out: &mut Vec<Effect>,
+    ) {
+        let id = renewal.executor;
+        if let Err(refusal) = self.authenticated(id, key_hash) {
             return Self::refuse(request, refusal, out);
         }
-        self.hear_program(id, &facts.program);
+        self.hear_program(id, &renewal.program);
         // It may have registered before `cluster.service` was set.
-        if let Err(refusal) = self.settings.program.accept(&facts.program) {
+        if let Err(refusal) = self.settings.program.accept(&renewal.program) {
             return Self::refuse(request, refusal, out);
         }
-        let catalog = self.hear_quotas(now, &facts);
-        self.note_mismatch(now, id, &facts.claim, out);
-        let released = self.hear_claim(now, id, &facts.claim, out);
+        let catalog = self.hear_quotas(now, &renewal);
+        self.note_mismatch(now, id, &renewal.claim, out);
+        let released = self.hear_claim(now, id, &renewal.claim, out);
         let Some(record) = self.records.get_mut(id) else {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         };
         // A claim that names another manager has heard nothing of this one.
-        let heard = if facts.claim.manager == self.manager { facts.heard } else { GrantSeq(0) };
+        let heard = if renewal.claim.manager == self.manager { renewal.heard } else { GrantSeq(0) };
         if record.unheard.is_some_and(|(seq, _)| heard >= seq) {
             record.unheard = None;
         }
         let woke = self.planner.wake(id);
-        if self.records.set_condition(id, facts.condition)
-            && let Some(other) = self.records.with_another_store(facts.condition.oplog_store)
+        if self.records.set_condition(id, renewal.condition)
+            && let Some(other) = self.records.with_another_store(renewal.condition.oplog_store)
         {
             out.push(Effect::Note(Note::StoresDiffer(id, other)));
         }
-        let floors = self.hear_floors(id, &facts.epoch_floors, out);
-        let reported = self.hear_report(id, facts.report, out);
+        let floors = self.hear_floors(id, &renewal.epoch_floors, out);
+        let reported = self.hear_report(id, renewal.report, out);
         self.await_confirmation(request, id, catalog, out);
         if released || woke || floors || reported {
             self.want_pass(now, out);
@@ -64,7 +72,8 @@ impl Leader {
             });
             all_told && owned == self.state.held_by(id).owned.len()
         } else {
-            let follows_soon = claim.manager != self.manager && (record.follows_soon || id.is_follower());
+            let follows_soon =
+                claim.manager != self.manager && (record.follows_soon || record.kind == ExecutorKind::Follower);
             follows_soon || !record.lags(now, self.settings.lag_after())
         };
         if !fits {
@@ -184,9 +193,8 @@ impl Leader {
         }
         let seq = record.granted;
         self.records.set_deadline(id, deadline);
-        let grant = Grant { set: self.set_of(id), ttl, seq };
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
-        out.push(Effect::Reply(request, Reply::Granted(grant, quotas)));
+        out.push(Effect::Reply(request, Reply::Granted(Grant { set: self.set_of(id), ttl, seq, quotas })));
         self.arm(deadline, out);
     }
 }

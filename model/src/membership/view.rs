@@ -4,7 +4,8 @@ use super::tracker::Lease;
 use super::{Members, Presence, PresenceReport, Tracker};
 use crate::ids::{Address, ExecutorId, GatewayId};
 use crate::leader::millis;
-use crate::report::{ClusterReport, span};
+use crate::report::span;
+use crate::status::ClusterStatus;
 use crate::time::Tick;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ pub struct GatewayStatus {
 
 impl Tracker {
     /// Adds the gateways, the presence of each name, and a trouble for each silent gateway and shared address.
-    pub fn report(&self, now: Tick, members: &Members, report: &mut ClusterReport) {
+    pub fn report(&self, now: Tick, members: &Members, status: &mut ClusterStatus) {
         let mut held = BTreeMap::<GatewayId, u32>::new();
         for holder in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
             *held.entry(holder).or_default() += 1;
@@ -37,11 +38,11 @@ impl Tracker {
             let (address, tunnels) = (row.address.clone(), held.get(id).copied().unwrap_or(0));
             if left < millis(self.settings.liveness / 2) {
                 let left = span(left);
-                report.add_trouble(format!(
+                status.add_trouble(format!(
                     "gateway {address} is silent and is removed in {left}: check that it runs and reaches the managers"
                 ));
             }
-            report.gateways.push(GatewayStatus {
+            status.gateways.push(GatewayStatus {
                 id: *id,
                 address,
                 tunnels,
@@ -50,14 +51,14 @@ impl Tracker {
             });
         }
         for address in self.shared_addresses(members) {
-            report
+            status
                 .add_trouble(format!("several gateways run with tunnels.address {address}: give each its own address"));
         }
-        report.gateways.sort_by(|a, b| a.address.cmp(&b.address));
+        status.gateways.sort_by(|a, b| a.address.cmp(&b.address));
         let mut lives: Vec<_> = members.tunnels.iter().collect();
         lives.sort_by_key(|&(id, record)| (&record.name, Reverse((record.relevance(), id))));
         lives.dedup_by_key(|&mut (_, record)| &record.name);
-        report.presence.extend(lives.into_iter().map(|(id, record)| PresenceReport {
+        status.presence.extend(lives.into_iter().map(|(id, record)| PresenceReport {
             name: record.name.clone(),
             executor: Some(*id),
             presence: record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace),

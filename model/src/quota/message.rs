@@ -9,7 +9,6 @@
 
 use super::account::QuotaError;
 use super::{Definition, ResourceName};
-use crate::set::Grant;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,30 +63,6 @@ pub struct Demand {
     pub waited_ms: u64,
     /// Rates: whole tokens in the executor's bucket. The leader adds only what is missing.
     pub tokens: u64,
-}
-
-/// A grant with what travels beside it.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct Granted {
-    /// The shard lease.
-    pub grant: Grant,
-    /// `None` if no resource is defined, the manager has no quotas, or the renewal had no report. Every name is unknown then.
-    pub quotas: Option<QuotaGrant>,
-}
-
-impl Granted {
-    /// Puts the two together.
-    #[must_use]
-    pub const fn new(grant: Grant, quotas: Option<QuotaGrant>) -> Self {
-        Self { grant, quotas }
-    }
-}
-
-impl From<Grant> for Granted {
-    fn from(grant: Grant) -> Self {
-        Self::new(grant, None)
-    }
 }
 
 /// What the answer to a registration or renewal says about quotas. It counts while the lease lasts.

@@ -19,13 +19,14 @@ mod reservation;
 mod shortage;
 mod status;
 
+pub use crate::compat::protocol::Granted;
 pub use command::{CreditId, HoldingUpdate, QuotaChange, QuotaCommand};
 pub use definition::{
     Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, MAX_RESOURCES, NANO, Rate, Renews, ResourceName, TimeUnit,
     WhenExhausted,
 };
 pub use ledger::{Holding, Ledger, Lingering, ReservationCommand, Resource};
-pub use message::{Allotment, Catalog, Demand, Granted, QuotaGrant, QuotaReport, Share, Supply, Usage};
+pub use message::{Allotment, Catalog, Demand, QuotaGrant, QuotaReport, Share, Supply, Usage};
 pub use options::{Definitions, Options};
 pub use reservation::{
     MAX_PATIENCE, MAX_TTL, NewReservation, ReservationAction, ReservationId, ReservationKey, ReservationRequest,

@@ -4,11 +4,12 @@ use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, Identity, Life, Loss, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::lease::Allowance;
-use leasehold_model::message::{LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
+use leasehold_model::message::{LeaseKey, Push, PushAnswer, Weight};
+use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, Grant, GrantSeq, LeaseKeyHash, ManagerId,
-    Refusal, Revision, ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
+    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal,
+    Revision, ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
 };
 use std::time::Duration;
 
@@ -41,11 +42,15 @@ pub fn claim(manager: ManagerId, applied: u64, pairs: &[(u32, u64)]) -> Claim {
 }
 
 pub fn grant(seq: u64, set: ShardSet) -> Grant {
-    Grant { set, ttl: Ttl::from_ms(TTL_MS).unwrap(), seq: GrantSeq(seq) }
+    Grant { set, ttl: Ttl::from_ms(TTL_MS).unwrap(), seq: GrantSeq(seq), quotas: None }
 }
 
 pub fn life(number: u128) -> Life {
-    Life { executor: ExecutorId::from_u128(number), lease_key: LeaseKey([u8::try_from(number).unwrap(); 32]) }
+    Life {
+        executor: ExecutorId::from_u128(number),
+        lease_key: LeaseKey([u8::try_from(number).unwrap(); 32]),
+        kind: Default::default(),
+    }
 }
 
 pub fn identity() -> Identity {
@@ -198,14 +203,14 @@ impl Bench {
 
     pub fn renewal(&self) -> &Renewal {
         match &self.call {
-            Some((_, Request::Renew(renewal, _), _)) => renewal,
+            Some((_, Request::Renew(renewal), _)) => renewal,
             other => panic!("not a renewal: {other:?}"),
         }
     }
 
     pub fn registration(&self) -> &Registration {
         match &self.call {
-            Some((_, Request::Register(registration, _), _)) => registration,
+            Some((_, Request::Register(registration), _)) => registration,
             other => panic!("not a registration: {other:?}"),
         }
     }

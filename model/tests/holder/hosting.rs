@@ -3,6 +3,7 @@
 use super::bench::{
     Bench, GRACE, M1, M2, admission, calls, claim, grant, identity, life, ms, set, settings, shards, sweeps,
 };
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::{Effect, Event, Holder, HostEvent, Life, Loss, Purpose, Request, Settings};
 use leasehold_model::host_report::HostReport;
 use leasehold_model::{Refusal, ShardEpoch, ShardId};
@@ -16,15 +17,19 @@ fn epoch(number: u64) -> ShardEpoch {
 /// The report of the last call.
 fn sent(bench: &Bench) -> &HostReport {
     match &bench.call.as_ref().unwrap().1 {
-        Request::Register(_, extras) => &extras.report,
-        Request::Renew(_, extras) => &extras.report,
+        Request::Register(registration) => &registration.report,
+        Request::Renew(renewal) => &renewal.report,
         Request::Deregister(_) => panic!("a deregistration has no report"),
     }
 }
 
 fn follower() -> Bench {
     let mut bench = Bench::new(identity());
-    bench.holder = Holder::new(settings(), identity(), Life { executor: life(1).executor.into_follower(), ..life(1) });
+    bench.holder = Holder::new(
+        settings(),
+        identity(),
+        Life { executor: life(1).executor.into_follower(), kind: ExecutorKind::Follower, ..life(1) },
+    );
     bench.step(Event::Started { seed: 7 });
     bench
 }

@@ -3,8 +3,9 @@
 use super::bench::*;
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Purpose, Request, Token, WorkId};
 use leasehold_model::message::Push;
+use leasehold_model::protocol::Grant;
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, Grant, LeaseKeyHash, Refusal, ShardEpoch, ShardId, Tick, Ttl};
+use leasehold_model::{CallError, LeaseKeyHash, Refusal, ShardEpoch, ShardId, Tick, Ttl};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 use std::collections::{BTreeMap, BTreeSet};
 

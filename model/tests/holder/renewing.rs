@@ -5,7 +5,7 @@ use leasehold_model::holder::{Effect, Event, Purpose};
 use leasehold_model::refusal::{Credential, Mismatch};
 use leasehold_model::{CallError, ExecutorId, GrantSeq, Refusal, ShardCount, ShardEpoch, ShardId, Tick, Ttl};
 
-fn timeout() -> Result<leasehold_model::Grant, CallError> {
+fn timeout() -> Result<leasehold_model::protocol::Grant, CallError> {
     Err(CallError::Unknown("deadline".to_owned()))
 }
 

@@ -82,11 +82,11 @@ fn until_a_longer_lease_is_stored_the_stored_length_is_granted() {
     );
     out.clear();
     let request = leasehold_model::leader::RequestId(1);
-    let facts = w.facts(1, w.up_to_date_claim(1), 0);
-    core.step(now, Event::Renew { request, facts }, &mut out);
+    let renewal = w.renewal(1, w.up_to_date_claim(1), 0);
+    core.step(now, Event::Renew { request, renewal, key_hash: key_hash(1) }, &mut out);
     core.step(now, Event::Confirmed(Confirmation::Leads), &mut out);
     let ttl = out.iter().find_map(|effect| match effect {
-        leasehold_model::leader::Effect::Reply(_, Reply::Granted(grant, _)) => Some(grant.ttl.as_ms()),
+        leasehold_model::leader::Effect::Reply(_, Reply::Granted(grant)) => Some(grant.ttl.as_ms()),
         _ => None,
     });
     assert_eq!(ttl, Some(60_000));
@@ -138,10 +138,10 @@ fn without_confirmation_there_is_no_grant_and_the_leadership_ends() {
 fn a_repeated_renewal_is_harmless() {
     let mut w = World::new(8);
     w.register(1);
-    let facts = w.facts(1, w.up_to_date_claim(1), 1);
+    let renewal = w.renewal(1, w.up_to_date_claim(1), 1);
     let stored = Arc::clone(&w.stored);
-    let first = w.renew_with(facts.clone());
-    let second = w.renew_with(facts);
+    let first = w.ask_to_renew(renewal.clone());
+    let second = w.ask_to_renew(renewal);
     assert_eq!(w.grant(first).set, w.grant(second).set);
     assert_eq!(w.stored, stored);
 }
@@ -153,7 +153,7 @@ fn a_claim_that_does_not_match_is_corrected_not_refused() {
     w.register(1);
     let shards = Holdings::new(vec![(ShardId(3), ShardEpoch::new(99).unwrap())]).unwrap();
     let claim = Claim { manager: w.core.manager(), applied: w.stored.revision, shards };
-    let request = w.renew_with(w.facts(1, claim, 1));
+    let request = w.ask_to_renew(w.renewal(1, claim, 1));
     assert_eq!(w.grant(request).set.shards.len(), 8);
     let noted = w.other.iter().any(|effect| format!("{effect:?}").contains("ClaimMismatch"));
     assert!(noted, "it is logged and counted");
@@ -164,7 +164,7 @@ fn a_claim_that_does_not_match_is_corrected_not_refused() {
 fn an_unknown_executor_is_the_one_that_is_refused() {
     let mut w = World::new(8);
     w.register(1);
-    let stranger = w.renew_with(w.facts(9, nothing(ManagerId::from_u128(1), Revision(0)), 0));
+    let stranger = w.ask_to_renew(w.renewal(9, nothing(ManagerId::from_u128(1), Revision(0)), 0));
     assert_eq!(*w.refusal(stranger), Refusal::UnknownExecutor);
 }
 
@@ -175,10 +175,9 @@ fn without_the_lease_key_nobody_renews_or_deregisters_for_another() {
     w.register(1);
     let before = (w.deadline(1), Arc::clone(&w.stored));
     w.now = w.now.plus(Duration::from_secs(1));
-    let mut facts = w.facts(1, w.up_to_date_claim(1), 0);
-    facts.key_hash = key_hash(2);
-    let renewal = w.renew_with(facts);
-    assert!(matches!(w.refusal(renewal), Refusal::BadCredential(_)));
+    let (request, renewal) = (w.request(), w.renewal(1, w.up_to_date_claim(1), 0));
+    w.step(Event::Renew { request, renewal, key_hash: key_hash(2) });
+    assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
     let request = leasehold_model::leader::RequestId(900);
     w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2), quotas: None });
     assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
@@ -198,7 +197,7 @@ fn grants_that_go_unheard_for_a_lease_are_not_given_any_more() {
     for _ in 0..24 {
         w.pass_time(Duration::from_secs(10));
         w.renew(2);
-        let request = w.renew_with(w.facts(1, claim.clone(), 0));
+        let request = w.ask_to_renew(w.renewal(1, claim.clone(), 0));
         match w.replies.get(&request) {
             Some(Reply::Granted(..)) => {
                 assert_eq!(refused_at, None, "once refused, always refused");
@@ -225,18 +224,18 @@ fn grants_that_a_slow_store_held_back_are_not_held_against_who_missed_them() {
     let claim = w.up_to_date_claim(1);
     w.prompt = false;
     for _ in 0..20 {
-        let request = w.renew_with(w.facts(1, claim.clone(), 0));
+        let request = w.ask_to_renew(w.renewal(1, claim.clone(), 0));
         w.now = w.now.plus(LEASE / 6);
         w.confirm();
         w.grant(request);
     }
     w.prompt = true;
     for _ in 0..3 {
-        let request = w.renew_with(w.facts(1, claim.clone(), 0));
+        let request = w.ask_to_renew(w.renewal(1, claim.clone(), 0));
         w.grant(request);
         w.now = w.now.plus(LEASE / 3);
     }
-    let deaf = w.renew_with(w.facts(1, claim, 0));
+    let deaf = w.ask_to_renew(w.renewal(1, claim, 0));
     assert_eq!(*w.refusal(deaf), Refusal::Unheard, "grants in time are, for a lease");
 }
 
@@ -248,7 +247,7 @@ fn whoever_hears_its_grants_is_granted_for_ever() {
     let mut heard = 1;
     for _ in 0..50 {
         w.pass_time(Duration::from_secs(20));
-        let request = w.renew_with(w.facts(1, w.up_to_date_claim(1), heard));
+        let request = w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), heard));
         heard = w.grant(request).seq.0;
     }
     assert_eq!(w.core.status(w.now).executors.len(), 1);
@@ -263,11 +262,11 @@ fn a_claim_of_another_manager_has_heard_nothing_of_this_one() {
     let foreign = nothing(ManagerId::from_u128(77), Revision(5));
     for _ in 0..5 {
         w.pass_time(Duration::from_secs(11));
-        let request = w.renew_with(w.facts(1, foreign.clone(), i64::MAX as u64));
+        let request = w.ask_to_renew(w.renewal(1, foreign.clone(), i64::MAX as u64));
         w.grant(request);
     }
     w.pass_time(Duration::from_secs(11));
-    let request = w.renew_with(w.facts(1, foreign, i64::MAX as u64));
+    let request = w.ask_to_renew(w.renewal(1, foreign, i64::MAX as u64));
     assert_eq!(*w.refusal(request), Refusal::Unheard);
 }
 
@@ -277,9 +276,9 @@ fn an_epoch_floor_is_minted_above_and_a_giant_one_is_not() {
     let mut w = World::new(2);
     w.register(1);
     let owner = executor(1);
-    let mut facts = w.facts(1, w.up_to_date_claim(1), 1);
-    facts.epoch_floors = vec![(ShardId(0), ShardEpoch::new(500).unwrap()), (ShardId(1), ShardEpoch::MAX)];
-    w.renew_with(facts);
+    let mut renewal = w.renewal(1, w.up_to_date_claim(1), 1);
+    renewal.epoch_floors = vec![(ShardId(0), ShardEpoch::new(500).unwrap()), (ShardId(1), ShardEpoch::MAX)];
+    w.ask_to_renew(renewal);
     assert_eq!(w.epochs(), [ShardEpoch::new(501).unwrap(), ShardEpoch::new(1).unwrap()]);
     assert_eq!(w.owners(), [Some(owner), Some(owner)]);
     assert_eq!(w.pushed(1).set.shards.epoch_of(ShardId(0)), ShardEpoch::new(501).ok());
@@ -299,9 +298,9 @@ fn an_epoch_floor_from_anybody_but_the_owner_is_ignored() {
         .filter(|(_, row)| row.state.executor() == Some(executor(1)))
         .map(|(shard, _)| shard)
         .collect();
-    let mut facts = w.facts(2, w.up_to_date_claim(2), 1);
-    facts.epoch_floors = theirs.iter().map(|shard| (*shard, ShardEpoch::new(500).unwrap())).collect();
-    w.renew_with(facts);
+    let mut renewal = w.renewal(2, w.up_to_date_claim(2), 1);
+    renewal.epoch_floors = theirs.iter().map(|shard| (*shard, ShardEpoch::new(500).unwrap())).collect();
+    w.ask_to_renew(renewal);
     for shard in theirs {
         assert_eq!(w.epochs()[shard.index()], epochs[shard.index()]);
     }
@@ -368,7 +367,7 @@ fn a_claim_is_a_mismatch_when_pushes_are_not_landing_and_only_then() {
         for (waited, expected) in [(Duration::ZERO, at_once), (LEASE / 6, at_once), (LEASE / 5, after_a_while)] {
             let mut w = world();
             w.now = w.now.plus(waited);
-            let request = w.renew_with(w.facts(1, claim.clone(), 1));
+            let request = w.ask_to_renew(w.renewal(1, claim.clone(), 1));
             w.grant(request);
             assert_eq!(w.noted(&Note::ClaimMismatch(executor(1))), usize::from(expected), "{what} after {waited:?}");
         }
@@ -381,14 +380,14 @@ fn a_shard_that_drains_at_the_epoch_before_it_was_regained_is_no_mismatch() {
     let mut w = World::new(1);
     w.register(1);
     let before = w.up_to_date_claim(1);
-    let mut facts = w.facts(1, before.clone(), 1);
-    facts.epoch_floors = vec![(ShardId(0), before.shards.epoch_of(ShardId(0)).unwrap())];
-    w.renew_with(facts);
+    let mut renewal = w.renewal(1, before.clone(), 1);
+    renewal.epoch_floors = vec![(ShardId(0), before.shards.epoch_of(ShardId(0)).unwrap())];
+    w.ask_to_renew(renewal);
     w.pass_time(Duration::from_secs(1));
     let regained = w.up_to_date_claim(1);
     assert!(regained.shards.epoch_of(ShardId(0)) > before.shards.epoch_of(ShardId(0)), "it was given anew");
     let draining = Claim { applied: regained.applied, ..before };
-    w.renew_with(w.facts(1, draining, 1));
+    w.ask_to_renew(w.renewal(1, draining, 1));
     assert_eq!(w.noted(&Note::ClaimMismatch(executor(1))), 0);
 }
 
@@ -404,7 +403,7 @@ fn an_executor_that_answered_a_push_and_follows_the_leader_before_is_no_mismatch
             w.push_answered(1, foreign.clone());
         }
         w.now = w.now.plus(LEASE / 3);
-        w.renew_with(w.facts(1, foreign, 1));
+        w.ask_to_renew(w.renewal(1, foreign, 1));
         assert_eq!(w.noted(&Note::ClaimMismatch(executor(1))), noted, "answered a push: {answered}");
     }
 }
@@ -418,9 +417,9 @@ fn an_epoch_floor_counts_from_the_present_epoch_to_the_greatest_floor() {
         let mut w = World::new(1);
         w.register(1);
         let mut report = |floor| {
-            let mut facts = w.facts(1, w.up_to_date_claim(1), 1);
-            facts.epoch_floors = vec![(ShardId(0), ShardEpoch::new(floor).unwrap()), (ShardId(1), ShardEpoch::MAX)];
-            w.renew_with(facts);
+            let mut renewal = w.renewal(1, w.up_to_date_claim(1), 1);
+            renewal.epoch_floors = vec![(ShardId(0), ShardEpoch::new(floor).unwrap()), (ShardId(1), ShardEpoch::MAX)];
+            w.ask_to_renew(renewal);
         };
         report(4);
         report(floor);
@@ -437,9 +436,9 @@ fn an_epoch_floor_waits_for_the_next_pass_and_the_greatest_counts() {
     w.register(1);
     w.prompt = false;
     for floor in [10, 30, 30, 20] {
-        let mut facts = w.facts(1, w.up_to_date_claim(1), 1);
-        facts.epoch_floors = vec![(ShardId(0), ShardEpoch::new(floor).unwrap())];
-        w.renew_with(facts);
+        let mut renewal = w.renewal(1, w.up_to_date_claim(1), 1);
+        renewal.epoch_floors = vec![(ShardId(0), ShardEpoch::new(floor).unwrap())];
+        w.ask_to_renew(renewal);
     }
     w.be_prompt();
     assert_eq!(w.epochs()[0].get(), 31);
@@ -536,11 +535,11 @@ fn a_grant_unheard_for_exactly_a_lease_is_the_last() {
         let first = w.register(1);
         w.prompt = false;
         w.now = w.now.plus(LEASE / 2);
-        let second = w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
+        let second = w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), 0));
         w.confirm();
         assert_eq!((w.grant(first).seq, w.grant(second).seq), (GrantSeq(1), GrantSeq(2)));
         w.now = w.now.minus(LEASE / 2).plus(waits);
-        let third = w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
+        let third = w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), 0));
         w.confirm();
         assert_eq!(matches!(w.replies[&third], Reply::Granted(..)), granted);
         assert_eq!(w.noted(&Note::Unheard(executor(1))), usize::from(!granted));
@@ -554,9 +553,9 @@ fn hearing_any_grant_since_the_first_unheard_one_is_hearing() {
         let mut w = World::new(8);
         w.register(1);
         w.pass_time(LEASE / 2);
-        w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
+        w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), 0));
         w.pass_time(LEASE / 2);
-        let request = w.renew_with(w.facts(1, w.up_to_date_claim(1), heard));
+        let request = w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), heard));
         assert_eq!(matches!(w.replies[&request], Reply::Granted(..)), granted, "heard {heard}");
     }
 }
@@ -566,10 +565,10 @@ fn hearing_any_grant_since_the_first_unheard_one_is_hearing() {
 fn the_epoch_floors_of_one_renewal_are_raised_together() {
     let mut w = World::new(2);
     w.register(1);
-    let mut facts = w.facts(1, w.up_to_date_claim(1), 1);
-    facts.epoch_floors = [0, 1].map(|shard| (ShardId(shard), ShardEpoch::new(10).unwrap())).to_vec();
+    let mut renewal = w.renewal(1, w.up_to_date_claim(1), 1);
+    renewal.epoch_floors = [0, 1].map(|shard| (ShardId(shard), ShardEpoch::new(10).unwrap())).to_vec();
     let revision = w.stored.revision;
-    w.renew_with(facts);
+    w.ask_to_renew(renewal);
     assert_eq!(w.epochs().iter().map(|epoch| epoch.get()).collect::<Vec<_>>(), [11, 11]);
     assert_eq!(w.stored.revision, revision.next());
 }

@@ -1,10 +1,10 @@
 //! Followers, and hosts that are unfit or refuse shards (E4, E9).
 
 use super::world::{LEASE, World, executor, key_hash, settings};
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::host_report::{HostReport, ShardRefusal};
-use leasehold_model::leader::{Effect, Event, Note, RenewalFacts, RequestId};
-use leasehold_model::message::{Registration, Weight};
+use leasehold_model::leader::{Effect, Note, RequestId};
+use leasehold_model::message::Weight;
+use leasehold_model::protocol::{Registration, Renewal};
 use leasehold_model::{ExecutorId, ManagerId, Refusal, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,11 +30,7 @@ struct Hosts {
 }
 
 fn register(w: &mut World, registration: Registration, report: HostReport) -> RequestId {
-    let (request, key_hash) = (w.request(), key_hash(registration.executor.0.as_u128()));
-    let mut extras = RegistrationExtras::default();
-    extras.report = report;
-    w.step(Event::Register { request, registration, extras, key_hash, at_ms: 0 });
-    request
+    w.ask_to_register(registration.executor.0.as_u128(), Registration { report, ..registration })
 }
 
 fn unfit(number: u64) -> HostReport {
@@ -67,7 +63,7 @@ impl Hosts {
             }
         }
         report.number += 1;
-        self.w.renew_with(RenewalFacts { report: report.clone(), ..self.w.facts(n, claim, u64::MAX) });
+        self.w.ask_to_renew(Renewal { report: report.clone(), ..self.w.renewal(n, claim, u64::MAX) });
     }
 
     fn settle(&mut self) {
@@ -267,14 +263,13 @@ fn explain_says_whom_a_slow_hand_over_waited_for() {
 fn hosts_that_name_no_service_are_accepted_and_noted_only_beside_agents() {
     let mut settings = settings();
     settings.program.service = "carts".parse().ok();
-    let mut extras = RegistrationExtras::default();
-    extras.program = settings.program.clone();
+    let program = settings.program.clone();
     let mut w = World::with(4, settings);
-    w.register_with(H1, World::registration(H1, "new", "127.0.0.1:80"), extras);
+    w.ask_to_register(H1, Registration { program, ..World::registration(H1, "new", "127.0.0.1:80") });
     w.ask_to_register(H2, World::registration(H2, "old", "127.0.0.1:81"));
     let renewal = w.renew(H2);
     w.grant(renewal);
-    assert_eq!(w.core.view(w.now).report().notes, [""; 0]);
+    assert_eq!(w.full_status().notes, [""; 0]);
     w.register(3);
-    assert!(w.core.view(w.now).report().notes[0].starts_with("agents (e3) and library hosts (old, new)"));
+    assert!(w.full_status().notes[0].starts_with("agents (e3) and library hosts (old, new)"));
 }

@@ -25,7 +25,7 @@ fn a_shard_moves_in_two_commits() {
     assert_eq!((w.owned(1), w.releasing(1).len(), w.owned(2)), (4, 4, 0));
     let narrowed = w.pushed(1).set.clone();
     assert_eq!(narrowed.shards.len(), 4, "neither a push nor a renewal can hand it back");
-    let renewal = w.renew_with(w.facts(1, w.claim_of_last_push(1), 9));
+    let renewal = w.ask_to_renew(w.renewal(1, w.claim_of_last_push(1), 9));
     assert_eq!(w.grant(renewal).set.shards.len(), 4);
     assert_eq!((w.owned(1), w.owned(2)), (4, 4));
     assert!(w.pushed(2).set.shards.iter().all(|(_, epoch)| epoch == ShardEpoch::new(2).unwrap()));
@@ -50,7 +50,7 @@ fn a_claim_under_another_manager_proves_nothing() {
     let mut w = half_way();
     for applied in [w.stored.revision, Revision(1_000_000)] {
         w.push_answered(1, nothing(ManagerId::from_u128(99), applied));
-        w.renew_with(w.facts(1, nothing(ManagerId::from_u128(99), applied), 0));
+        w.ask_to_renew(w.renewal(1, nothing(ManagerId::from_u128(99), applied), 0));
         w.pass_time(Duration::from_secs(20));
         assert_eq!((w.releasing(1).len(), w.owned(2)), (4, 0));
     }
@@ -85,7 +85,7 @@ fn a_lease_that_ends_frees_what_was_being_released() {
     w.renew(2);
     for _ in 0..7 {
         w.pass_time(Duration::from_secs(10));
-        w.renew_with(w.facts(2, w.up_to_date_claim(2), i64::MAX as u64));
+        w.ask_to_renew(w.renewal(2, w.up_to_date_claim(2), i64::MAX as u64));
     }
     assert!(w.stored.executor(executor(1)).is_none());
     assert_eq!(w.owned(2), 8);
@@ -99,7 +99,7 @@ fn a_push_whose_answer_is_lost_is_healed_by_the_next_renewal() {
     let before = plans(&w);
     w.pass_time(Duration::from_secs(20));
     assert_eq!(plans(&w), before, "nothing is repeated while nothing is known");
-    w.renew_with(w.facts(1, w.claim_of_last_push(1), 9));
+    w.ask_to_renew(w.renewal(1, w.claim_of_last_push(1), 9));
     assert_eq!((w.owned(1), w.owned(2), w.releasing(1).len()), (4, 4, 0));
     w.push_answered(2, w.claim_of_last_push(2));
     let (revision, epochs) = (w.stored.revision, w.epochs());
@@ -215,7 +215,7 @@ fn a_growing_and_shrinking_cluster_settles_with_a_spread_of_one() {
     let settle = |w: &mut World, live: &[u128]| {
         for _ in 0..40 {
             for n in live {
-                w.renew_with(w.facts(*n, w.claim_of(*n), i64::MAX as u64));
+                w.ask_to_renew(w.renewal(*n, w.claim_of(*n), i64::MAX as u64));
             }
         }
         let counts: Vec<usize> = live.iter().map(|n| w.owned(*n)).collect();

@@ -2,14 +2,16 @@
 
 use super::world::{World, executor};
 use leasehold_model::StoreMark;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::RequestId;
 use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::protocol::Registration;
 
 fn register(w: &mut World, n: u128, mark: u128, location: &str) -> RequestId {
-    let mut extras = RegistrationExtras::default();
-    extras.oplog_store = Some(OplogStoreRef::new(StoreMark::from_u128(mark), location));
-    w.register_with(n, World::registration(n, &format!("e{n}"), &format!("host-{n}:1")), extras)
+    let oplog_store = Some(OplogStoreRef::new(StoreMark::from_u128(mark), location));
+    w.ask_to_register(
+        n,
+        Registration { oplog_store, ..World::registration(n, &format!("e{n}"), &format!("host-{n}:1")) },
+    )
 }
 
 #[test]

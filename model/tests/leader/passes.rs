@@ -447,7 +447,7 @@ fn whoever_hears_nothing_is_reaped_in_its_time_however_often_it_asks() {
     let ends = w.deadline(1);
     while w.now < ends {
         assert_eq!(w.owned(1), 8);
-        w.renew_with(w.facts(1, w.up_to_date_claim(1), 0));
+        w.ask_to_renew(w.renewal(1, w.up_to_date_claim(1), 0));
         let left = ends.since(w.now);
         pass_unconfirmed(&mut w, left.min(LEASE / 7));
     }

@@ -2,8 +2,8 @@
 
 use super::world::{LEASE, World, executor};
 use leasehold_model::Refusal;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::leader::{Event, RequestId};
+use leasehold_model::protocol::Registration;
 use leasehold_model::report::MISSING_REPORTED_FOR;
 
 /// The address of executor 1, whose name is `e1`.
@@ -12,9 +12,8 @@ const OTHER: &str = "127.0.0.1:5000";
 
 /// The process that was life `previous` registers as life 9 of `e1`. Life `found` answers at its address.
 fn come_back(w: &mut World, previous: u128, address: &str, found: u128) -> RequestId {
-    let mut extras = RegistrationExtras::default();
-    extras.previous_life = Some(executor(previous));
-    let request = w.register_with(9, World::registration(9, "e1", address), extras);
+    let previous_life = Some(executor(previous));
+    let request = w.ask_to_register(9, Registration { previous_life, ..World::registration(9, "e1", address) });
     w.step(Event::Probed { request, answered_by: Some(executor(found)) });
     request
 }
@@ -67,9 +66,8 @@ fn a_returning_process_replaces_its_own_previous_life_and_a_life_gone_from_its_a
 #[test]
 fn an_executor_that_vanished_is_reported_until_its_name_returns_or_the_time_is_over() {
     let mut w = World::new(8);
-    let missing = |w: &World| -> Vec<String> {
-        w.core.view(w.now).report().missing_executors.iter().map(|it| it.name.to_string()).collect()
-    };
+    let missing =
+        |w: &World| -> Vec<String> { w.full_status().missing_executors.iter().map(|it| it.name.to_string()).collect() };
     w.settle(&[1, 2, 3]);
     w.deregister(3);
     w.pass_time(LEASE);
@@ -77,7 +75,7 @@ fn an_executor_that_vanished_is_reported_until_its_name_returns_or_the_time_is_o
     come_back(&mut w, 1, SAME, 9);
     w.deregister(9);
     assert_eq!(missing(&w), ["e2"]);
-    let troubles = w.core.view(w.now).report().status.troubles;
+    let troubles = w.full_status().troubles;
     assert!(troubles[0].starts_with("e2 (127.0.0.1:4002) left without a clean stop"), "{troubles:?}");
     w.pass_time(MISSING_REPORTED_FOR);
     assert!(missing(&w).is_empty());

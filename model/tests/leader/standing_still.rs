@@ -218,11 +218,11 @@ fn whoever_speaks_in_the_instant_that_it_wakes_has_been_heard() {
 fn an_answer_lost_to_a_standstill_costs_nobody_the_registration() {
     let mut w = at_work(&[1]);
     w.renew(1);
-    let lost = |w: &World| w.facts(1, w.up_to_date_claim(1), 0);
+    let lost = |w: &World| w.renewal(1, w.up_to_date_claim(1), 0);
     w.stand_still(3 * LEASE);
     for (after, granted) in [(Duration::ZERO, true), (2 * LEASE / 3 - NANO, true), (NANO, false)] {
         w.pass_time(after);
-        let renewal = w.renew_with(lost(&w));
+        let renewal = w.ask_to_renew(lost(&w));
         match granted {
             true => drop(w.grant(renewal).clone()),
             false => assert_eq!(*w.refusal(renewal), Refusal::Unheard),
@@ -237,10 +237,10 @@ fn a_push_it_could_not_hear_answered_is_no_mismatch() {
     let behind = w.claim_of_last_push(2);
     w.deregister(1);
     w.stand_still(3 * LEASE);
-    w.renew_with(w.facts(2, behind.clone(), i64::MAX as u64));
+    w.ask_to_renew(w.renewal(2, behind.clone(), i64::MAX as u64));
     assert_eq!(w.noted(&Note::ClaimMismatch(executor(2))), 0);
     w.pass_time(LEASE / 6 + SECOND);
-    w.renew_with(w.facts(2, behind, i64::MAX as u64));
+    w.ask_to_renew(w.renewal(2, behind, i64::MAX as u64));
     assert_eq!(w.noted(&Note::ClaimMismatch(executor(2))), 1, "awake, it counts");
 }
 

@@ -1,7 +1,8 @@
 use super::world::{LEASE, World, executor, nothing, settings};
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Published, Settings, routing_table};
-use leasehold_model::message::{Condition, ExecutorStatus, Route, ShardTotals};
+use leasehold_model::message::{Condition, Route, ShardTotals};
 use leasehold_model::state::ShardState;
+use leasehold_model::status::ExecutorStatus;
 use leasehold_model::{Address, ExecutorId, ManagerId, Revision, ShardEpoch, ShardId, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,9 +104,9 @@ fn an_invocation_that_runs_for_a_sixth_of_a_lease_is_shown_as_trouble() {
     let mut w = World::new(8);
     w.register(1);
     for (oldest_running_ms, shown) in [(10_000, false), (10_001, true)] {
-        let mut facts = w.facts(1, w.claim_of_last_push(1), 1);
-        facts.condition = Condition { oldest_running_ms, ..Condition::default() };
-        w.renew_with(facts);
+        let mut renewal = w.renewal(1, w.claim_of_last_push(1), 1);
+        renewal.condition = Condition { oldest_running_ms, ..Condition::default() };
+        w.ask_to_renew(renewal);
         assert_eq!(status_of(&w, 1).condition.oldest_running_ms, oldest_running_ms);
         assert_eq!(trouble(&w, "e1 looks wedged"), shown);
     }
@@ -118,9 +119,9 @@ fn an_executor_whose_oplog_store_fails_is_shown_as_trouble_until_it_works_again(
     w.register(1);
     let said = "e1 cannot use its oplog store or its archive: it has been failing for 12000 ms, and calls fail with it; see e1's log";
     for (oplog_failing_ms, shown) in [(12_000, true), (0, false)] {
-        let mut facts = w.facts(1, w.claim_of_last_push(1), 1);
-        facts.condition = Condition { oplog_failing_ms, ..Condition::default() };
-        w.renew_with(facts);
+        let mut renewal = w.renewal(1, w.claim_of_last_push(1), 1);
+        renewal.condition = Condition { oplog_failing_ms, ..Condition::default() };
+        w.ask_to_renew(renewal);
         assert_eq!(status_of(&w, 1).condition.oplog_failing_ms, oplog_failing_ms);
         assert_eq!(trouble(&w, said), shown);
         assert_eq!(why(&w, 0).contains(&said.to_owned()), shown);
@@ -134,9 +135,9 @@ fn executors_with_different_oplog_stores_are_shown_as_trouble_and_noted_once() {
     w.register(1);
     w.register(2);
     let renew = |w: &mut World, n, oplog_store| {
-        let mut facts = w.facts(n, w.claim_of_last_push(n), 1);
-        facts.condition = Condition { oplog_store, ..Condition::default() };
-        w.renew_with(facts);
+        let mut renewal = w.renewal(n, w.claim_of_last_push(n), 1);
+        renewal.condition = Condition { oplog_store, ..Condition::default() };
+        w.ask_to_renew(renewal);
     };
     let differ = Note::StoresDiffer(executor(2), executor(1));
     for (second, differs) in [(0, false), (7, false), (8, true), (8, true), (7, false)] {
@@ -155,7 +156,7 @@ fn whoever_talks_but_does_not_hear_is_shown_as_that() {
     let claim = w.claim_of_last_push(1);
     for seconds in [15, 30, 45, 60, 75] {
         w.pass_time(Duration::from_secs(15));
-        w.renew_with(w.facts(1, claim.clone(), 0));
+        w.ask_to_renew(w.renewal(1, claim.clone(), 0));
         assert_eq!(trouble(&w, "e1 talks but does not hear"), seconds > 30, "after {seconds} s");
         assert!(!trouble(&w, "silent"), "after {seconds} s");
     }
@@ -415,9 +416,9 @@ fn the_worst_trouble_is_told_first() {
     w.settle(&[1, 2, 3]);
     w.take_name(4, World::registration(4, "e1", "127.0.0.1:5000"));
     w.pass_time(LEASE / 2 + MILLISECOND);
-    let mut facts = w.facts(3, w.up_to_date_claim(3), 9);
-    facts.condition = Condition { oldest_running_ms: 20_000, ..Condition::default() };
-    w.renew_with(facts);
+    let mut renewal = w.renewal(3, w.up_to_date_claim(3), 9);
+    renewal.condition = Condition { oldest_running_ms: 20_000, ..Condition::default() };
+    w.ask_to_renew(renewal);
     w.push_answered(4, w.up_to_date_claim(4));
     let troubles = w.core.status(w.now).troubles;
     let kinds = ["silent", "lagging", "wedged", "superseded"];

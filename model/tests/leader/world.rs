@@ -1,18 +1,19 @@
 //! A store that applies what the core commits, and a record of everything that the core wanted done.
 
 use leasehold_model::command::{Command, Draft};
-use leasehold_model::extras::RegistrationExtras;
+use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::history::History;
+use leasehold_model::holder::Life;
 use leasehold_model::leader::{
-    BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, RenewalFacts, Reply, RequestId,
-    Settings,
+    BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
 };
-use leasehold_model::message::{Condition, LeaseKey, Push, Registration, Weight};
-use leasehold_model::routing::HASH_SCHEME;
+use leasehold_model::message::{LeaseKey, Push};
+use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
+use leasehold_model::status::ClusterStatus;
 use leasehold_model::{
-    Address, Claim, ClusterName, ExecutorId, ExecutorName, Grant, GrantSeq, LeaseKeyHash, ManagerId, Refusal, Revision,
+    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal, Revision,
     ShardCount, ShardEpoch, ShardId, Tick, Ttl,
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -201,17 +202,8 @@ impl World {
     }
 
     pub fn registration(n: u128, name: &str, address: &str) -> Registration {
-        Registration {
-            cluster: ClusterName::new("test").unwrap(),
-            shard_count: None,
-            hash_scheme: HASH_SCHEME.to_owned(),
-            executor: executor(n),
-            name: ExecutorName::new(name).unwrap(),
-            address: Address::new(address).unwrap(),
-            zone: None,
-            weight: Weight::default(),
-            lease_key: LeaseKey([0; 32]),
-        }
+        let life = Life { executor: executor(n), lease_key: LeaseKey([0; 32]), kind: kind_of(executor(n)) };
+        Registration::new(ClusterName::new("test").unwrap(), life, name.parse().unwrap(), address.parse().unwrap())
     }
 
     /// Registers under a name that another process has, and answers where it says that it is.
@@ -223,12 +215,8 @@ impl World {
     }
 
     pub fn ask_to_register(&mut self, n: u128, registration: Registration) -> RequestId {
-        self.register_with(n, registration, RegistrationExtras::default())
-    }
-
-    pub fn register_with(&mut self, n: u128, registration: Registration, extras: RegistrationExtras) -> RequestId {
         let request = self.request();
-        self.step(Event::Register { request, registration, extras, key_hash: key_hash(n), at_ms: 0 });
+        self.step(Event::Register { request, registration: Box::new(registration), key_hash: key_hash(n), at_ms: 0 });
         request
     }
 
@@ -247,30 +235,24 @@ impl World {
         }
     }
 
-    pub fn facts(&self, n: u128, claim: Claim, heard: u64) -> RenewalFacts {
-        RenewalFacts {
-            executor: executor(n),
-            key_hash: key_hash(n),
-            claim,
-            heard: GrantSeq(heard),
-            epoch_floors: Vec::new(),
-            condition: Condition::default(),
-            report: Default::default(),
-            program: Default::default(),
-            quotas: None,
-        }
+    pub fn full_status(&self) -> ClusterStatus {
+        self.core.view(self.now).overview(self.wall_ms(), || &self.history).status
     }
 
-    pub fn renew_with(&mut self, facts: RenewalFacts) -> RequestId {
-        let request = self.request();
-        self.step(Event::Renew { request, facts });
+    pub fn renewal(&self, n: u128, claim: Claim, heard: u64) -> Renewal {
+        Renewal::new(executor(n), LeaseKey([0; 32]), claim, GrantSeq(heard))
+    }
+
+    pub fn ask_to_renew(&mut self, renewal: Renewal) -> RequestId {
+        let (request, key_hash) = (self.request(), key_hash(renewal.executor.0.as_u128()));
+        self.step(Event::Renew { request, renewal, key_hash });
         request
     }
 
     /// Executor `n` renews, claiming exactly what is stored for it as of now, having heard everything.
     pub fn renew(&mut self, n: u128) -> RequestId {
-        let facts = self.facts(n, self.up_to_date_claim(n), i64::MAX as u64);
-        self.renew_with(facts)
+        let renewal = self.renewal(n, self.up_to_date_claim(n), i64::MAX as u64);
+        self.ask_to_renew(renewal)
     }
 
     pub fn up_to_date_claim(&self, n: u128) -> Claim {
@@ -296,7 +278,7 @@ impl World {
 
     pub fn grant(&self, request: RequestId) -> &Grant {
         match self.replies.get(&request) {
-            Some(Reply::Granted(grant, _)) => grant,
+            Some(Reply::Granted(grant)) => grant,
             other => panic!("no grant but {other:?}"),
         }
     }

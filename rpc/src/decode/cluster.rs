@@ -1,14 +1,10 @@
 //! What routers and operators ask a manager.
 
-use super::{Decoded, Path, any_shard, at_most, condition, executor_id, millis, owner, required, zone};
+use super::{Decoded, Path, any_shard, at_most, millis, owner, required};
 use crate::bounds::MAX_LIST;
 use crate::wire;
-use leasehold_model::message::{
-    ClusterStatus, ExecutorStatus, Route, RoutingTable, ShardExplanation, ShardTotals, Weight,
-};
-use leasehold_model::{
-    Address, ClusterName, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
-};
+use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
+use leasehold_model::{ClusterName, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 
 /// The answer to `GetRoutingTable`, and each one of `WatchRoutingTable`.
 pub(crate) fn routing_table(wire: Option<wire::RoutingTable>) -> Decoded<RoutingTable> {
@@ -47,44 +43,6 @@ pub(super) fn route(wire: u32, epoch: u64, owners: usize) -> Decoded<Route> {
         return Err(InvalidValue::new("owner", at, format!("an index into the {owners} owners")));
     }
     Ok(if place % 2 == 0 { Route::Owned(at, ShardEpoch::owned(epoch)?) } else { Route::Releasing(at) })
-}
-
-/// The answer to `GetClusterStatus`.
-pub(crate) fn status(wire: wire::GetClusterStatusResponse) -> Decoded<ClusterStatus> {
-    at_most("troubles", wire.troubles.len(), MAX_LIST)?;
-    at_most("executors", wire.executors.len(), MAX_LIST)?;
-    let listed = wire.executors.into_iter().enumerate();
-    let executors =
-        listed.map(|(at, wire)| executor(wire).map_err(|invalid| invalid.within(&format!("executors[{at}]"))));
-    Ok(ClusterStatus {
-        cluster: ClusterName::new(wire.cluster)?,
-        manager: ManagerId::from_slice("manager_id", &wire.manager_id)?,
-        revision: Revision::new(wire.revision)?,
-        shard_count: ShardCount::new(wire.shard_count)?,
-        totals: ShardTotals { owned: wire.owned, releasing: wire.releasing, unassigned: wire.unassigned },
-        unassigned_because: wire.unassigned_because,
-        troubles: wire.troubles,
-        executors: executors.collect::<Decoded<_>>()?,
-        leading_ms: millis("leading_ms", wire.leading_ms)?,
-    })
-}
-
-fn executor(wire: wire::ExecutorStatus) -> Decoded<ExecutorStatus> {
-    Ok(ExecutorStatus {
-        id: executor_id(&wire.executor_id)?,
-        name: ExecutorName::new(wire.name)?,
-        address: Address::new(wire.address)?,
-        zone: zone(wire.zone)?,
-        weight: Weight::new(wire.weight)?,
-        owned: wire.owned,
-        releasing: wire.releasing,
-        lease_remaining_ms: millis("lease_remaining_ms", wire.lease_remaining_ms)?,
-        draining: wire.draining,
-        superseded: wire.superseded,
-        lagging_ms: wire.lagging_ms.map(|ms| millis("lagging_ms", ms)).transpose()?,
-        condition: condition(wire.condition)?,
-        registered_at_ms: wire.registered_at_ms,
-    })
 }
 
 /// `ExplainShard`. An absent shard is not taken for shard 0.

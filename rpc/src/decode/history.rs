@@ -1,6 +1,6 @@
 //! `GetHistory`.
 
-use super::extras::list;
+use super::status::list;
 use super::{Decoded, Path, any_shard, committed};
 use crate::wire;
 use leasehold_model::history::{Entry, Query, Run, Transfer};

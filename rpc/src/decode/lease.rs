@@ -1,12 +1,19 @@
 //! What executors and managers say to each other about leases.
 
-use super::{Decoded, Path, bytes32, committed, condition, executor_id, holdings, pairs, required, text, zone};
+use super::{
+    Decoded, Path, bytes32, committed, condition, executor_id, holdings, host_report, membership, pairs, quota,
+    required, text, zone,
+};
 use crate::bounds::MAX_HASH_SCHEME;
 use crate::wire;
-use leasehold_model::message::{Deregistration, LeaseKey, Push, PushAnswer, Registration, Renewal, Weight};
+use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::message::{LeaseKey, Push, PushAnswer, Weight};
+use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::program::Program;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::{
-    Address, Claim, ClusterName, ExecutorName, Grant, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
-    ShardCount, ShardSet, Ttl,
+    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
+    ServiceName, ShardCount, ShardSet, StoreMark, Ttl, Version,
 };
 
 fn set(wire: &wire::ShardSet) -> Decoded<ShardSet> {
@@ -43,24 +50,44 @@ pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
     let wire = required("grant", wire)?;
     let decoded = || {
         let set = set(&required("set", wire.set)?).within("set")?;
-        Ok(Grant { set, ttl: ttl(wire.ttl_ms)?, seq: seq(wire.seq)? })
+        let quotas = wire.quotas.map(quota::grant).transpose().within("quotas")?;
+        Ok(Grant { set, ttl: ttl(wire.ttl_ms)?, seq: seq(wire.seq)?, quotas })
     };
     decoded().within("grant")
 }
 
 /// `Register`.
 pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration> {
+    let executor = executor_id(&wire.executor_id)?;
+    let previous = wire.previous_executor_id.as_deref();
     Ok(Registration {
         cluster: ClusterName::new(wire.cluster)?,
         shard_count: wire.shard_count.map(ShardCount::new).transpose()?,
         hash_scheme: text("hash_scheme", wire.hash_scheme, MAX_HASH_SCHEME)?,
-        executor: executor_id(&wire.executor_id)?,
+        executor,
         name: ExecutorName::new(wire.name)?,
         address: Address::new(wire.address)?,
         zone: zone(wire.zone)?,
         weight: Weight::new(wire.weight)?,
         lease_key: LeaseKey::from_slice(&wire.lease_key)?,
+        kind: kind_of(executor),
+        oplog_store: wire.oplog_store.as_ref().map(oplog_store).transpose()?,
+        previous_life: previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?,
+        report: host_report(wire.report)?,
+        program: program(wire.program)?,
+        tunnel_hash: wire.tunnel_hash.as_deref().map(|hash| membership::hash("tunnel_hash", hash)).transpose()?,
     })
+}
+
+/// What a host runs.
+pub(super) fn program(wire: Option<wire::Program>) -> Decoded<Program> {
+    let wire::Program { service, version } = wire.unwrap_or_default();
+    let service = service.map(ServiceName::new).transpose().within("program")?;
+    Ok(Program::new(service, version.map(Version::new).transpose().within("program")?))
+}
+
+pub(super) fn oplog_store(wire: &wire::OplogStore) -> Decoded<OplogStoreRef> {
+    Ok(OplogStoreRef::new(StoreMark::from_slice("oplog_store.mark", &wire.mark)?, &wire.location))
 }
 
 /// `RenewShardLease`: the hot path.
@@ -70,13 +97,24 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
     let claim = claim(&required("claim", wire.claim)?).within("claim")?;
     let heard = GrantSeq::new(wire.heard_grant)?;
     let epoch_floors = pairs(&wire.floor_shards, &wire.floor_epochs, ShardCount::MAX).within("epoch_floors")?;
-    Ok(Renewal { executor, lease_key, claim, heard, epoch_floors, condition: condition(wire.condition)? })
+    Ok(Renewal {
+        executor,
+        lease_key,
+        claim,
+        heard,
+        epoch_floors,
+        condition: condition(wire.condition)?,
+        report: host_report(wire.report)?,
+        program: program(wire.program)?,
+        quotas: wire.quotas.map(quota::report).transpose()?,
+    })
 }
 
 /// `Deregister`.
-pub(crate) fn deregistration(wire: &wire::DeregisterRequest) -> Decoded<Deregistration> {
+pub(crate) fn deregistration(wire: wire::DeregisterRequest) -> Decoded<Deregistration> {
     let executor = executor_id(&wire.executor_id)?;
-    Ok(Deregistration { executor, lease_key: LeaseKey::from_slice(&wire.lease_key)? })
+    let quotas = wire.quotas.map(quota::report).transpose()?;
+    Ok(Deregistration { executor, lease_key: LeaseKey::from_slice(&wire.lease_key)?, quotas })
 }
 
 /// `AssignShards`.

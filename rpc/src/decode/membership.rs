@@ -1,6 +1,6 @@
 //! Gateways, tunnel records and presence.
 
-use super::extras::list;
+use super::status::list;
 use super::{Decoded, Path, at_most, bytes32, committed, executor_id, millis, required};
 use crate::wire::{self, PresenceState, tunnel_record::State};
 use leasehold_model::membership::{

@@ -4,9 +4,9 @@ use super::{Decoded, Path, at_most, executor_id, required};
 use crate::bounds::MAX_LIST;
 use crate::wire::{self, change_quota_request::Change, quota_allotment, reserve_request, reserve_response};
 use leasehold_model::quota::{
-    Allotment, Catalog, CreditId, Definition, Demand, Granted, HolderStatus, MAX_AMOUNT, MAX_LISTED_RESERVATIONS,
-    MAX_RESOURCES, NANO, NewReservation, Options, QuotaChange, QuotaGrant, QuotaReport, ReservationAction,
-    ReservationRequest, ReservationState, ReservationStatus, ResourceName, ResourceStatus, Share, Supply, Usage,
+    Allotment, Catalog, CreditId, Definition, Demand, HolderStatus, MAX_AMOUNT, MAX_LISTED_RESERVATIONS, MAX_RESOURCES,
+    NANO, NewReservation, Options, QuotaChange, QuotaGrant, QuotaReport, ReservationAction, ReservationRequest,
+    ReservationState, ReservationStatus, ResourceName, ResourceStatus, Share, Supply, Usage,
 };
 use leasehold_model::{ExecutorName, InvalidValue, Ttl};
 use std::collections::BTreeMap;
@@ -141,12 +141,6 @@ pub(crate) fn grant(wire: wire::QuotaGrant) -> Decoded<QuotaGrant> {
         catalog: wire.catalog.map(catalog).transpose()?,
         allotments: by_name("allotments", wire.allotments, allotment)?,
     })
-}
-
-/// The whole answer to a registration or a renewal.
-pub(crate) fn granted(mut wire: Option<wire::Grant>) -> Decoded<Granted> {
-    let quotas = wire.as_mut().and_then(|it| it.quotas.take()).map(grant).transpose().within("grant.quotas")?;
-    Ok(Granted::new(super::grant(wire)?, quotas))
 }
 
 pub(crate) fn change(wire: wire::ChangeQuotaRequest) -> Decoded<QuotaChange> {

@@ -1,7 +1,7 @@
 //! The messages of `WatchRoutingTable`.
 
-use super::extras::list;
 use super::membership::{gateway, gateway_id, record, routing};
+use super::status::list;
 use super::{Decoded, Path, any_shard, at_most, cluster, executor_id, owner};
 use crate::bounds::MAX_LIST;
 use crate::wire;

@@ -1,9 +1,12 @@
 //! What executors and managers say to each other about leases.
 
-use super::{condition, holdings, pairs};
+use super::{condition, holdings, host_report, pairs, quota};
 use crate::wire;
-use leasehold_model::message::{Deregistration, Push, PushAnswer, Registration, Renewal};
-use leasehold_model::{Claim, Grant, ShardSet};
+use leasehold_model::message::{Push, PushAnswer};
+use leasehold_model::oplog_store::OplogStoreRef;
+use leasehold_model::program::Program;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::{Claim, ShardSet};
 
 fn set(set: &ShardSet) -> wire::ShardSet {
     let (shards, epochs) = holdings(&set.shards);
@@ -24,7 +27,12 @@ fn claim(claim: &Claim) -> wire::Claim {
 /// The answer to a registration or a renewal.
 pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
     let ttl_ms = i64::try_from(grant.ttl.as_ms()).expect("a ttl is at most 24 h");
-    Some(wire::Grant { set: Some(set(&grant.set)), ttl_ms, seq: grant.seq.0, quotas: None })
+    Some(wire::Grant {
+        set: Some(set(&grant.set)),
+        ttl_ms,
+        seq: grant.seq.0,
+        quotas: grant.quotas.as_ref().map(quota::grant),
+    })
 }
 
 /// `Register`.
@@ -39,12 +47,26 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
         zone: registration.zone,
         weight: registration.weight.get(),
         lease_key: registration.lease_key.0.to_vec(),
-        ..Default::default()
+        oplog_store: registration.oplog_store.as_ref().map(oplog_store),
+        tunnel_hash: registration.tunnel_hash.map(|hash| hash.0.to_vec()),
+        previous_executor_id: registration.previous_life.map(|id| id.as_bytes().to_vec()),
+        report: host_report(registration.report),
+        program: program(registration.program),
     }
 }
 
+/// Absent if nothing is known.
+pub(super) fn program(program: Program) -> Option<wire::Program> {
+    (program != Program::default())
+        .then(|| wire::Program { service: program.service.map(Into::into), version: program.version.map(Into::into) })
+}
+
+pub(super) fn oplog_store(store: &OplogStoreRef) -> wire::OplogStore {
+    wire::OplogStore { mark: store.mark().as_bytes().to_vec(), location: store.location().to_owned() }
+}
+
 /// `RenewShardLease`: the hot path.
-pub(crate) fn renewal(renewal: &Renewal) -> wire::RenewShardLeaseRequest {
+pub(crate) fn renewal(renewal: Renewal) -> wire::RenewShardLeaseRequest {
     let (floor_shards, floor_epochs) = pairs(renewal.epoch_floors.iter().copied());
     wire::RenewShardLeaseRequest {
         executor_id: renewal.executor.as_bytes().to_vec(),
@@ -54,9 +76,9 @@ pub(crate) fn renewal(renewal: &Renewal) -> wire::RenewShardLeaseRequest {
         condition: condition(renewal.condition),
         floor_shards,
         floor_epochs,
-        report: None,
-        program: None,
-        quotas: None,
+        report: host_report(renewal.report),
+        program: program(renewal.program),
+        quotas: renewal.quotas.as_ref().map(quota::report),
     }
 }
 
@@ -65,7 +87,7 @@ pub(crate) fn deregistration(deregistration: &Deregistration) -> wire::Deregiste
     wire::DeregisterRequest {
         executor_id: deregistration.executor.as_bytes().to_vec(),
         lease_key: deregistration.lease_key.0.to_vec(),
-        quotas: None,
+        quotas: deregistration.quotas.as_ref().map(quota::report),
     }
 }
 

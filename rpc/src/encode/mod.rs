@@ -3,22 +3,22 @@
 
 mod agent;
 mod cluster;
-mod extras;
 mod follow;
 mod history;
 mod lease;
 pub(crate) mod membership;
 pub(crate) mod quota;
 pub(crate) mod routing;
+mod status;
 
 pub(crate) use agent::{
     agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,
 };
-pub(crate) use cluster::{draining, explanation, routing_table, shard, status};
-pub(crate) use extras::{program, registration_with, report};
+pub(crate) use cluster::{draining, explanation, routing_table, shard};
 pub(crate) use follow::{followed, host_report, subscription};
 pub(crate) use history::{history, history_query};
 pub(crate) use lease::{deregistration, grant, push, push_answer, registration, renewal};
+pub(crate) use status::status;
 
 use crate::wire;
 use leasehold_model::message::{Condition, Owner};

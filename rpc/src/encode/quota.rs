@@ -2,7 +2,7 @@
 
 use crate::wire::{self, change_quota_request::Change, quota_allotment, reserve_request, reserve_response};
 use leasehold_model::quota::{
-    Allotment, Catalog, Definition, Demand, Granted, HolderStatus, Options, QuotaChange, QuotaGrant, QuotaReport,
+    Allotment, Catalog, Definition, Demand, HolderStatus, Options, QuotaChange, QuotaGrant, QuotaReport,
     ReservationAction, ReservationRequest, ReservationState, ReservationStatus, ResourceName, ResourceStatus, Supply,
     Usage,
 };
@@ -78,11 +78,6 @@ pub(crate) fn grant(grant: &QuotaGrant) -> wire::QuotaGrant {
         catalog: grant.catalog.as_deref().map(catalog),
         allotments: grant.allotments.iter().map(allotment).collect(),
     }
-}
-
-/// The whole answer to a registration or a renewal.
-pub(crate) fn granted(granted: &Granted) -> Option<wire::Grant> {
-    super::grant(&granted.grant).map(|lease| wire::Grant { quotas: granted.quotas.as_ref().map(grant), ..lease })
 }
 
 pub(crate) fn change(change: QuotaChange) -> wire::ChangeQuotaRequest {

@@ -3,6 +3,8 @@
 use super::*;
 use crate::tests::samples::{deregistration, grant, registration, renewal};
 use leasehold_model::message::Owner;
+use leasehold_model::message::RoutingTable;
+use leasehold_model::status::Detail;
 use leasehold_model::{ClusterName, ManagerId, Revision};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -46,7 +48,7 @@ impl Line {
 }
 
 #[async_trait]
-impl ManagerApi for Line {
+impl Manager for Line {
     async fn register(&self, _: Registration) -> Result<Grant, CallError> {
         self.answer(grant()).await
     }
@@ -56,22 +58,25 @@ impl ManagerApi for Line {
     async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
         self.answer(()).await
     }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
+    async fn routing(&self) -> Result<Routing, CallError> {
         let (manager, revision, owners) = (ManagerId::from_u128(1), Revision(1), Vec::<Owner>::new());
-        self.answer(Arc::new(RoutingTable {
-            cluster: ClusterName::new("main").unwrap(),
-            manager,
-            revision,
-            owners,
-            routes: Vec::new(),
-        }))
+        self.answer(
+            Arc::new(RoutingTable {
+                cluster: ClusterName::new("main").unwrap(),
+                manager,
+                revision,
+                owners,
+                routes: Vec::new(),
+            })
+            .into(),
+        )
         .await
     }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        let stream: BoxStream<'static, _> = Box::pin(futures::stream::pending());
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
+        let stream: Updates = Box::pin(futures::stream::pending());
         self.answer(stream).await
     }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
+    async fn status(&self, _: Detail) -> Result<ClusterStatus, CallError> {
         self.answer(()).await?;
         Err(CallError::Unknown("not scripted".into()))
     }
@@ -79,7 +84,7 @@ impl ManagerApi for Line {
         self.answer(()).await?;
         Err(CallError::Unknown("not scripted".into()))
     }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
+    async fn set_draining(&self, _: ExecutorName, _: bool, _: Option<String>) -> Result<(), CallError> {
         self.answer(()).await
     }
 }
@@ -102,7 +107,7 @@ impl Scene {
         let network = Arc::new(Network::default());
         let lines = Arc::clone(&network);
         let addresses: Vec<_> = configured.iter().map(|name| at(name)).collect();
-        let managers = Managers::with(&addresses, move |address| {
+        let managers = Managers::over(&addresses, move |address| {
             lines.dialled.lock().unwrap().push(name_of(address));
             Arc::new(Line(Arc::clone(&lines), name_of(address)))
         });
@@ -146,7 +151,7 @@ async fn the_leader_that_a_standby_names_is_asked_within_the_same_call_and_kept(
         assert_eq!((scene.asked(), began.elapsed()), (vec!["a".to_owned(), leader.to_owned()], Duration::ZERO));
         scene.renew().await.unwrap();
         scene.managers.deregister(deregistration()).await.unwrap();
-        scene.managers.routing_table().await.unwrap();
+        scene.managers.routing().await.unwrap();
         assert_eq!(scene.asked(), [leader; 3], "one call each from now on");
     }
 }
@@ -308,14 +313,14 @@ async fn a_connection_that_is_of_no_use_is_made_anew() {
 async fn what_may_be_asked_of_everybody_is_and_each_gets_its_share_of_the_time() {
     let scene = Scene::new(&["a", "b", "c"], &[("a", Conduct::Silent), ("b", STANDBY), ("c", Conduct::Leads)]);
     let began = Instant::now();
-    scene.managers.routing_table().await.unwrap();
+    scene.managers.routing().await.unwrap();
     assert_eq!(scene.asked(), ["a", "b", "c"]);
     assert!(began.elapsed() <= scene.managers.deadline / 3 + Duration::from_millis(2), "{:?}", began.elapsed());
-    scene.managers.set_draining(ExecutorName::new("e").unwrap(), true).await.unwrap();
-    drop(scene.managers.watch_routing_table().await.unwrap());
+    scene.managers.set_draining(ExecutorName::new("e").unwrap(), true, None).await.unwrap();
+    drop(scene.managers.watch_routing(Pace::AtOnce).await.unwrap());
     assert_eq!(scene.asked(), ["c", "c"]);
     scene.let_it("c", Conduct::Gone);
-    scene.managers.routing_table().await.unwrap_err();
+    scene.managers.routing().await.unwrap_err();
     assert_eq!(scene.asked(), ["c", "a", "b"], "once around and no further");
 }
 

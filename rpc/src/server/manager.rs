@@ -3,8 +3,9 @@
 use super::access::Requester;
 use super::admission::{Bound, Slot};
 use super::run::{Common, answered, common, sized};
-use crate::api::{ManagerApi, whole_tables, without_members};
 use crate::bounds::MAX_TABLE;
+use crate::compat::whole_tables;
+use crate::manager::Manager;
 use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::wire::membership_service_server::MembershipServiceServer;
@@ -12,9 +13,9 @@ use crate::wire::quota_service_server::QuotaServiceServer;
 use crate::{decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::Pace;
+use leasehold_model::status::Detail;
 use leasehold_model::{ExecutorId, ExecutorName, StoreMark};
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -23,7 +24,7 @@ use tonic::{Request, Response, Status};
 /// A manager behind gRPC.
 pub struct ManagerServer {
     common: Common,
-    api: Arc<dyn ManagerApi>,
+    api: Arc<dyn Manager>,
 }
 
 common!(ManagerServer);
@@ -31,7 +32,7 @@ common!(ManagerServer);
 impl ManagerServer {
     /// Serves `api`.
     #[must_use]
-    pub fn new(api: Arc<dyn ManagerApi>) -> Self {
+    pub fn new(api: Arc<dyn Manager>) -> Self {
         Self {
             common: Common::new(&[
                 "leasehold.v1.ManagerService",
@@ -67,7 +68,7 @@ impl ManagerServer {
 
 struct Handlers {
     common: Common,
-    api: Arc<dyn ManagerApi>,
+    api: Arc<dyn Manager>,
     renewals: Arc<Bound>,
     calls: Arc<Bound>,
     watches: Arc<Bound>,
@@ -91,10 +92,10 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::RegisterResponse>, Status> {
         let _slot = self.call()?;
         let requester = Requester::of(&request);
-        let (registration, extras) = decode::registration_with(request.into_inner()).map_err(invalid)?;
+        let registration = decode::registration(request.into_inner()).map_err(invalid)?;
         let subject = format!("{} ({})", registration.name, registration.executor);
-        let outcome = requester.audit("register", subject, self.api.register_with(registration, extras)).await;
-        answered(outcome, |grant| wire::RegisterResponse { grant: encode::quota::granted(&grant) })
+        let outcome = requester.audit("register", subject, self.api.register(registration)).await;
+        answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
     }
 
     async fn renew_shard_lease(
@@ -102,13 +103,8 @@ impl ManagerService for Handlers {
         request: Request<wire::RenewShardLeaseRequest>,
     ) -> Result<Response<wire::RenewShardLeaseResponse>, Status> {
         let _slot = self.renewals.take().map_err(|refusal| refused(&refusal))?;
-        let mut message = request.into_inner();
-        let mut extras = RenewalExtras::from(decode::host_report(message.report.take()).map_err(invalid)?);
-        extras.quotas = message.quotas.take().map(decode::quota::report).transpose().map_err(invalid)?;
-        extras.program = decode::program(message.program.take()).map_err(invalid)?;
-        let renewal = decode::renewal(message).map_err(invalid)?;
-        let outcome = self.api.renew_with(renewal, extras).await;
-        answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::quota::granted(&grant) })
+        let outcome = self.api.renew(decode::renewal(request.into_inner()).map_err(invalid)?).await;
+        answered(outcome, |grant| wire::RenewShardLeaseResponse { grant: encode::grant(&grant) })
     }
 
     async fn follow_shards(
@@ -130,12 +126,9 @@ impl ManagerService for Handlers {
         request: Request<wire::DeregisterRequest>,
     ) -> Result<Response<wire::DeregisterResponse>, Status> {
         let _slot = self.call()?;
-        let deregistration = decode::deregistration(request.get_ref()).map_err(invalid)?;
         let requester = Requester::of(&request);
-        let quotas = request.into_inner().quotas.map(decode::quota::report).transpose().map_err(invalid)?;
-        let outcome = requester
-            .audit("deregister", deregistration.executor, self.api.deregister_with(deregistration, quotas))
-            .await;
+        let deregistration = decode::deregistration(request.into_inner()).map_err(invalid)?;
+        let outcome = requester.audit("deregister", deregistration.executor, self.api.deregister(deregistration)).await;
         answered(outcome, |()| wire::DeregisterResponse {})
     }
 
@@ -144,11 +137,8 @@ impl ManagerService for Handlers {
         request: Request<wire::GetRoutingTableRequest>,
     ) -> Result<Response<wire::GetRoutingTableResponse>, Status> {
         let _slot = self.call()?;
-        let outcome = if request.get_ref().members {
-            self.api.routing().await
-        } else {
-            self.api.routing_table().await.map(Routing::from)
-        };
+        let members = request.get_ref().members;
+        let outcome = self.api.routing().await.map(|all| if members { all } else { Routing::from(all.table) });
         answered(outcome, |table| wire::GetRoutingTableResponse { table: encode::membership::routing(&table) })
     }
 
@@ -158,12 +148,10 @@ impl ManagerService for Handlers {
     ) -> Result<Response<Self::WatchRoutingTableStream>, Status> {
         let slot = self.watches.take().map_err(|refusal| refused(&refusal))?;
         let wire::WatchRoutingTableRequest { differences, coalesce, members } = request.into_inner();
-        let updates = match (differences, members) {
-            (true, _) => self.api.routing_updates(if coalesce { Pace::Coalesced } else { Pace::AtOnce }).await,
-            (false, true) => self.api.watch_routing().await.map(whole_tables),
-            (false, false) => self.api.watch_routing_table().await.map(without_members).map(whole_tables),
-        };
-        let answers = updates.map_err(|error| status(&error))?.map(move |update| {
+        let pace = if coalesce { Pace::Coalesced } else { Pace::AtOnce };
+        let updates = self.api.watch_routing(pace).await.map_err(|error| status(&error))?;
+        let updates = if differences { updates } else { whole_tables(updates, members) };
+        let answers = updates.map(move |update| {
             // The place is given back when the stream is dropped.
             let _held = &slot;
             update.map(|update| update.encoded(members)).map_err(|error| status(&error))
@@ -176,11 +164,8 @@ impl ManagerService for Handlers {
         request: Request<wire::GetClusterStatusRequest>,
     ) -> Result<Response<wire::GetClusterStatusResponse>, Status> {
         let _slot = self.call()?;
-        if request.get_ref().details {
-            answered(self.api.report().await, encode::report)
-        } else {
-            answered(self.api.status().await, encode::status)
-        }
+        let detail = if request.get_ref().details { Detail::Full } else { Detail::Brief };
+        answered(self.api.status(detail).await, encode::status)
     }
 
     async fn drain_life(

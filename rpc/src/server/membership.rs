@@ -3,9 +3,9 @@
 use super::access::Requester;
 use super::admission::Bound;
 use super::run::answered;
-use crate::api::ManagerApi;
 use crate::decode::membership as decode;
 use crate::encode::membership as encode;
+use crate::manager::Manager;
 use crate::status::{invalid, refused};
 use crate::wire::{self, membership_service_server::MembershipService};
 use leasehold_model::ExecutorName;
@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 type Answer<T> = Result<Response<T>, Status>;
 
 pub(super) struct Handlers {
-    pub api: Arc<dyn ManagerApi>,
+    pub api: Arc<dyn Manager>,
     /// Beats have a bound of their own, so that other calls cannot cost a gateway its membership.
     pub beats: Arc<Bound>,
     pub calls: Arc<Bound>,

@@ -3,7 +3,7 @@
 use super::access::Requester;
 use super::admission::Bound;
 use super::run::answered;
-use crate::api::ManagerApi;
+use crate::manager::Manager;
 use crate::status::{invalid, refused};
 use crate::wire::quota_service_server::QuotaService;
 use crate::{decode, encode, wire};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 pub(super) struct Handlers {
-    pub api: Arc<dyn ManagerApi>,
+    pub api: Arc<dyn Manager>,
     pub calls: Arc<Bound>,
     /// Reservations that wait in line must keep out neither other calls nor those that would free a slot.
     pub openings: Arc<Bound>,

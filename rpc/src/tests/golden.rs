@@ -29,7 +29,7 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("RegisterRequest", encode::registration(samples::registration()).encode_to_vec()),
         ("RegisterResponse", wire::RegisterResponse { grant: grant() }.encode_to_vec()),
-        ("RenewShardLeaseRequest", encode::renewal(&samples::renewal()).encode_to_vec()),
+        ("RenewShardLeaseRequest", encode::renewal(samples::renewal()).encode_to_vec()),
         ("RenewShardLeaseResponse", wire::RenewShardLeaseResponse { grant: grant() }.encode_to_vec()),
         ("DeregisterRequest", encode::deregistration(&samples::deregistration()).encode_to_vec()),
         ("GetRoutingTableResponse", wire::GetRoutingTableResponse { table: table() }.encode_to_vec()),
@@ -88,7 +88,7 @@ fn the_golden_bytes_are_read_as_the_values_they_were_written_from() {
         RegisterResponse, w => decode::grant(w.grant), samples::grant();
         RenewShardLeaseRequest, w => decode::renewal(w), samples::renewal();
         RenewShardLeaseResponse, w => decode::grant(w.grant), samples::grant();
-        DeregisterRequest, w => decode::deregistration(&w), samples::deregistration();
+        DeregisterRequest, w => decode::deregistration(w), samples::deregistration();
         GetRoutingTableResponse, w => decode::routing_table(w.table), samples::table();
         WatchRoutingTableResponse, w => decode::routing::update(w), routing::whole(samples::table());
         GetClusterStatusResponse, w => decode::status(w), samples::status();

@@ -22,7 +22,7 @@ macro_rules! refused {
     }};
 }
 
-fn grant(change: impl FnOnce(&mut wire::Grant)) -> Result<leasehold_model::Grant, InvalidValue> {
+fn grant(change: impl FnOnce(&mut wire::Grant)) -> Result<leasehold_model::protocol::Grant, InvalidValue> {
     let mut grant = encode::grant(&samples::grant()).unwrap();
     change(&mut grant);
     decode::grant(Some(grant))
@@ -45,7 +45,7 @@ fn a_ttl_that_is_absent_negative_or_giant_is_refused_by_name() {
 fn zero_negative_and_giant_epochs_are_refused_by_the_place_where_they_stand() {
     for epoch in [0, GIANT + 1, u64::MAX - 1, u64::MAX] {
         let claim = |change: fn(&mut wire::RenewShardLeaseRequest, u64)| {
-            let mut renewal = encode::renewal(&samples::renewal());
+            let mut renewal = encode::renewal(samples::renewal());
             change(&mut renewal, epoch);
             field(decode::renewal(renewal))
         };
@@ -105,7 +105,7 @@ fn each_field_of_a_registration_is_refused_by_name() {
 #[test]
 fn each_field_of_a_renewal_is_refused_by_name() {
     let refused = |change: fn(&mut wire::RenewShardLeaseRequest)| {
-        let mut renewal = encode::renewal(&samples::renewal());
+        let mut renewal = encode::renewal(samples::renewal());
         change(&mut renewal);
         field(decode::renewal(renewal))
     };
@@ -166,7 +166,7 @@ fn each_field_of_a_push_and_its_answer_is_refused_by_name() {
     assert_eq!(field(decode::push_answer(&answer)), "claim.shards[0].epoch");
     let mut leaving = encode::deregistration(&samples::deregistration());
     leaving.lease_key.push(0);
-    assert_eq!(field(decode::deregistration(&leaving)), "lease_key");
+    assert_eq!(field(decode::deregistration(leaving)), "lease_key");
 }
 
 /// R8
@@ -276,7 +276,7 @@ fn what_is_absent_is_named_as_absent() {
 /// Secrets are not repeated in errors.
 #[test]
 fn a_wrong_key_is_refused_without_being_shown() {
-    let mut renewal = encode::renewal(&samples::renewal());
+    let mut renewal = encode::renewal(samples::renewal());
     renewal.lease_key = b"hunter2".to_vec();
     assert!(!decode::renewal(renewal).unwrap_err().to_string().contains("hunter2"));
 }

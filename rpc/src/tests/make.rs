@@ -1,8 +1,11 @@
 //! Arbitrary model values.
 
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE};
+use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::message::*;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
+use leasehold_model::status::{ClusterStatus, ExecutorStatus};
 use leasehold_model::*;
 use quickcheck::{Arbitrary, Gen};
 
@@ -114,22 +117,29 @@ impl Make for Grant {
     fn make(g: &mut Gen) -> Self {
         let any = u64::arbitrary(g) % Ttl::MAX_MS + 1;
         let ttl = *g.choose(&[1, Ttl::MAX_MS, any]).unwrap();
-        Self { set: set(g), ttl: Ttl::from_ms(ttl).unwrap(), seq: GrantSeq(signed(g).max(1)) }
+        Self { set: set(g), ttl: Ttl::from_ms(ttl).unwrap(), seq: GrantSeq(signed(g).max(1)), quotas: None }
     }
 }
 
 impl Make for Registration {
     fn make(g: &mut Gen) -> Self {
+        let id = maybe(g, executor).map_or_else(|| executor(g), ExecutorId::into_follower);
         Self {
             cluster: cluster(g),
             shard_count: maybe(g, count),
             hash_scheme: name_text(g, 64),
-            executor: executor(g),
+            executor: id,
             name: name(g),
             address: address(g),
             zone: zone(g),
             weight: weight(g),
             lease_key: LeaseKey(bytes32(g)),
+            kind: kind_of(id),
+            oplog_store: maybe(g, |g| oplog_store::OplogStoreRef::new(StoreMark::from_u128(7), &name_text(g, 64))),
+            previous_life: maybe(g, executor),
+            report: Default::default(),
+            program: Default::default(),
+            tunnel_hash: maybe(g, |g| LeaseKeyHash(bytes32(g))),
         }
     }
 }
@@ -137,19 +147,16 @@ impl Make for Registration {
 impl Make for Renewal {
     fn make(g: &mut Gen) -> Self {
         Self {
-            executor: executor(g),
-            lease_key: LeaseKey(bytes32(g)),
-            claim: claim(g),
-            heard: GrantSeq(signed(g)),
             epoch_floors: some(g, |g| (ShardId(u32::arbitrary(g) % 65_536), epoch(g))),
             condition: condition(g),
+            ..Self::new(executor(g), LeaseKey(bytes32(g)), claim(g), GrantSeq(signed(g)))
         }
     }
 }
 
 impl Make for Deregistration {
     fn make(g: &mut Gen) -> Self {
-        Self { executor: executor(g), lease_key: LeaseKey(bytes32(g)) }
+        Self { executor: executor(g), lease_key: LeaseKey(bytes32(g)), quotas: None }
     }
 }
 
@@ -186,22 +193,21 @@ impl Make for ClusterStatus {
         let totals =
             ShardTotals { owned: u32::arbitrary(g), releasing: u32::arbitrary(g), unassigned: u32::arbitrary(g) };
         Self {
-            cluster: cluster(g),
-            manager: manager(g),
-            revision: Revision(signed(g)),
-            shard_count: count(g),
             totals,
             unassigned_because: maybe(g, String::arbitrary),
             troubles: some(g, String::arbitrary),
             executors: some(g, executor_status),
             leading_ms: signed(g),
+            ..Self::new(cluster(g), manager(g), Revision(signed(g)), count(g))
         }
     }
 }
 
 fn executor_status(g: &mut Gen) -> ExecutorStatus {
+    let id = executor(g);
     ExecutorStatus {
-        id: executor(g),
+        id,
+        kind: kind_of(id),
         name: name(g),
         address: address(g),
         zone: zone(g),

@@ -9,7 +9,6 @@ use leasehold_model::membership::{
     TunnelRecord, TunnelState,
 };
 use leasehold_model::message::LeaseKey;
-use leasehold_model::report::ClusterReport;
 use leasehold_model::{ExecutorId, LeaseKeyHash, Revision, Ttl};
 use prost::Message;
 use std::sync::Arc;
@@ -52,10 +51,10 @@ fn members_and_presence_survive_the_wire_at_under_120_bytes_a_tunnel() {
     assert!(sent.encoded_len() < 1_200_000, "{}", sent.encoded_len());
     assert!(decode::routing(Some(sent)).unwrap() == routing);
 
-    let mut report = ClusterReport::from(samples::status());
+    let mut report = samples::status();
     report.gateways.push(GatewayStatus { id: GATEWAY, address, tunnels: 2, lease_remaining_ms: 8, leaving: true });
     report.presence.extend((0..5).map(|n| routing.presence(format!("e{n}").parse().unwrap(), Duration::ZERO)));
-    assert_eq!(crate::decode::report(crate::encode::report(report.clone())), Ok(report));
+    assert_eq!(crate::decode::status(crate::encode::status(report.clone())), Ok(report));
 }
 
 #[test]

@@ -5,7 +5,10 @@ use super::make::Any;
 use crate::{decode, encode, fuzzing, wire};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
 use leasehold_model::message::*;
-use leasehold_model::{AgentId, ExecutorName, Grant, ShardId};
+use leasehold_model::protocol::Grant;
+use leasehold_model::protocol::{Deregistration, Registration, Renewal};
+use leasehold_model::status::ClusterStatus;
+use leasehold_model::{AgentId, ExecutorName, ShardId};
 use prost::Message;
 use quickcheck::quickcheck;
 
@@ -28,9 +31,9 @@ round_trips! {
         v => wire::RegisterResponse { grant: encode::grant(&v) }, w => decode::grant(w.grant);
     a_renewed_grant_arrives_as_it_was_sent: Grant, RenewShardLeaseResponse,
         v => wire::RenewShardLeaseResponse { grant: encode::grant(&v) }, w => decode::grant(w.grant);
-    a_renewal_arrives_as_it_was_sent: Renewal, RenewShardLeaseRequest, v => encode::renewal(&v), w => decode::renewal(w);
+    a_renewal_arrives_as_it_was_sent: Renewal, RenewShardLeaseRequest, v => encode::renewal(v), w => decode::renewal(w);
     a_deregistration_arrives_as_it_was_sent: Deregistration, DeregisterRequest,
-        v => encode::deregistration(&v), w => decode::deregistration(&w);
+        v => encode::deregistration(&v), w => decode::deregistration(w);
     a_push_arrives_as_it_was_sent: Push, AssignShardsRequest, v => encode::push(&v), w => decode::push(w);
     a_push_answer_arrives_as_it_was_sent: PushAnswer, AssignShardsResponse,
         v => encode::push_answer(&v), w => decode::push_answer(&w);

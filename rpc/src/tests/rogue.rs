@@ -1,11 +1,13 @@
 //! Peers that answer nonsense.
 
 use super::samples;
-use crate::api::{InvokeApi, ManagerApi};
+use crate::api::InvokeApi;
 use crate::channel::Dialer;
 use crate::client::{AgentClient, ManagerClient};
+use crate::manager::Manager;
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{encode, wire};
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, CallError};
 use std::time::Duration;
 use tonic::codegen::http;
@@ -71,7 +73,7 @@ async fn a_status_without_our_details_leaves_the_outcome_unknown_whatever_its_co
 #[tokio::test]
 async fn a_call_that_the_peer_does_not_know_is_no_refusal_and_says_who_the_peer_may_be() {
     let client = ManagerClient::new(Dialer::tcp().dial(&rogue(|| Err(Status::internal("unused"))).await));
-    let error = client.status().await.unwrap_err();
+    let error = client.status(Detail::Brief).await.unwrap_err();
     let CallError::Unknown(why) = &error else { panic!("{error:?}") };
     assert!(why.contains("another service's port"), "{why}");
 }

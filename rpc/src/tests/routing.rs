@@ -1,14 +1,14 @@
 //! Routing updates: from two states, over the wire, to a whole table.
 
 use super::samples;
-use crate::api::{ManagerApi, Routings};
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
+use crate::manager::Manager;
 use crate::routing::{SharedUpdate, Updates, tables};
 use crate::server::{Limits, serve_manager};
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::{decode, encode, wire};
-use futures::stream::{self, BoxStream};
+use futures::stream::{self};
 use futures::{StreamExt, TryStreamExt};
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::leader::routing_table;
@@ -206,37 +206,10 @@ fn before_and_after() -> [Routing; 2] {
 }
 
 #[async_trait::async_trait]
-impl ManagerApi for OneChange {
-    async fn routing_updates(&self, _: Pace) -> Result<Updates, CallError> {
+impl Manager for OneChange {
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         let [before, after] = before_and_after().map(Update::Table);
         Ok(updates([before, if self.differences { Update::Difference(difference()) } else { after }]))
-    }
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        Ok(stream::iter(before_and_after().map(Ok)).boxed())
-    }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        Ok(self.watch_routing().await?.map_ok(|routing| routing.table).boxed())
-    }
-    async fn register(&self, _: Registration) -> Result<Grant, CallError> {
-        unreachable!()
-    }
-    async fn renew(&self, _: Renewal) -> Result<Grant, CallError> {
-        unreachable!()
-    }
-    async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
-        unreachable!()
-    }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        unreachable!()
-    }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        unreachable!()
-    }
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        unreachable!()
-    }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        unreachable!()
     }
 }
 
@@ -251,7 +224,7 @@ async fn serve(manager: OneChange) -> crate::channel::Channel {
 async fn a_client_gets_the_same_table_whether_or_not_the_manager_sends_differences() {
     for differences in [true, false] {
         let client = ManagerClient::new(serve(OneChange { differences }).await);
-        let heard: Vec<_> = client.watch_routing().await.unwrap().try_collect().await.unwrap();
+        let heard: Vec<_> = tables(client.watch_routing(Pace::AtOnce).await.unwrap()).try_collect().await.unwrap();
         assert_eq!(heard.last(), before_and_after().last());
     }
 }

@@ -2,10 +2,14 @@
 
 use leasehold_model::ClusterName;
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::follow::Subscription;
+use leasehold_model::holder::Life;
 use leasehold_model::host_report::{HostReport, ShardRefusal};
 use leasehold_model::message::*;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
+use leasehold_model::status::{ClusterStatus, ExecutorStatus};
 use leasehold_model::*;
 
 pub(crate) fn executor() -> ExecutorId {
@@ -47,36 +51,30 @@ pub(crate) fn set() -> ShardSet {
 }
 
 pub(crate) fn grant() -> Grant {
-    Grant { set: set(), ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5) }
+    Grant { set: set(), ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None }
 }
 
 pub(crate) fn registration() -> Registration {
+    let life = Life { executor: executor(), lease_key: LeaseKey([7; 32]), kind: ExecutorKind::Dialled };
+    let (name, address) = ("executor-1".parse().unwrap(), "10.0.0.1:7101".parse().unwrap());
     Registration {
-        cluster: ClusterName::new("main").unwrap(),
         shard_count: Some(ShardCount::new(1024).unwrap()),
-        hash_scheme: routing::HASH_SCHEME.to_owned(),
-        executor: executor(),
-        name: ExecutorName::new("executor-1").unwrap(),
-        address: Address::new("10.0.0.1:7101").unwrap(),
         zone: Some("zone-a".to_owned()),
         weight: Weight::new(200).unwrap(),
-        lease_key: LeaseKey([7; 32]),
+        ..Registration::new(ClusterName::new("main").unwrap(), life, name, address)
     }
 }
 
 pub(crate) fn renewal() -> Renewal {
     Renewal {
-        executor: executor(),
-        lease_key: LeaseKey([7; 32]),
-        claim: claim(),
-        heard: GrantSeq(4),
         epoch_floors: vec![(ShardId(9), ShardEpoch::owned(77).unwrap())],
         condition: condition(),
+        ..Renewal::new(executor(), LeaseKey([7; 32]), claim(), GrantSeq(4))
     }
 }
 
 pub(crate) fn deregistration() -> Deregistration {
-    Deregistration { executor: executor(), lease_key: LeaseKey([7; 32]) }
+    Deregistration { executor: executor(), lease_key: LeaseKey([7; 32]), quotas: None }
 }
 
 pub(crate) fn push() -> Push {
@@ -113,17 +111,15 @@ pub(crate) fn status() -> ClusterStatus {
         lagging_ms: Some(0),
         condition: condition(),
         registered_at_ms: 1_764_666_000_000,
+        kind: ExecutorKind::Dialled,
     };
     ClusterStatus {
-        cluster: ClusterName::new("main").unwrap(),
-        manager: manager(),
-        revision: Revision(42),
-        shard_count: ShardCount::new(1024).unwrap(),
         totals: ShardTotals { owned: 500, releasing: 2, unassigned: 522 },
         unassigned_because: Some("no executor takes shards".to_owned()),
         troubles: vec!["executor-1 lags".to_owned()],
         executors: vec![executor],
         leading_ms: 90_000,
+        ..ClusterStatus::new(ClusterName::new("main").unwrap(), manager(), Revision(42), ShardCount::new(1024).unwrap())
     }
 }
 

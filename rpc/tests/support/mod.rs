@@ -2,14 +2,22 @@
 
 use async_trait::async_trait;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use leasehold_model::ClusterName;
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::follow::ExecutorKind;
+use leasehold_model::holder::Life;
+use leasehold_model::membership::Routing;
 use leasehold_model::message::*;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::routing::{Pace, Update};
 use leasehold_model::set::Holdings;
+use leasehold_model::status::ClusterStatus;
+use leasehold_model::status::Detail;
 use leasehold_model::*;
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::channel::{Channel, Dialer};
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::routing::Updates;
 use leasehold_rpc::server::{self, Limits};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,7 +48,7 @@ pub fn grant() -> Grant {
         shard_count: ShardCount::new(64).unwrap(),
         shards: holdings(&[(3, 7)]),
     };
-    Grant { set, ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5) }
+    Grant { set, ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None }
 }
 
 pub fn owner() -> Owner {
@@ -52,32 +60,20 @@ pub fn owner() -> Owner {
 }
 
 pub fn registration() -> Registration {
-    Registration {
-        cluster: ClusterName::new("main").unwrap(),
-        shard_count: None,
-        hash_scheme: routing::HASH_SCHEME.to_owned(),
-        executor: ExecutorId::from_u128(1),
-        name: ExecutorName::new("executor-1").unwrap(),
-        address: Address::new("127.0.0.1:7101").unwrap(),
-        zone: None,
-        weight: Weight::default(),
-        lease_key: LeaseKey([7; 32]),
-    }
+    let life = Life { executor: ExecutorId::from_u128(1), lease_key: LeaseKey([7; 32]), kind: ExecutorKind::Dialled };
+    Registration::new(ClusterName::new("main").unwrap(), life, owner().name, owner().address)
 }
 
 pub fn renewal() -> Renewal {
     Renewal {
-        executor: ExecutorId::from_u128(1),
-        lease_key: LeaseKey([7; 32]),
-        claim: claim(),
-        heard: GrantSeq(4),
         epoch_floors: vec![(ShardId(9), ShardEpoch::owned(77).unwrap())],
         condition: Condition { agents: 1, running: 2, oldest_running_ms: 3, oplog_failing_ms: 4, oplog_store: 5 },
+        ..Renewal::new(ExecutorId::from_u128(1), LeaseKey([7; 32]), claim(), GrantSeq(4))
     }
 }
 
 pub fn deregistration() -> Deregistration {
-    Deregistration { executor: ExecutorId::from_u128(1), lease_key: LeaseKey([7; 32]) }
+    Deregistration { executor: ExecutorId::from_u128(1), lease_key: LeaseKey([7; 32]), quotas: None }
 }
 
 pub fn push() -> Push {
@@ -140,15 +136,17 @@ pub fn table(revision: u64) -> Arc<RoutingTable> {
 
 pub fn status() -> ClusterStatus {
     ClusterStatus {
-        cluster: ClusterName::new("main").unwrap(),
-        manager: ManagerId::from_u128(2),
-        revision: Revision(42),
-        shard_count: ShardCount::new(64).unwrap(),
         totals: ShardTotals { owned: 1, releasing: 2, unassigned: 61 },
         unassigned_because: Some("nobody is there".to_owned()),
         troubles: vec![],
         executors: vec![],
         leading_ms: 5,
+        ..ClusterStatus::new(
+            ClusterName::new("main").unwrap(),
+            ManagerId::from_u128(2),
+            Revision(42),
+            ShardCount::new(64).unwrap(),
+        )
     }
 }
 
@@ -230,7 +228,7 @@ impl Fake {
 }
 
 #[async_trait]
-impl ManagerApi for Fake {
+impl Manager for Fake {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
         self.answer(Some(Asked::Register(registration)), grant()).await
     }
@@ -245,17 +243,17 @@ impl ManagerApi for Fake {
         self.answer(Some(Asked::Deregister(deregistration)), ()).await
     }
 
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        self.answer(None, table(42)).await
+    async fn routing(&self) -> Result<Routing, CallError> {
+        self.answer(None, table(42).into()).await
     }
 
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         let fails = self.fails.lock().unwrap().clone();
         let tables = tokio_stream::wrappers::WatchStream::new(self.tables.subscribe());
-        Ok(tables.map(move |table| fails.clone().map_or(Ok(table), Err)).boxed())
+        Ok(tables.map(move |table| fails.clone().map_or(Ok(Update::Table(table.into()).into()), Err)).boxed())
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
+    async fn status(&self, _: Detail) -> Result<ClusterStatus, CallError> {
         self.answer(None, status()).await
     }
 
@@ -263,7 +261,7 @@ impl ManagerApi for Fake {
         self.answer(Some(Asked::Explain(shard)), explanation()).await
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
+    async fn set_draining(&self, name: ExecutorName, draining: bool, _: Option<String>) -> Result<(), CallError> {
         self.answer(Some(Asked::SetDraining(name, draining)), ()).await
     }
 }

@@ -5,7 +5,10 @@ use super::world::{GRACE, LEASE, MOMENT, Process, World, cluster, until};
 use crate::{Lost, Over, WriteError, lock};
 use futures::StreamExt;
 use leasehold_model::ShardId;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::routing::Pace;
+use leasehold_model::status::Detail;
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::routing::tables;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -167,7 +170,8 @@ fn a_shard_taken_away_as_it_is_given_never_sticks() {
         world.move_all("h1", "h2").await;
         h2.holds(1, MOMENT).await;
         for round in 1..=200 {
-            let mut tables = world.manager.watch_routing_table().await.unwrap().map(Result::unwrap);
+            let mut tables =
+                tables(world.manager.watch_routing(Pace::AtOnce).await.unwrap()).map(|it| it.unwrap().table);
             world.move_all("h2", "h1").await;
             while tables.next().await.unwrap().owner(ShardId(0)).is_none_or(|(owner, _)| owner.name.as_str() != "h1") {}
             if round % 2 == 1 {
@@ -294,7 +298,7 @@ fn status_shows_the_load_and_the_running_calls() {
         let entry = h1.shards.enter_within("a", LEASE).await.unwrap();
         lock(&entry).extend(["alice", "bob", "carol"]);
         sleep(LEASE).await;
-        let condition = world.manager.status().await.unwrap().executors[0].condition;
+        let condition = world.manager.status(Detail::Brief).await.unwrap().executors[0].condition;
         assert_eq!((condition.agents, condition.running), (3, 1));
     });
 }

@@ -6,10 +6,12 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{self, ExecutorLinks, ManagerHandle, ManagerMetrics};
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, ClusterName, ShardCount, ShardId, Ttl, leader};
 use leasehold_persistence::cluster::MemoryClusterStore;
-use leasehold_rpc::api::{ExecutorApi, ManagerApi};
+use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::server::{Limits, serve_manager_with_incoming};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -138,7 +140,7 @@ impl World {
     }
 
     pub async fn drain(&self, name: &str, draining: bool) {
-        self.manager.set_draining(name.parse().unwrap(), draining).await.unwrap();
+        self.manager.set_draining(name.parse().unwrap(), draining, None).await.unwrap();
     }
 
     /// Moves everything from one of two hosts to the other.
@@ -149,7 +151,7 @@ impl World {
 
     /// `shard-manager status` exits with 1 unless this is empty.
     pub async fn troubles(&self) -> String {
-        self.manager.status().await.unwrap().troubles.join("\n")
+        self.manager.status(Detail::Brief).await.unwrap().troubles.join("\n")
     }
 
     pub async fn explain(&self, shard: u32) -> String {

@@ -2,9 +2,9 @@
 
 use super::Asked;
 use crate::cli::{Exit, Failure, show};
-use leasehold_model::message::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
+use leasehold_model::status::{ClusterStatus, Detail, ExecutorStatus, NOBODY_TAKES};
 use leasehold_model::{CallError, ExecutorId, ExecutorName, Refusal};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::future::ready;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(super) async fn start(args: DrainArgs, ask: &Asked) -> Result<Exit, Failure>
         None => drain.request().await.map(|()| "is asked to leave")?,
     };
     // It is done, whether or not the manager says now how the others are.
-    let left_alone = drain.manager.status().await.is_ok_and(|status| status.nobody_takes());
+    let left_alone = drain.manager.status(Detail::Brief).await.is_ok_and(|status| status.nobody_takes());
     print(&drain.name, true, what, left_alone.then_some(NOBODY_TAKES), ask)
 }
 
@@ -60,9 +60,9 @@ fn print(name: &ExecutorName, draining: bool, what: &str, warning: Option<&str>,
 }
 
 async fn set_draining(manager: &Managers, name: &ExecutorName, draining: bool, ask: &Asked) -> Result<(), Failure> {
-    match manager.set_draining(name.clone(), draining).await {
+    match manager.set_draining(name.clone(), draining, None).await {
         Err(CallError::Refused(Refusal::UnknownExecutor)) => {
-            Err(unknown(name, &ask.answer(manager.status()).await?.executors))
+            Err(unknown(name, &ask.answer(manager.status(Detail::Brief)).await?.executors))
         }
         answer => ask.answer(ready(answer)).await,
     }
@@ -95,7 +95,7 @@ impl Drain<'_> {
         let life = match self.life {
             Some(life) => life,
             None => {
-                let all = self.ask.answer(self.manager.status()).await?.executors;
+                let all = self.ask.answer(self.manager.status(Detail::Brief)).await?.executors;
                 let found = all.iter().find(|it| it.name == self.name && !it.superseded);
                 *self.life.insert(found.ok_or_else(|| unknown(&self.name, &all))?.id)
             }
@@ -134,7 +134,7 @@ impl Drain<'_> {
                 self.request().await?;
                 self.accepted = true;
             }
-            self.remaining(&self.manager.status().await?)
+            self.remaining(&self.manager.status(Detail::Brief).await?)
         };
         match remaining.await {
             Err(Failure { exit: Exit::NobodyAnswers | Exit::TryAgain, message }) => Ok(Some(message)),

@@ -9,7 +9,7 @@ use leasehold_model::quota::{
     CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, ResourceStatus, WhenExhausted,
 };
 use leasehold_model::{CallError, ExecutorName, InvalidValue, Refusal};
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 

@@ -6,12 +6,12 @@ use super::{Opened, check};
 use crate::cli::target::{ManagerArgs, named};
 use crate::cli::{Exit, Failure, say};
 use leasehold_config::ExecutorConfig;
-use leasehold_model::message::ClusterStatus;
+use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{AgentId, CallError, ExecutorId, ShardEpoch};
 use leasehold_persistence::oplog::audit::{Depth, Record};
 use leasehold_persistence::oplog::{EntryIndex, Writer};
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,7 +142,7 @@ async fn nobody_holds_a_lease(args: &ClearArgs, config: &ExecutorConfig, dialer:
         told => told,
     };
     let named = named(managers);
-    match Managers::dial(dialer.clone(), managers).deadline(PATIENCE).status().await {
+    match Managers::dial(dialer.clone(), managers).deadline(PATIENCE).status(Detail::Brief).await {
         Ok(status) => judge(&status, config, &named),
         Err(CallError::Refused(refusal)) => Err(Failure::from(CallError::Refused(refusal)).about(&named)),
         Err(CallError::Unreachable(_) | CallError::Unknown(_)) if args.no_executor_runs => Ok(()),

@@ -275,7 +275,7 @@ impl fmt::Display for Message {
             Self::Call(from, attempt, request) => {
                 let what = match request {
                     Request::Register(..) => "registers".to_owned(),
-                    Request::Renew(renewal, _) => {
+                    Request::Renew(renewal) => {
                         let claim = &renewal.claim;
                         format!("renews, claiming {} at revision {}", shards(&claim.shards), claim.applied)
                     }

@@ -5,6 +5,7 @@ use crate::mark::Mark;
 use crate::protocol::Protocol;
 use crate::state::{FenceImage, Message, Part, Process, State, UNIT, instant, key_of};
 use crate::truth::{Breach, Rule};
+use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, Identity, Ignored, Life, Loss, Note, Request, Settings, Token, WorkId,
@@ -18,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub(crate) fn life(executor: ExecutorId) -> Life {
-    Life { executor, lease_key: LeaseKey(key_of(executor)) }
+    Life { executor, lease_key: LeaseKey(key_of(executor)), kind: kind_of(executor) }
 }
 
 /// The holder of a new process at the address numbered `at`.
@@ -329,9 +330,9 @@ impl Process {
 
     fn ask(&self, bug: Option<Bug>, request: Request) -> Request {
         match request {
-            Request::Renew(mut renewal, extras) => {
+            Request::Renew(mut renewal) => {
                 renewal.claim = self.claim(bug, renewal.claim);
-                Request::Renew(renewal, extras)
+                Request::Renew(renewal)
             }
             Request::Register(..) | Request::Deregister(_) => request,
         }

@@ -12,9 +12,10 @@ use leasehold_model::command::{Cause, Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Due, Ended, Said, WriteEnd, looked_up};
 use leasehold_model::holder::{Attempt, Request};
 use leasehold_model::leader::{
-    CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, RenewalFacts, Reply, RequestId, Settings,
+    CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
 };
 use leasehold_model::message::Push;
+use leasehold_model::protocol::Renewal;
 use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{CallError, Claim, ExecutorId, ExecutorName, GrantSeq, ManagerId, Refusal, ShardId, Ttl};
 use std::collections::{BTreeMap, VecDeque};
@@ -393,7 +394,7 @@ impl State {
     ) -> Stepped {
         let Some(manager) = self.managers[to].clone() else { return Ok(()) };
         let event = match request {
-            Request::Register(registration, extras) => {
+            Request::Register(registration) => {
                 let mut registration = registration.clone();
                 if protocol.bug == Some(Bug::AssumesPredecessorGone)
                     && let Some((_, earlier)) = self.store.state.named(&registration.name)
@@ -402,23 +403,15 @@ impl State {
                 }
                 let request = self.wait(to, Waits::Registration(from, attempt));
                 let key_hash = key_hash(registration.executor);
-                Event::Register { request, registration, extras: (**extras).clone(), key_hash, at_ms: 0 }
+                Event::Register { request, registration, key_hash, at_ms: 0 }
             }
-            Request::Renew(renewal, extras) => {
+            Request::Renew(renewal) => {
                 let follows = renewal.claim.manager == manager.leader.manager();
                 let heard = if follows { renewal.heard } else { GrantSeq(0) };
-                let facts = RenewalFacts {
-                    executor: renewal.executor,
-                    key_hash: key_hash(renewal.executor),
-                    claim: taken(protocol.bug, &manager, renewal.claim.clone()),
-                    heard: renewal.heard,
-                    epoch_floors: renewal.epoch_floors.clone(),
-                    condition: renewal.condition,
-                    report: extras.report.clone(),
-                    program: extras.program.clone(),
-                    quotas: None,
-                };
-                Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), facts }
+                let key_hash = key_hash(renewal.executor);
+                let renewal =
+                    Renewal { claim: taken(protocol.bug, &manager, renewal.claim.clone()), ..(**renewal).clone() };
+                Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), renewal, key_hash }
             }
             Request::Deregister(call) => {
                 let request = self.wait(to, Waits::Departure(from, attempt));
@@ -581,7 +574,7 @@ impl State {
             Waits::Operator => return Ok(()),
         };
         let result = match reply {
-            Reply::Granted(mut grant, _) => {
+            Reply::Granted(mut grant) => {
                 self.learn(|truth| truth.told(attempt.executor, &grant.set))?;
                 self.edit_manager(at, |manager| manager.granted.insert(attempt.executor, grant.seq));
                 if grant.set.manager != ManagerId::from_u128(1) {

@@ -10,10 +10,10 @@ use leasehold_model::holder::{Attempt, Holder, Purpose, Request, WorkId};
 use leasehold_model::leader::{Leader, RequestId};
 use leasehold_model::message::Push;
 use leasehold_model::oplog::Writer;
+use leasehold_model::protocol::Grant;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
-    CallError, Claim, ExecutorId, Grant, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
-    Tick,
+    CallError, Claim, ExecutorId, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount, ShardEpoch, ShardId, Tick,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -8,7 +8,7 @@ use crate::quotas;
 use crate::storage::{STORE, Storage};
 use crate::trace::Trace;
 use crate::world::{TICK, World, lock};
-use leasehold_model::message::Registration;
+use leasehold_model::protocol::Registration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;

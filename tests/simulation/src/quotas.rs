@@ -9,7 +9,7 @@ use leasehold_actors::quotas::{Quotas, Reservation};
 use leasehold_model::quota::{
     Definition, Definitions, Kind, Limit, QuotaChange, Rate, ResourceName, TimeUnit, WhenExhausted,
 };
-use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::ops::Range;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use leasehold_actors::clock::Clock;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::{Admitted, Fence};
 use leasehold_model::membership::Beat;
-use leasehold_model::message::Registration;
+use leasehold_model::protocol::Registration;
 use leasehold_model::routing::shard_of;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, AgentId, ExecutorId, ManagerId, ShardCount, ShardId, ShardSet};

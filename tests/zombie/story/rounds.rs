@@ -7,9 +7,10 @@ use super::{Backend, Plan, Result, Summary};
 use leasehold_harness::Relay;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::shard_of;
+use leasehold_model::status::Detail;
 use leasehold_model::{Address, ShardCount};
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use rustix::process::Signal;
 use std::path::PathBuf;
@@ -221,14 +222,14 @@ impl Rounds {
     async fn settled(&self) -> Result<std::sync::Arc<RoutingTable>> {
         let until = Instant::now() + PATIENCE;
         loop {
-            let status = self.managers.status().await;
+            let status = self.managers.status(Detail::Brief).await;
             let settled = status.is_ok_and(|status| {
                 let owning =
                     status.executors.iter().filter(|executor| executor.owned > 0 && executor.releasing == 0).count();
                 status.totals.owned == SHARDS && status.executors.len() == EXECUTORS && owning == EXECUTORS
             });
             if settled {
-                return Ok(self.managers.routing_table().await.map_err(|error| error.to_string())?);
+                return Ok(self.managers.routing().await.map_err(|error| error.to_string())?.table);
             }
             if Instant::now() >= until {
                 return Err(format!("the cluster is not whole again within {PATIENCE:?}").into());

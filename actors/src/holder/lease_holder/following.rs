@@ -5,9 +5,10 @@
 use super::{LeaseHolder, timed};
 use actix::{ActorFutureExt, ActorStreamExt, AsyncContext, Context, SpawnHandle, WrapStream};
 use futures::TryFutureExt;
-use leasehold_model::follow::Subscription;
+use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::holder::{Event, Life};
-use leasehold_model::{CallError, Grant, ManagerId};
+use leasehold_model::protocol::Grant;
+use leasehold_model::{CallError, ManagerId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,13 +29,13 @@ impl LeaseHolder {
         if let Some(stale) = self.stream.take_if(|stream| Some(stream.manager) != granter) {
             ctx.cancel_future(stale.task);
         }
-        if self.stream.is_none() && self.core.life().executor.is_follower() {
+        if self.stream.is_none() && self.core.life().kind == ExecutorKind::Follower {
             self.stream = granter.map(|manager| OpenStream { manager, task: self.open_stream(within, ctx) });
         }
     }
 
     fn open_stream(&self, within: Duration, ctx: &mut Context<Self>) -> SpawnHandle {
-        let Life { executor, lease_key } = self.core.life().clone();
+        let Life { executor, lease_key, .. } = self.core.life().clone();
         let manager = Arc::clone(&self.manager);
         let opened = timed(within, async move { manager.follow_shards(Subscription { executor, lease_key }).await });
         let ended = opened.try_flatten_stream().into_actor(self).fold(false, move |worked, item, holder, ctx| {

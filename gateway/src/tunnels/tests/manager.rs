@@ -1,18 +1,14 @@
 //! A manager that stores what gateways tell it. Tests decide when it reaps, and whom it does not hear.
 
 use async_trait::async_trait;
-use futures::stream::BoxStream;
 use futures::{StreamExt, future};
 use leasehold_model::membership::{
     Beat, BeatAnswer, Gateway, Join, Joined, Member, Members, Routing, TunnelRecord, TunnelState,
 };
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Owner, Registration, Renewal, Route, RoutingTable, ShardExplanation,
-};
-use leasehold_model::{
-    Address, CallError, ExecutorName, Grant, ManagerId, Refusal, Revision, ShardEpoch, ShardId, Ttl,
-};
-use leasehold_rpc::api::{ManagerApi, Routings};
+use leasehold_model::message::{Owner, Route, RoutingTable};
+use leasehold_model::routing::{Pace, Update};
+use leasehold_model::{Address, CallError, ManagerId, Refusal, Revision, ShardEpoch, Ttl};
+use leasehold_rpc::routing::Updates;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,14 +96,17 @@ impl Manager {
 }
 
 #[async_trait]
-impl ManagerApi for Manager {
+impl leasehold_rpc::manager::Manager for Manager {
     async fn routing(&self) -> Result<Routing, CallError> {
         self.reach().map(|()| self.state.borrow().routing())
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         let (states, host) = (WatchStream::new(self.state.subscribe()), self.host);
-        Ok(states.filter(move |state| future::ready(!state.cut_off.contains(host))).map(|it| Ok(it.routing())).boxed())
+        Ok(states
+            .filter(move |state| future::ready(!state.cut_off.contains(host)))
+            .map(|it| Ok(Update::Table(it.routing()).into()))
+            .boxed())
     }
 
     async fn join_gateway(&self, Join { gateway, address, peer_hash, .. }: Join) -> Result<Joined, CallError> {
@@ -153,30 +152,5 @@ impl ManagerApi for Manager {
             state.heard.push(format!("{} leaves", self.host));
         });
         Ok(())
-    }
-
-    async fn register(&self, _: Registration) -> Result<Grant, CallError> {
-        unreachable!()
-    }
-    async fn renew(&self, _: Renewal) -> Result<Grant, CallError> {
-        unreachable!()
-    }
-    async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
-        unreachable!()
-    }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        unreachable!()
-    }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        unreachable!()
-    }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        unreachable!()
-    }
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        unreachable!()
-    }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        unreachable!()
     }
 }

@@ -89,7 +89,7 @@ impl World {
 
     fn managers(&self, host: &'static str) -> Managers {
         let manager = Manager { host, ..self.manager.clone() };
-        Managers::with(&[address("manager")], move |_| Arc::new(manager.clone()))
+        Managers::over(&[address("manager")], move |_| Arc::new(manager.clone()))
     }
 
     pub async fn router(&self, host: &'static str) -> Router {

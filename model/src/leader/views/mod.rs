@@ -6,7 +6,7 @@ mod reports;
 mod routing;
 mod status;
 
-pub use overview::Overview;
+pub use overview::ClusterOverview;
 pub use routing::{Published, routing_table};
 
 use super::fleet::Fleet;
@@ -14,8 +14,9 @@ use super::missing::Missing;
 use super::records::Records;
 use super::{Leader, Settings};
 use crate::ids::{ExecutorId, ManagerId, ShardId};
-use crate::message::{ClusterStatus, ShardExplanation};
+use crate::message::ShardExplanation;
 use crate::state::ClusterState;
+use crate::status::ClusterStatus;
 use crate::time::Tick;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,9 +5,9 @@ use super::status::UNCONFIRMED;
 use super::{View, millis};
 use crate::history::History;
 use crate::ids::{ExecutorId, ShardId};
-use crate::message::{ClusterStatus, ExecutorStatus};
-use crate::report::{ClusterReport, Level, Summary, span};
+use crate::report::{Level, Summary, span};
 use crate::state::{ClusterState, ShardState};
+use crate::status::{ClusterStatus, ExecutorStatus};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -21,9 +21,9 @@ const AWAITED_MS: i64 = 10 * 60 * 1000;
 
 /// The cluster at one moment.
 #[derive(Debug, Clone)]
-pub struct Overview {
-    /// The report, with its summary.
-    pub report: ClusterReport,
+pub struct ClusterOverview {
+    /// The status in full, but for the managers and the store's members.
+    pub status: ClusterStatus,
     /// The state that it was made of.
     pub state: Arc<ClusterState>,
     /// The length of a lease.
@@ -37,16 +37,16 @@ pub struct Overview {
 impl View {
     /// The cluster at this moment, which is `wall_ms` in Unix milliseconds. `history` is called late, because it may take a lock.
     #[must_use]
-    pub fn overview<H: Deref<Target = History>>(&self, wall_ms: i64, history: impl FnOnce() -> H) -> Overview {
-        let mut report = self.report();
-        let (status, asking) = (&report.status, &self.asking);
+    pub fn overview<H: Deref<Target = History>>(&self, wall_ms: i64, history: impl FnOnce() -> H) -> ClusterOverview {
+        let (mut status, asking) = (self.status(), &self.asking);
+        self.add_details(&mut status);
         let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
         let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
-        let in_doubt = self.in_doubt(status, &doubts, asking);
+        let in_doubt = self.in_doubt(&status, &doubts, asking);
         let (history, mut parts) = (history(), Vec::new());
-        parts.extend(self.unserved(status, &history).map(|text| (Level::NotServed, text)));
+        parts.extend(self.unserved(&status, &history).map(|text| (Level::NotServed, text)));
         parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
-        parts.extend(self.moving(status, &history).map(|text| (Level::Moving, text)));
+        parts.extend(self.moving(&status, &history).map(|text| (Level::Moving, text)));
         let absent = absent(&self.state, wall_ms, &history);
         drop(history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
@@ -55,15 +55,15 @@ impl View {
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
-        let restart_blocker = absent.or_else(|| unsettled(&report, level, &doubts));
-        report.summary = Some(Summary { sentence, level, restart_blocker });
-        protect_only_taker(&mut report);
+        let restart_blocker = absent.or_else(|| unsettled(&status, level, &doubts));
+        status.summary = Some(Summary { sentence, level, restart_blocker });
+        protect_only_taker(&mut status);
         let reports = self.records.reports().map(|(id, report)| match &report.unfit {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),
         });
         let (state, lease_ms) = (Arc::clone(&self.state), self.settings.lease.as_ms());
-        Overview { report, state, lease_ms, doubts, reports: reports.collect() }
+        ClusterOverview { status, state, lease_ms, doubts, reports: reports.collect() }
     }
 
     fn missed_renewal(&self, executor: &ExecutorStatus) -> bool {
@@ -159,11 +159,11 @@ fn absent(state: &ClusterState, wall_ms: i64, history: &History) -> Option<Strin
 }
 
 /// Why the present executors cannot spare one of them.
-fn unsettled(report: &ClusterReport, level: Level, doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
-    let ClusterStatus { executors, troubles, .. } = &report.status;
+fn unsettled(status: &ClusterStatus, level: Level, doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
+    let ClusterStatus { executors, troubles, .. } = status;
     if let Some(executor) = executors.iter().find(|it| doubts.contains_key(&it.id)) {
         Some(format!("{} {}", executor.name, doubts[&executor.id]))
-    } else if troubles.len() > report.missing_executors.len() {
+    } else if troubles.len() > status.missing_executors.len() {
         // The troubles about missing executors come last, and `absent` decides on those.
         troubles.first().cloned()
     } else if level != Level::Served {
@@ -175,14 +175,14 @@ fn unsettled(report: &ClusterReport, level: Level, doubts: &BTreeMap<ExecutorId,
 }
 
 /// Blocks the restart of an executor whose shards no other would take.
-fn protect_only_taker(report: &mut ClusterReport) {
-    let executors = &report.status.executors;
+fn protect_only_taker(status: &mut ClusterStatus) {
+    let executors = &status.executors;
     let mut takers = executors.iter().filter(|it| !it.draining);
     if let (Some(only), None) = (takers.next(), takers.next())
-        && let Some(Summary { restart_blocker: blocker @ None, .. }) = &mut report.summary
+        && let Some(Summary { restart_blocker: blocker @ None, .. }) = &mut status.summary
     {
         let which = if executors.len() > 1 { " that is not drained" } else { "" };
         *blocker = Some(format!("{} is the only executor{which}", only.name));
-        report.only_taker = Some(only.name.clone());
+        status.only_taker = Some(only.name.clone());
     }
 }

@@ -1,29 +1,31 @@
-//! Which services and versions the executors run, for the report.
+//! Which services and versions the executors run, for the status.
 
 use super::View;
 use super::reports::list;
+use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorName, ServiceName};
 use crate::program::{AGENTS_SERVICE, Program};
-use crate::report::{ClusterReport, ProgramStatus};
+use crate::report::ProgramStatus;
+use crate::status::ClusterStatus;
 use std::collections::BTreeMap;
 
 impl View {
     /// Lists what the executors run, and notes a mix of services. Leaves out those that this leader has not heard yet.
-    pub(super) fn report_programs(&self, report: &mut ClusterReport) {
+    pub(super) fn add_programs(&self, status: &mut ClusterStatus) {
         let mut programs = BTreeMap::<_, Vec<_>>::new();
         let mut services = BTreeMap::<_, Vec<_>>::new();
-        for executor in report.status.executors.iter().filter(|it| !it.superseded) {
+        for executor in status.executors.iter().filter(|it| !it.superseded) {
             let Some(program) = self.records.get(executor.id).and_then(|it| it.program.as_deref()) else { continue };
             programs.entry(program).or_default().push(executor.name.clone());
             // For hosts that name no service: only executors with agents are dialled or have an oplog store.
-            let has_agents = !executor.id.is_follower() || executor.condition.oplog_store != 0;
+            let has_agents = executor.kind == ExecutorKind::Dialled || executor.condition.oplog_store != 0;
             let service = program.service.as_ref().map(ServiceName::as_str).or(has_agents.then_some(AGENTS_SERVICE));
             services.entry(service).or_default().push(&executor.name);
         }
-        report.notes.extend(mixed_services(services));
-        let status = |(program, executors): (&Program, _)| ProgramStatus::new(program.clone(), executors);
-        report.programs = programs.into_iter().map(status).collect();
-        report.version = self.settings.program.version.clone();
+        status.notes.extend(mixed_services(services));
+        let listed = |(program, executors): (&Program, _)| ProgramStatus::new(program.clone(), executors);
+        status.programs = programs.into_iter().map(listed).collect();
+        status.version = self.settings.program.version.clone();
     }
 }
 

@@ -1,18 +1,20 @@
 //! The status of the cluster, and why a shard is as it is.
 
 use super::{View, millis};
+use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, ShardId};
-use crate::message::{ClusterStatus, Condition, ExecutorStatus, NOBODY_TAKES, ShardExplanation, nobody_takes};
+use crate::message::{Condition, ShardExplanation};
 use crate::plan::Hosts;
-use crate::report::{ClusterReport, MISSING_REPORTED_FOR, MissingExecutor};
+use crate::report::{MISSING_REPORTED_FOR, MissingExecutor};
 use crate::state::{Executor, ShardState};
+use crate::status::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
 use std::fmt;
 use std::time::Duration;
 
 /// What is not said here, how the store fails, is said by the executor's log and by its answers.
-fn oplogs_fail(id: ExecutorId, name: impl fmt::Display, condition: Condition) -> String {
+fn oplogs_fail(kind: ExecutorKind, name: impl fmt::Display, condition: Condition) -> String {
     let ms = condition.oplog_failing_ms;
-    if id.is_follower() {
+    if kind == ExecutorKind::Follower {
         return format!("{name} cannot write: its storage has been failing for {ms} ms; see its log, or drain it");
     }
     format!(
@@ -48,38 +50,32 @@ impl View {
         let mut executors: Vec<ExecutorStatus> =
             self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
         executors.sort_by(|a, b| (&a.name, a.superseded, a.id).cmp(&(&b.name, b.superseded, b.id)));
-        let troubles = self.troubles(&executors);
-        ClusterStatus {
-            cluster: self.state.cluster.clone(),
-            manager: self.manager,
-            revision: self.state.revision,
-            shard_count: self.state.shard_count,
+        let mut status = ClusterStatus {
             totals,
             unassigned_because: (totals.unassigned > 0)
                 .then(|| format!("{} (shards {})", self.why_unassigned(None), self.unassigned_shards())),
-            troubles,
             executors,
             leading_ms: millis(self.now.since(self.began)),
-        }
+            ..ClusterStatus::new(self.state.cluster.clone(), self.manager, self.state.revision, self.state.shard_count)
+        };
+        status.troubles = self.troubles(&status);
+        status
     }
 
-    /// The status with the oplog store, the programs and the missing executors.
-    #[must_use]
-    pub fn report(&self) -> ClusterReport {
-        let mut report = ClusterReport::from(self.status());
-        report.oplog_store = self.state.oplog_store().cloned();
+    /// Adds the oplog store, the programs and the missing executors.
+    pub(super) fn add_details(&self, status: &mut ClusterStatus) {
+        status.oplog_store = self.state.oplog_store().cloned();
         for (name, address, _, at) in self.missing.iter().filter(|(.., at)| self.now.since(*at) < MISSING_REPORTED_FOR)
         {
             let ago = self.now.since(*at);
-            report.status.troubles.push(format!(
+            status.troubles.push(format!(
                 "{name} ({address}) left without a clean stop: its lease lapsed {} s ago; start it again, check its network, or run `shard-manager forget {name}`",
                 ago.as_secs()
             ));
             let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };
-            report.missing_executors.push(missing);
+            status.missing_executors.push(missing);
         }
-        self.report_programs(&mut report);
-        report
+        self.add_programs(status);
     }
 
     fn executor_status(&self, id: ExecutorId, row: &Executor) -> ExecutorStatus {
@@ -99,6 +95,7 @@ impl View {
             lagging_ms: record.and_then(|record| record.lagging_since).map(|since| millis(self.now.since(since))),
             condition: record.map(|record| record.condition()).unwrap_or_default(),
             registered_at_ms: row.registered_at_ms,
+            kind: record.map(|record| record.kind).unwrap_or_default(),
         }
     }
 
@@ -118,9 +115,9 @@ impl View {
         troubles
     }
 
-    fn troubles(&self, executors: &[ExecutorStatus]) -> Vec<String> {
-        let mut troubles = self.store_troubles();
-        if nobody_takes(executors) {
+    fn troubles(&self, status: &ClusterStatus) -> Vec<String> {
+        let (executors, mut troubles) = (&status.executors, self.store_troubles());
+        if status.nobody_takes() {
             troubles.push((Severity::NobodyTakes, NOBODY_TAKES.to_owned()));
         }
         let half_ms = millis(self.settings.lease.as_duration() / 2);
@@ -154,7 +151,7 @@ impl View {
                 troubles.push((Severity::Silent, told));
             }
             if executor.condition.oplog_failing_ms > 0 {
-                troubles.push((Severity::Oplogs, oplogs_fail(executor.id, name, executor.condition)));
+                troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, executor.condition)));
             }
             if let Some(other) = self.records.with_another_store(executor.condition.oplog_store)
                 && let Some(row) = self.state.executor(other)
@@ -246,7 +243,7 @@ impl View {
                 because.push(self.why_unassigned(Some(shard)));
                 "unassigned"
             }
-            ShardState::Owned(id) => {
+            ShardState::Owned(_) => {
                 let lease = match left {
                     0 => format!("its lease has lapsed; {removal}"),
                     left => format!("its lease ends in {left} ms unless renewed"),
@@ -255,8 +252,8 @@ impl View {
                 if record.is_some_and(|record| record.lagging_since.is_some()) {
                     because.push(format!("{name} has not acknowledged its newest set yet"));
                 }
-                if let Some(failing) = record.map(|record| record.condition()).filter(|it| it.oplog_failing_ms > 0) {
-                    because.push(oplogs_fail(id, &name, failing));
+                if let Some(record) = record.filter(|record| record.condition().oplog_failing_ms > 0) {
+                    because.push(oplogs_fail(record.kind, &name, record.condition()));
                 }
                 "owned"
             }

@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::leader::world::{LEASE, executor, nothing};
-use leasehold_model::leader::{Effect, RenewalFacts};
+use leasehold_model::leader::Effect;
 use leasehold_model::lease::Allowance;
+use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::account::{Account, Accounts, QuotaError, Receipt, Reserved, Ticket, WaitId};
 use leasehold_model::quota::{QuotaGrant, QuotaReport};
 use leasehold_model::{GrantSeq, Revision, Tick};
@@ -69,7 +70,7 @@ pub struct Fleet {
     pub members: Vec<Member>,
     pub step: Duration,
     /// Every renewal so far.
-    pub renewals: Vec<RenewalFacts>,
+    pub renewals: Vec<Renewal>,
 }
 
 impl Fleet {
@@ -143,17 +144,17 @@ impl Fleet {
     fn renew(&mut self, at: usize) {
         let (now, member) = (self.w.now, &mut self.members[at]);
         let (manager, heard) = member.heard.unwrap_or((self.w.core.manager(), GrantSeq(0)));
-        let mut facts = self.w.facts(at as u128 + 1, nothing(manager, Revision(0)), heard.0);
-        facts.quotas = Some(member.accounts.report(now));
-        self.renewals.push(facts.clone());
-        let request = self.w.renew_with(facts);
+        let mut renewal = self.w.renewal(at as u128 + 1, nothing(manager, Revision(0)), heard.0);
+        renewal.quotas = Some(member.accounts.report(now));
+        self.renewals.push(renewal.clone());
+        let request = self.w.ask_to_renew(renewal);
         while self.w.confirms > 0 {
             self.w.confirm();
         }
-        let Some(Reply::Granted(grant, quotas)) = self.w.replies.remove(&request) else { panic!("no grant") };
+        let Some(Reply::Granted(grant)) = self.w.replies.remove(&request) else { panic!("no grant") };
         let (manager, seq, expires, allowance) = (grant.set.manager, grant.seq, now.plus(LEASE), Allowance::default());
         let receipt = Receipt { manager, followed: true, seq, noted: now, expires, deadline: expires, allowance };
-        (member.answer, member.renew_at) = (Some((receipt, quotas)), now.plus(LEASE / 3));
+        (member.answer, member.renew_at) = (Some((receipt, grant.quotas)), now.plus(LEASE / 3));
     }
 
     /// No span of time has more than the burst and its refill. Tokens are one step on their way.

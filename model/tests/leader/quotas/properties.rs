@@ -11,7 +11,7 @@ fn disturb(fleet: &mut Fleet, pick: &mut impl FnMut(usize) -> usize) {
         0..15 => _ = fleet.reserve(at, [1, 1, 1, 2, 5][pick(5)], MILLI * pick(200) as u32),
         15..25 if fleet.members[at].answer.take().is_some() => fleet.members[at].renew_soon(),
         25..30 => fleet.w.other.clear(),
-        30..35 => _ = fleet.w.renew_with(fleet.renewals[pick(fleet.renewals.len())].clone()),
+        30..35 => _ = fleet.w.ask_to_renew(fleet.renewals[pick(fleet.renewals.len())].clone()),
         35..38 if !fleet.w.commits.is_empty() => fleet.w.fail_next(CommitFailure::Unavailable("away".into())),
         38 => fleet.w.fail_over(),
         _ => {}

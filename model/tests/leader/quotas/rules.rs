@@ -3,7 +3,8 @@
 use super::*;
 use crate::leader::world::{LEASE, executor, key_hash};
 use leasehold_model::Refusal;
-use leasehold_model::leader::{CommitFailure, Effect, Note, RenewalFacts, RequestId};
+use leasehold_model::leader::{CommitFailure, Effect, Note, RequestId};
+use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::{
     Allotment, CreditId, Demand, MAX_RESOURCES, NANO, QuotaGrant, QuotaReport, Renews, Supply, Usage,
 };
@@ -25,12 +26,12 @@ fn refused_field(reply: Reply) -> String {
 
 impl World {
     fn quota_grant(&self, request: RequestId) -> Option<QuotaGrant> {
-        let Reply::Granted(_, quotas) = &self.replies[&request] else { panic!("no grant") };
-        quotas.clone()
+        let Reply::Granted(grant) = &self.replies[&request] else { panic!("no grant") };
+        grant.quotas.clone()
     }
 
     fn send(&mut self, n: u128, heard: u64, quotas: Option<QuotaReport>) -> Option<QuotaGrant> {
-        let request = self.renew_with(RenewalFacts { quotas, ..self.facts(n, self.up_to_date_claim(n), heard) });
+        let request = self.ask_to_renew(Renewal { quotas, ..self.renewal(n, self.up_to_date_claim(n), heard) });
         while self.confirms > 0 {
             self.confirm();
         }
@@ -89,9 +90,9 @@ fn a_share_is_given_away_only_after_its_holder_confirms_to_this_leader() {
     let lowered = w.tell(1, Usage::default());
     assert!(lowered.confirm && lowered.share.rate == 50 * NANO, "{lowered:?}");
     w.send(1, 1, report(Usage::default()));
-    let mut foreign = w.facts(1, w.up_to_date_claim(1), ALL_HEARD);
+    let mut foreign = w.renewal(1, w.up_to_date_claim(1), ALL_HEARD);
     (foreign.claim.manager, foreign.quotas) = (ManagerId::from_u128(9), report(Usage::default()));
-    w.renew_with(foreign);
+    w.ask_to_renew(foreign);
     assert_eq!((w.stored_rate(1), w.tell(2, Usage::default()).share.rate), (old, 100 * NANO - old));
     w.tell(1, Usage::default());
     assert_eq!((w.stored_rate(1), w.tell(2, Usage::default()).share.rate), (50 * NANO, 50 * NANO));

@@ -1,7 +1,7 @@
 //! Audit lines: who changed the cluster, and who was refused.
 
 use super::Peer;
-use crate::api::ManagerApi;
+use crate::manager::Manager;
 use crate::security::client::{REASON, USER};
 use leasehold_model::{CallError, ExecutorName};
 use std::fmt::Display;
@@ -39,14 +39,14 @@ impl Requester {
     /// Starts or ends a drain. The audit line and the history name this requester.
     ///
     /// # Errors
-    /// As [`ManagerApi::set_draining`].
+    /// As [`Manager::set_draining`].
     pub async fn set_draining(
         self,
-        manager: &dyn ManagerApi,
+        manager: &dyn Manager,
         name: ExecutorName,
         draining: bool,
     ) -> Result<(), CallError> {
-        let change = manager.set_draining_by(name.clone(), draining, Some(self.for_history()));
+        let change = manager.set_draining(name.clone(), draining, Some(self.for_history()));
         self.audit(if draining { "drain" } else { "undrain" }, name, change).await
     }
 

@@ -9,7 +9,8 @@ use crate::mark::Marks;
 use crate::state::instant;
 use crate::truth::Breach;
 use leasehold_model::holder::{self, Attempt, Request};
-use leasehold_model::quota::{Definition, Granted, Limit, QuotaChange, QuotaReport, Rate, Resource, ResourceName};
+use leasehold_model::protocol::Grant;
+use leasehold_model::quota::{Definition, Limit, QuotaChange, QuotaReport, Rate, Resource, ResourceName};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{CallError, ClusterName, ShardCount, Tick, leader};
 use std::collections::VecDeque;
@@ -27,7 +28,7 @@ pub static NAME: LazyLock<ResourceName> = LazyLock::new(|| ResourceName::new("sh
 pub enum Message {
     Request(usize, Attempt, Box<Request>, Option<QuotaReport>),
     /// `None` answers a deregistration.
-    Answer(usize, Attempt, Result<Option<Granted>, CallError>),
+    Answer(usize, Attempt, Result<Option<Grant>, CallError>),
 }
 
 #[derive(Debug, Clone, Hash)]

@@ -5,8 +5,9 @@ use super::cluster::{Cluster, Message, NAME};
 use super::observer::Spender;
 use crate::executor::{life, new_holder};
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Request};
+use leasehold_model::protocol::Grant;
+use leasehold_model::quota::Kind;
 use leasehold_model::quota::account::{Account, Accounts, Reserved, Ticket};
-use leasehold_model::quota::{Granted, Kind};
 use leasehold_model::{CallError, ExecutorId, Tick};
 use std::collections::VecDeque;
 
@@ -55,31 +56,25 @@ impl Cluster {
         self.tell_holder(at, Event::RenewNow, None, delivery);
     }
 
-    pub fn hear(&mut self, at: usize, attempt: Attempt, result: Result<Option<Granted>, CallError>) {
+    pub fn hear(&mut self, at: usize, attempt: Attempt, result: Result<Option<Grant>, CallError>) {
         let Some(process) = &mut self.processes[at] else { return };
         process.call.take_if(|call| *call == attempt);
         let event = match result.clone().transpose() {
-            Some(result) => Event::Answered { attempt, result: result.map(|granted| granted.grant) },
+            Some(result) => Event::Answered { attempt, result: result },
             None => Event::Deregistered { attempt, result: Ok(()) },
         };
         self.tell_holder(at, event, Some(attempt).zip(result.ok().flatten()), Delivery::Prompt);
     }
 
     /// Does what the `LeaseHolder` actor does with an event. Its host gains and lets go of shards at once.
-    pub fn tell_holder(
-        &mut self,
-        at: usize,
-        event: Event,
-        mut granted: Option<(Attempt, Granted)>,
-        delivery: Delivery,
-    ) {
+    pub fn tell_holder(&mut self, at: usize, event: Event, mut granted: Option<(Attempt, Grant)>, delivery: Delivery) {
         let Some(mut process) = self.processes[at].take() else { return };
         let (now, mut events) = (self.now(), VecDeque::from([event]));
         while let Some(event) = events.pop_front() {
             let mut effects = Vec::new();
             process.holder.step(now, event, &mut effects);
             if let Some((attempt, granted)) = granted.take()
-                && let Some(receipt) = process.holder.receipt(attempt, &granted.grant)
+                && let Some(receipt) = process.holder.receipt(attempt, &granted)
             {
                 process.accounts.hear(now, &receipt, granted.quotas.as_ref());
             }

@@ -7,8 +7,9 @@ use crate::state::{UNIT, key_hash};
 use leasehold_model::command::Changes;
 use leasehold_model::commits::{Begun, Commits, Due, Ended, WriteEnd};
 use leasehold_model::holder::{Attempt, Request};
-use leasehold_model::leader::{Confirmation, Effect, Event, Leader, RenewalFacts, Reply, RequestId, Settings};
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport};
+use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Reply, RequestId, Settings};
+use leasehold_model::protocol::Renewal;
+use leasehold_model::quota::{QuotaChange, QuotaReport};
 use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{CallError, ManagerId, Tick, Ttl};
 use std::collections::BTreeMap;
@@ -86,25 +87,8 @@ impl Cluster {
         self.manager.callers.insert(request, caller);
         let (executor, key_hash) = (caller.1.executor, key_hash(caller.1.executor));
         self.tell_leader(match call {
-            Request::Register(registration, extras) => {
-                Event::Register { request, registration, extras: *extras, key_hash, at_ms: 0 }
-            }
-            Request::Renew(renewal, extras) => {
-                let leasehold_model::message::Renewal { claim, heard, epoch_floors, condition, .. } = renewal;
-                let report = extras.report;
-                let facts = RenewalFacts {
-                    executor,
-                    key_hash,
-                    claim,
-                    heard,
-                    epoch_floors,
-                    condition,
-                    report,
-                    program: Default::default(),
-                    quotas,
-                };
-                Event::Renew { request, facts }
-            }
+            Request::Register(registration) => Event::Register { request, registration, key_hash, at_ms: 0 },
+            Request::Renew(renewal) => Event::Renew { request, renewal: Renewal { quotas, ..*renewal }, key_hash },
             Request::Deregister(_) => Event::Deregister { request, id: executor, key_hash, quotas },
         });
     }
@@ -179,7 +163,7 @@ impl Cluster {
             Effect::Reply(request, reply) => {
                 let Some((at, attempt, delivery)) = self.manager.callers.remove(&request) else { return };
                 let result = match reply {
-                    Reply::Granted(grant, quotas) => Ok(Some(Granted::new(grant, quotas))),
+                    Reply::Granted(grant) => Ok(Some(grant)),
                     Reply::Done | Reply::Reservation(_) => Ok(None),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),

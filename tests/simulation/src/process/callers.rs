@@ -5,10 +5,12 @@ use super::observed::HeardExecutor;
 use crate::net::{address, dialer, host};
 use crate::world::{Event, World};
 use leasehold::router::{Router, RouterSettings};
-use leasehold_model::message::{Invocation, Registration};
+use leasehold_model::message::Invocation;
+use leasehold_model::protocol::Registration;
 use leasehold_model::{Address, CallError, ExecutorName};
-use leasehold_rpc::api::{InvokeApi, ManagerApi};
+use leasehold_rpc::api::InvokeApi;
 use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -109,7 +111,7 @@ pub async fn run(site: Site, load: Load, seed: u64, Inbox { mut drains, late }: 
     while let Some(Drain { name, draining }) = drains.recv().await {
         let name = ExecutorName::new(name).expect("a plain name");
         for _ in 0..ATTEMPTS {
-            let Err(error) = operator.set_draining(name.clone(), draining).await else {
+            let Err(error) = operator.set_draining(name.clone(), draining, None).await else {
                 tracing::info!(%name, draining, "an operator's request is done");
                 break;
             };

@@ -4,23 +4,20 @@ use crate::clock::{self, MachineClock};
 use crate::process::Orders;
 use crate::world::{Event, LEASE, World, lock};
 use async_trait::async_trait;
-use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use leasehold_actors::manager::ExecutorLinks;
-use leasehold_model::extras::RegistrationExtras;
 use leasehold_model::follow::Subscription;
-use leasehold_model::host_report::RenewalExtras;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Inspection, Invocation, InvocationAnswer, Push, PushAnswer, Registration, Renewal,
-    RoutingTable, ShardExplanation,
-};
-use leasehold_model::quota::{Granted, QuotaChange, QuotaReport, ResourceName, ResourceStatus};
+use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::quota::{QuotaChange, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi, ManagerApi, Pushes, Routings};
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId};
+use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,13 +45,9 @@ pub struct HeardManager<M> {
 }
 
 impl<M> HeardManager<M> {
-    fn granted(
-        &self,
-        to: leasehold_model::ExecutorId,
-        answer: Result<Granted, CallError>,
-    ) -> Result<Granted, CallError> {
+    fn granted(&self, to: leasehold_model::ExecutorId, answer: Result<Grant, CallError>) -> Result<Grant, CallError> {
         match (&answer, self.ear) {
-            (Ok(Granted { grant, .. }), Ear::Manager) => {
+            (Ok(grant), Ear::Manager) => {
                 self.world.happen(Event::Told { host: self.host.clone(), to, set: grant.set.clone() });
                 let until = clock::now() + self.clock.lasts(grant.ttl.as_duration());
                 self.world.happen(Event::Granted { to, until });
@@ -76,21 +69,13 @@ impl<M> HeardManager<M> {
 }
 
 #[async_trait]
-impl<M: ManagerApi> ManagerApi for HeardManager<M> {
+impl<M: Manager> Manager for HeardManager<M> {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        Ok(self.register_with(registration, RegistrationExtras::default()).await?.grant)
-    }
-
-    async fn register_with(
-        &self,
-        registration: Registration,
-        extras: RegistrationExtras,
-    ) -> Result<Granted, CallError> {
         let id = registration.executor;
         if self.ear == Ear::Executor {
             self.world.registers(registration.clone());
         }
-        let answer = self.granted(id, self.inner.register_with(registration, extras).await);
+        let answer = self.granted(id, self.inner.register(registration).await);
         if self.ear == Ear::Executor && answer.is_ok() {
             self.world.happen(Event::Registered(id));
         }
@@ -98,12 +83,8 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        Ok(self.renew_with(renewal, RenewalExtras::default()).await?.grant)
-    }
-
-    async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
         let id = renewal.executor;
-        let answer = self.granted(id, self.inner.renew_with(renewal, extras).await);
+        let answer = self.granted(id, self.inner.renew(renewal).await);
         if self.orders.borrow().unheard {
             tokio::time::sleep(LEASE / 5).await;
         }
@@ -121,38 +102,18 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        self.deregister_with(deregistration, None).await
-    }
-
-    async fn deregister_with(
-        &self,
-        deregistration: Deregistration,
-        quotas: Option<QuotaReport>,
-    ) -> Result<(), CallError> {
         if self.ear == Ear::Executor {
             self.world.happen(Event::Leaving(deregistration.executor));
         }
-        self.inner.deregister_with(deregistration, quotas).await
-    }
-
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
-        self.inner.routing_table().await
-    }
-
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
-        self.inner.watch_routing_table().await
+        self.inner.deregister(deregistration).await
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
         self.inner.routing().await
     }
 
-    async fn watch_routing(&self) -> Result<Routings, CallError> {
-        self.inner.watch_routing().await
-    }
-
-    async fn routing_updates(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.inner.routing_updates(pace).await
+    async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
+        self.inner.watch_routing(pace).await
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
@@ -181,8 +142,8 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
         self.inner.presence(name).await
     }
 
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        self.inner.status().await
+    async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
+        self.inner.status(detail).await
     }
 
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
@@ -197,8 +158,8 @@ impl<M: ManagerApi> ManagerApi for HeardManager<M> {
         self.inner.explain(shard).await
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        self.inner.set_draining(name, draining).await
+    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
+        self.inner.set_draining(name, draining, by).await
     }
 }
 

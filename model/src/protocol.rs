@@ -1,0 +1,129 @@
+//! An executor's calls to its manager, and their answer.
+
+use crate::follow::ExecutorKind;
+use crate::holder::Life;
+use crate::host_report::HostReport;
+use crate::ids::{Address, ClusterName, ExecutorId, ExecutorName, GrantSeq, ShardCount, ShardEpoch, ShardId};
+use crate::membership::SecretHash;
+use crate::message::{Condition, LeaseKey, Weight};
+use crate::oplog_store::OplogStoreRef;
+use crate::program::Program;
+use crate::quota::{QuotaGrant, QuotaReport};
+use crate::routing::HASH_SCHEME;
+use crate::set::{Claim, ShardSet};
+use crate::time::Ttl;
+
+/// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Registration {
+    /// The cluster it means to join.
+    pub cluster: ClusterName,
+    /// The shard count it was configured with, if it was.
+    pub shard_count: Option<ShardCount>,
+    /// How it maps keys to shards; must be [`crate::routing::HASH_SCHEME`].
+    pub hash_scheme: String,
+    /// This life.
+    pub executor: ExecutorId,
+    /// Stable across restarts.
+    pub name: ExecutorName,
+    /// Where managers and routers dial it.
+    pub address: Address,
+    /// Failure domain, if any.
+    pub zone: Option<String>,
+    /// Its share relative to others, `1..=1000`.
+    pub weight: Weight,
+    /// Its secret.
+    pub lease_key: LeaseKey,
+    /// How it gets its sets.
+    pub kind: ExecutorKind,
+    /// The oplog store that it uses. An executor that names none is not checked.
+    pub oplog_store: Option<OplogStoreRef>,
+    /// The id that this process had before it lost its registration. Such a process takes the name from no other process.
+    pub previous_life: Option<ExecutorId>,
+    /// What its host cannot serve.
+    pub report: HostReport,
+    /// Its service and version.
+    pub program: Program,
+    /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
+    pub tunnel_hash: Option<SecretHash>,
+}
+
+impl Registration {
+    /// An executor of the default weight that says only what it must.
+    #[must_use]
+    pub fn new(cluster: ClusterName, life: Life, name: ExecutorName, address: Address) -> Self {
+        Self {
+            cluster,
+            shard_count: None,
+            hash_scheme: HASH_SCHEME.to_owned(),
+            executor: life.executor,
+            name,
+            address,
+            zone: None,
+            weight: Weight::default(),
+            lease_key: life.lease_key,
+            kind: life.kind,
+            oplog_store: None,
+            previous_life: None,
+            report: HostReport::default(),
+            program: Program::default(),
+            tunnel_hash: None,
+        }
+    }
+}
+
+/// `RenewShardLease`: an executor claims what it holds. Repeated, lost or doubled it is harmless (R12).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Renewal {
+    /// Who.
+    pub executor: ExecutorId,
+    /// Its secret.
+    pub lease_key: LeaseKey,
+    /// What it holds.
+    pub claim: Claim,
+    /// The last grant that it heard from the manager named in the claim; 0 if none (R46).
+    pub heard: GrantSeq,
+    /// Epochs that storage has recorded above the ones this executor was told (R40).
+    pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
+    /// How it is doing.
+    pub condition: Condition,
+    /// What its host cannot serve.
+    pub report: HostReport,
+    /// Its service and version.
+    pub program: Program,
+    /// What it uses and wants of quotas. `None` from an executor without quota support.
+    pub quotas: Option<QuotaReport>,
+}
+
+impl Renewal {
+    /// A renewal that reports nothing but its claim.
+    #[must_use]
+    pub fn new(executor: ExecutorId, lease_key: LeaseKey, claim: Claim, heard: GrantSeq) -> Self {
+        let (condition, report, program) = Default::default();
+        Self { executor, lease_key, claim, heard, epoch_floors: Vec::new(), condition, report, program, quotas: None }
+    }
+}
+
+/// `Deregister`: an executor gives everything back.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Deregistration {
+    /// Who.
+    pub executor: ExecutorId,
+    /// Its secret.
+    pub lease_key: LeaseKey,
+    /// Its final quota totals. Without them, capacity that it holds is written off.
+    pub quotas: Option<QuotaReport>,
+}
+
+/// The answer to a registration or a renewal: a set and the time for which it may be used.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Grant {
+    /// The full set.
+    pub set: ShardSet,
+    /// The time to live of the lease, counted by the executor from before it asked (R2).
+    pub ttl: Ttl,
+    /// Numbers this manager's grants to this executor, from 1; the next renewal names it (R46).
+    pub seq: GrantSeq,
+    /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. Every name is unknown then.
+    pub quotas: Option<QuotaGrant>,
+}

@@ -1,0 +1,183 @@
+//! What `shard-manager status` and the page show. [`crate::report`] has the parts.
+
+use crate::follow::ExecutorKind;
+use crate::ids::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, Version};
+use crate::membership::{GatewayStatus, PresenceReport};
+use crate::message::{Condition, ShardTotals, Weight};
+use crate::oplog_store::OplogStoreRef;
+use crate::report::{ManagerRole, ManagerStatus, MissingExecutor, ProgramStatus, StoreMember, Summary};
+use serde::Serialize;
+
+/// What [`ClusterStatus::nobody_takes`] means, and what to do.
+pub const NOBODY_TAKES: &str = "no executor takes shards, all are draining: each keeps what it owns, and what is being handed off \
+    or has no owner stays unserved; let one stay (shard-manager undrain NAME), or start another";
+
+/// How much of the status is asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    /// Shards, executors and their troubles. It needs no store.
+    Brief,
+    /// Also the summary, gateways, managers and the store's members.
+    Full,
+}
+
+/// One executor as the leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ExecutorStatus {
+    /// The life.
+    pub id: ExecutorId,
+    /// Its name.
+    pub name: ExecutorName,
+    /// Where it is dialled.
+    pub address: Address,
+    /// Failure domain, if any.
+    pub zone: Option<String>,
+    /// Its share relative to others.
+    pub weight: Weight,
+    /// Shards owned.
+    pub owned: u32,
+    /// Shards it is still releasing.
+    pub releasing: u32,
+    /// Milliseconds left on its lease by the leader's clock.
+    pub lease_remaining_ms: u64,
+    /// Whether it was asked to leave.
+    pub draining: bool,
+    /// Whether a newer life has its name.
+    pub superseded: bool,
+    /// How long the newest push has gone unanswered, in milliseconds; `None` when it has not.
+    pub lagging_ms: Option<u64>,
+    /// What it last said of itself.
+    pub condition: Condition,
+    /// When it registered, Unix milliseconds; for showing only.
+    pub registered_at_ms: i64,
+    /// How it gets its sets.
+    #[serde(skip)]
+    pub kind: ExecutorKind,
+}
+
+/// The cluster, for people. The fields from `summary` on are empty unless [`Detail::Full`] was asked for. Whatever is wrong
+/// in them is also among the troubles.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ClusterStatus {
+    /// The cluster's name.
+    pub cluster: ClusterName,
+    /// The process that answers.
+    pub manager: ManagerId,
+    /// Its committed revision.
+    pub revision: Revision,
+    /// How many shards.
+    pub shard_count: ShardCount,
+    /// Shards by state.
+    pub totals: ShardTotals,
+    /// Why shards have no owner, if any has none: never empty while `totals.unassigned > 0`.
+    pub unassigned_because: Option<String>,
+    /// What is wrong at the moment, one sentence each, worst first.
+    pub troubles: Vec<String>,
+    /// Every executor, by name.
+    pub executors: Vec<ExecutorStatus>,
+    /// How long this process has led, in milliseconds.
+    pub leading_ms: u64,
+    /// How the cluster is, in short. An older manager sends none.
+    pub summary: Option<Summary>,
+    /// The oplog store that the cluster remembers.
+    pub oplog_store: Option<OplogStoreRef>,
+    /// Executors whose lease lapsed lately and whose name has not come back.
+    pub missing_executors: Vec<MissingExecutor>,
+    /// The gateways that take tunnels, by address.
+    pub gateways: Vec<GatewayStatus>,
+    /// The executors that use tunnels or did so lately, by name.
+    pub presence: Vec<PresenceReport>,
+    /// The managers, the leader first. Empty in local mode.
+    pub managers: Vec<ManagerStatus>,
+    /// The members of etcd. Empty in local mode.
+    pub store_members: Vec<StoreMember>,
+    /// The leader's version. An older manager sends none.
+    pub version: Option<Version>,
+    /// The executors, grouped by service and version.
+    pub programs: Vec<ProgramStatus>,
+    /// What may be a mistake, one sentence each. A note is no trouble and blocks no restart.
+    pub notes: Vec<String>,
+    /// The only executor that takes shards, while nothing else blocks restarts. Known in the leader's process only.
+    #[serde(skip)]
+    pub only_taker: Option<ExecutorName>,
+}
+
+impl ClusterStatus {
+    /// A cluster without executors, and nothing else to say.
+    #[must_use]
+    pub fn new(cluster: ClusterName, manager: ManagerId, revision: Revision, shard_count: ShardCount) -> Self {
+        Self {
+            cluster,
+            manager,
+            revision,
+            shard_count,
+            totals: ShardTotals::default(),
+            unassigned_because: None,
+            troubles: Vec::new(),
+            executors: Vec::new(),
+            leading_ms: 0,
+            summary: None,
+            oplog_store: None,
+            missing_executors: Vec::new(),
+            gateways: Vec::new(),
+            presence: Vec::new(),
+            managers: Vec::new(),
+            store_members: Vec::new(),
+            version: None,
+            programs: Vec::new(),
+            notes: Vec::new(),
+            only_taker: None,
+        }
+    }
+
+    /// Whether there are executors, and none of them would be given a shard, because all leave.
+    #[must_use]
+    pub fn nobody_takes(&self) -> bool {
+        !self.executors.is_empty() && self.executors.iter().all(|executor| executor.draining || executor.superseded)
+    }
+
+    /// Says no to all restarts, unless there is a reason for that already.
+    pub fn block_restarts(&mut self, why: &str) {
+        if let Some(summary) = &mut self.summary {
+            if self.only_taker.take().is_some() {
+                summary.restart_blocker = None;
+            }
+            summary.restart_blocker.get_or_insert_with(|| why.to_owned());
+        }
+    }
+
+    /// Why `executor` should not be restarted now. Without a name, the answer holds for every process.
+    #[must_use]
+    pub fn restart_blocker(&self, executor: Option<&ExecutorName>) -> Option<String> {
+        let Some(summary) = &self.summary else { return Some("the leader gave no summary".to_owned()) };
+        match executor {
+            Some(name) if self.executors.iter().all(|it| it.name != *name) => {
+                Some(format!("no executor {name} is registered"))
+            }
+            Some(name) if self.only_taker.as_ref().is_some_and(|taker| taker != name) => None,
+            Some(_) | None => summary.restart_blocker.clone(),
+        }
+    }
+
+    /// Adds a trouble, which also blocks restarts.
+    pub fn add_trouble(&mut self, trouble: String) {
+        self.block_restarts(&trouble);
+        self.troubles.push(trouble);
+    }
+
+    /// Adds the managers, and a trouble for each missing one.
+    pub fn add_managers(&mut self, managers: Vec<ManagerStatus>) {
+        for ManagerStatus { address, .. } in managers.iter().filter(|it| it.role == ManagerRole::Missing) {
+            self.add_trouble(format!(
+                "manager {address} left the election without a clean stop: start it again, or check its connection to etcd"
+            ));
+        }
+        self.managers = managers;
+    }
+
+    /// Adds the members of etcd, and a trouble for each that does not serve.
+    pub fn add_store_members(&mut self, members: Vec<StoreMember>) {
+        members.iter().filter_map(StoreMember::trouble).for_each(|trouble| self.add_trouble(trouble));
+        self.store_members = members;
+    }
+}

@@ -1,0 +1,145 @@
+//! The manager's services as one trait over plain values.
+
+use crate::routing::Updates;
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use leasehold_model::follow::Subscription;
+use leasehold_model::history::{Entry, Query};
+use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
+use leasehold_model::message::{Push, ShardExplanation};
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::routing::Pace;
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
+
+/// The sets that `FollowShards` brings.
+pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
+
+/// The manager, as executors, routers and operators see it: one method for each call of `leasehold.v1`.
+///
+/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`, as an older
+/// manager does. Whatever forwards calls denies `clippy::missing_trait_methods`.
+#[async_trait]
+pub trait Manager: Send + Sync + 'static {
+    /// `Register`: committed before it is answered, idempotent by executor id (R34).
+    async fn register(&self, _registration: Registration) -> Result<Grant, CallError> {
+        Err(unknown_method("registering"))
+    }
+
+    /// `RenewShardLease`.
+    async fn renew(&self, _renewal: Renewal) -> Result<Grant, CallError> {
+        Err(unknown_method("renewing"))
+    }
+
+    /// `FollowShards`: a follower's set now, then again after each change (newest wins). Ends with the leadership, with the
+    /// registration, or when the follower opens another stream.
+    async fn follow_shards(&self, _subscription: Subscription) -> Result<Pushes, CallError> {
+        Err(unknown_method("following shards"))
+    }
+
+    /// `Deregister`.
+    async fn deregister(&self, _deregistration: Deregistration) -> Result<(), CallError> {
+        Err(unknown_method("deregistering"))
+    }
+
+    /// `GetRoutingTable`: the committed owners, gateways and tunnel records.
+    async fn routing(&self) -> Result<Routing, CallError> {
+        Err(unknown_method("routing"))
+    }
+
+    /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies. Ends with the leadership.
+    async fn watch_routing(&self, _pace: Pace) -> Result<Updates, CallError> {
+        Err(unknown_method("watching the routing table"))
+    }
+
+    /// `JoinGateway`: committed before it is answered, and safe to repeat.
+    async fn join_gateway(&self, _join: Join) -> Result<Joined, CallError> {
+        Err(no_membership())
+    }
+
+    /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat. `UNKNOWN_EXECUTOR` means that the
+    /// membership has ended: join again, then report the tunnels again.
+    async fn beat_gateway(&self, _beat: Beat) -> Result<BeatAnswer, CallError> {
+        Err(no_membership())
+    }
+
+    /// `LeaveGateway`: ends a membership and clears its tunnel records. Succeeds if it has ended already.
+    async fn leave_gateway(&self, _member: Member) -> Result<(), CallError> {
+        Err(no_membership())
+    }
+
+    /// `GetPresence`.
+    async fn presence(&self, _name: ExecutorName) -> Result<PresenceReport, CallError> {
+        Err(no_membership())
+    }
+
+    /// `GetClusterStatus`. In full, it is refused with `STORE_UNAVAILABLE` when nobody can lead because etcd has no quorum.
+    async fn status(&self, _detail: Detail) -> Result<ClusterStatus, CallError> {
+        Err(unknown_method("the status"))
+    }
+
+    /// `ExplainShard`.
+    async fn explain(&self, _shard: ShardId) -> Result<ShardExplanation, CallError> {
+        Err(unknown_method("explaining a shard"))
+    }
+
+    /// `GetHistory`: one page, oldest first. Empty when there are no more.
+    async fn history(&self, _query: Query) -> Result<Vec<Entry>, CallError> {
+        Err(unknown_method("the history"))
+    }
+
+    /// `SetDraining`: asks an executor to leave, or to stay after all. A server passes on who asked, for the history; a
+    /// client sends the user of its dialer instead.
+    async fn set_draining(&self, _name: ExecutorName, _draining: bool, _by: Option<String>) -> Result<(), CallError> {
+        Err(unknown_method("draining"))
+    }
+
+    /// `DrainLife`: a drain that the next process under the same name does not inherit.
+    async fn drain_life(&self, _id: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
+        Err(no_departures())
+    }
+
+    /// `ForgetExecutor`: this name left on purpose, so it is no trouble and blocks no restart. Refused for a name that is
+    /// registered or unknown.
+    async fn forget_executor(&self, _name: ExecutorName) -> Result<(), CallError> {
+        Err(no_departures())
+    }
+
+    /// `SetOplogStore`: moves the cluster to the oplog store with this mark. Refused while an executor is registered.
+    async fn set_oplog_store(&self, _mark: StoreMark) -> Result<(), CallError> {
+        Err(unknown_method("setting the oplog store"))
+    }
+
+    /// `GetQuotas`: the named quota with its holders, or all quotas without them.
+    async fn quotas(&self, _name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
+        Err(no_quotas())
+    }
+
+    /// `ChangeQuota`: committed before it is answered, and safe to repeat.
+    async fn change_quota(&self, _change: QuotaChange) -> Result<(), CallError> {
+        Err(no_quotas())
+    }
+
+    /// `Reserve`: committed before it is answered, and safe to repeat. Dropping the call gives up its place in line. Refused
+    /// with `UNKNOWN_METHOD` while a manager cannot store reservations.
+    async fn reserve(&self, _request: ReservationRequest) -> Result<ReservationState, CallError> {
+        Err(no_quotas())
+    }
+}
+
+pub(crate) fn unknown_method(what: &str) -> CallError {
+    Refusal::UnknownMethod { what: what.to_owned() }.into()
+}
+
+pub(crate) fn no_departures() -> CallError {
+    unknown_method("forget and drain --until-exit; upgrade the managers")
+}
+
+pub(crate) fn no_membership() -> CallError {
+    unknown_method("gateway membership")
+}
+
+pub(crate) fn no_quotas() -> CallError {
+    unknown_method("quotas at this manager")
+}
