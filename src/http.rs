@@ -8,7 +8,7 @@ mod socket;
 mod tests;
 
 pub(crate) use access::Guarded;
-pub(crate) use server::{Closing, bind, serve, serve_with};
+pub(crate) use server::{Closing, bind, serve};
 
 use crate::log_queue;
 use axum::Router;

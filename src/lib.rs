@@ -19,6 +19,7 @@
 
 pub mod certificates;
 pub mod cli;
+mod compat;
 pub mod dev;
 mod http;
 mod log_queue;

@@ -110,6 +110,14 @@ pub struct Loaded<T> {
     shown: Vec<ShownValue>,
 }
 
+/// `config` with the defaults of everything beside it.
+impl<T> From<T> for Loaded<T> {
+    fn from(config: T) -> Self {
+        let (membership, security, uses, warnings, quotas, shown) = std::default::Default::default();
+        Self { config, membership, service: None, security, tunnels: None, uses, warnings, uplink: None, quotas, shown }
+    }
+}
+
 impl<T> Loaded<T> {
     /// Every key in the order of the sample file with its value and origin, then every value that follows.
     #[must_use]
@@ -137,8 +145,8 @@ pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigErro
     if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
 }
 
-/// As [`load`], for a caller that applies all of [`Loaded`], not only [`Loaded::config`]. For a manager, pass the result to
-/// `ManagerProcess::from_loaded` or `ReplicaProcess::from_loaded`.
+/// As [`load`], for a caller that applies all of [`Loaded`], not only [`Loaded::config`]. Pass the result to the
+/// `from_loaded` of its process.
 ///
 /// # Errors
 /// Everything that is wrong with the sources, the keys, the values and what they come to together.

@@ -130,7 +130,7 @@ pub fn find_security(binary: &'static str, sources: &Sources) -> Result<Security
 /// The error for a program that is given security settings and would not apply them.
 pub(crate) fn not_applied() -> ConfigError {
     let arithmetic = "TLS or tokens are configured, but this program would not apply them: \
-                      it must call load_with_security and start_secured";
+                      it must call load_with_security and from_loaded";
     ConfigError { problems: vec![Problem::Contradiction { key: "security", arithmetic: arithmetic.to_owned() }] }
 }
 

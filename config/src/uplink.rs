@@ -78,8 +78,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
 /// The error for a program that is given these keys and would not apply them.
 pub(crate) fn not_applied(uplink: &Uplink) -> ConfigError {
     let key = if uplink.via { VIA.path } else { GATEWAYS.path };
-    let arithmetic =
-        "this program would open no tunnel: it must call load_with_security and start_with_uplink".to_owned();
+    let arithmetic = "this program would open no tunnel: it must call load_with_security and from_loaded".to_owned();
     ConfigError { problems: vec![Problem::Contradiction { key, arithmetic }] }
 }
 

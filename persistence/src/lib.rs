@@ -16,7 +16,7 @@ pub mod oplog;
 pub mod tls;
 pub mod url;
 
-pub use cluster::ClusterStore;
+pub use cluster::{ClusterStore, StateStore};
 pub use election::Elections;
 pub use oplog::OplogStore;
 pub use url::StoreUrl;

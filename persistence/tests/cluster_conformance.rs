@@ -45,7 +45,7 @@ mod postgres {
     impl Fixture for Server {
         async fn open(&self) -> Result<Opened, Error> {
             let cluster = ClusterName::new("conformance").unwrap();
-            let store = PostgresClusterStore::open(&self.0.url(), &cluster).await?;
+            let store = PostgresClusterStore::open(&self.0.url(), &cluster, Default::default()).await?;
             let counters = store.counters();
             Ok(Opened { store: Arc::new(store), counts: Box::new(move || counters.read()) })
         }
@@ -70,7 +70,7 @@ mod sqlite {
     #[async_trait]
     impl Fixture for Sqlite {
         async fn open(&self) -> Result<Opened, Error> {
-            let store = SqliteClusterStore::open(self.0.path().join("manager.db")).await?;
+            let store = SqliteClusterStore::open(self.0.path().join("manager.db"), Default::default()).await?;
             let counters = store.counters();
             Ok(Opened { store: Arc::new(store), counts: Box::new(move || counters.read()) })
         }

@@ -28,7 +28,7 @@ fn options() -> Options {
 }
 
 async fn open(server: &Postgres) -> Result<PostgresClusterStore, Error> {
-    PostgresClusterStore::open_with(&server.url(), &cluster(), options()).await
+    PostgresClusterStore::open(&server.url(), &cluster(), options()).await
 }
 
 /// Waits for whatever is locked.
@@ -38,7 +38,7 @@ fn patient() -> Options {
 
 /// Opens a store whose last owner is just letting go of it.
 async fn open_next(server: &Postgres) -> Result<PostgresClusterStore, Error> {
-    PostgresClusterStore::open_with(&server.url(), &cluster(), patient()).await
+    PostgresClusterStore::open(&server.url(), &cluster(), patient()).await
 }
 
 async fn load(store: &PostgresClusterStore) -> ClusterState {
@@ -51,7 +51,7 @@ async fn filled(server: &Postgres) -> (PostgresClusterStore, ClusterState) {
 }
 
 async fn filled_at(url: &str, options: Options) -> (PostgresClusterStore, ClusterState) {
-    let store = PostgresClusterStore::open_with(url, &cluster(), options).await.unwrap();
+    let store = PostgresClusterStore::open(url, &cluster(), options).await.unwrap();
     let (write, state) = first_write();
     store.commit(&write).await.unwrap();
     (store, state)
@@ -162,7 +162,7 @@ async fn a_write_under_way_when_the_lock_is_lost_lands_before_the_successor_read
     wait_until("the write waits", PATIENCE, || server.sql(waiting) == "1");
     terminate_holder(&server);
     let url = server.url();
-    let opening = tokio::spawn(async move { PostgresClusterStore::open_with(&url, &cluster(), patient()).await });
+    let opening = tokio::spawn(async move { PostgresClusterStore::open(&url, &cluster(), patient()).await });
     wait_until("both wait", PATIENCE, || server.sql(waiting) == "2");
     unlock(&server, locker);
     let written = committing.await.unwrap();
@@ -228,7 +228,9 @@ async fn with_all_connections_taken_a_manager_leads_on_and_writes_when_there_is_
     let error = refused.unwrap().expect_err("there is no connection left");
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
     says(&error, &["53300"]);
-    let error = PostgresClusterStore::open(&server.url(), &ClusterName::new("d").unwrap()).await.expect_err("full");
+    let error = PostgresClusterStore::open(&server.url(), &ClusterName::new("d").unwrap(), Default::default())
+        .await
+        .expect_err("full");
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
     assert_eq!(store.confirm_leadership().await, Ok(()), "its own session is not touched");
     terminate_sleepers(&server, fill);
@@ -270,7 +272,7 @@ async fn a_read_only_database_is_unavailable_until_it_can_be_written_again() {
     says(&error, &["read-only"]);
     assert_eq!(load(&store).await, state);
     assert_eq!(store.confirm_leadership().await, Ok(()));
-    let other = PostgresClusterStore::open(&server.url(), &ClusterName::new("d").unwrap()).await;
+    let other = PostgresClusterStore::open(&server.url(), &ClusterName::new("d").unwrap(), Default::default()).await;
     assert!(matches!(other, Err(Error::Unavailable(_))), "{:?}", other.map(drop));
     server.set("default_transaction_read_only", "off");
     let (write, after) = raise(&state);
@@ -456,7 +458,7 @@ async fn two_clusters_share_a_database_and_know_nothing_of_each_other() {
     let (store, state) = filled(&server).await;
     for name in ["c-1", "c1", "c.", "C"] {
         let name = ClusterName::new(name).unwrap();
-        let other = PostgresClusterStore::open_with(&server.url(), &name, options()).await.unwrap();
+        let other = PostgresClusterStore::open(&server.url(), &name, options()).await.unwrap();
         let empty = other.load(&name, count(7)).await.unwrap();
         assert_eq!(empty, ClusterState::empty(name.clone(), count(7)));
         let (mut write, _) = first_write();
@@ -530,13 +532,16 @@ async fn a_url_that_leads_nowhere_says_so_without_its_password() {
         (format!("postgres://nobody:secret@{at}/leasehold"), "nobody"),
         (format!("postgres://leasehold:secret@{at}x/leasehold"), "port"),
     ] {
-        let error = PostgresClusterStore::open(&url, &cluster()).await.expect_err("a wrong URL");
+        let error = PostgresClusterStore::open(&url, &cluster(), Default::default()).await.expect_err("a wrong URL");
         assert!(matches!(error, Error::Incompatible(_)), "{url}: {error}");
         says(&error, &[part]);
         assert!(!error.to_string().contains("secret"), "{error}");
     }
     let nobody = format!("postgres://leasehold:secret@127.0.0.1:{}/leasehold", free_port());
-    assert!(matches!(PostgresClusterStore::open(&nobody, &cluster()).await, Err(Error::Unavailable(_))));
+    assert!(matches!(
+        PostgresClusterStore::open(&nobody, &cluster(), Default::default()).await,
+        Err(Error::Unavailable(_))
+    ));
 }
 
 const PASS: u8 = 0;
@@ -651,7 +656,7 @@ async fn a_pooler_in_transaction_or_statement_mode_is_refused_and_one_in_session
     let server = Postgres::start();
     for mode in ["transaction", "statement"] {
         let pooler = Pooler::start(&server, mode);
-        let error = PostgresClusterStore::open_with(&server.url_at(pooler.port()), &cluster(), options()).await;
+        let error = PostgresClusterStore::open(&server.url_at(pooler.port()), &cluster(), options()).await;
         let error = error.expect_err("it would give the lock away");
         assert!(matches!(error, Error::Incompatible(_)), "{mode}: {error}");
         says(&error, &["pooler in transaction mode", "pool_mode = session"]);
@@ -683,7 +688,7 @@ async fn the_holder_that_is_named_is_the_one_in_the_same_database() {
     server.sql("CREATE DATABASE other");
     let open = async |url: &str, address: &str| {
         let options = Options { address: Some(address.into()), ..options() };
-        PostgresClusterStore::open_with(url, &cluster(), options).await
+        PostgresClusterStore::open(url, &cluster(), options).await
     };
     let (here, there) = (server.url(), format!("{}?dbname=other", server.url()));
     let _holders = (open(&here, "here:1").await.unwrap(), open(&there, "there:1").await.unwrap());

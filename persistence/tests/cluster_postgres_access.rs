@@ -15,7 +15,7 @@ const HBA: &str =
     "hostssl all leasehold all trust\nhostssl all guarded all scram-sha-256\nhostssl all machine all cert\n";
 
 async fn open(url: &str) -> Result<PostgresClusterStore, Error> {
-    PostgresClusterStore::open(url, &ClusterName::new("c").unwrap()).await
+    PostgresClusterStore::open(url, &ClusterName::new("c").unwrap(), Default::default()).await
 }
 
 /// Refused for good, with these words.

@@ -51,7 +51,7 @@ async fn sqlite_excludes_older_managers_from_the_first_quota_on_and_names_damage
         "SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'records'), max(version) FROM _sqlx_migrations";
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("manager.db");
-    let store = SqliteClusterStore::open(&path).await.unwrap();
+    let store = SqliteClusterStore::open(&path, Default::default()).await.unwrap();
     only_a_quota_raises_the_version(&store, async || {
         let mut connection = SqliteConnection::connect(path.to_str().unwrap()).await.unwrap();
         sqlx::query_as(LOOK).fetch_one(&mut connection).await.unwrap()
@@ -64,7 +64,7 @@ async fn sqlite_excludes_older_managers_from_the_first_quota_on_and_names_damage
 #[tokio::test]
 async fn postgres_excludes_older_managers_from_the_first_quota_on_and_names_damage() {
     let server = Postgres::start();
-    let store = PostgresClusterStore::open(&server.url(), &cluster()).await.unwrap();
+    let store = PostgresClusterStore::open(&server.url(), &cluster(), Default::default()).await.unwrap();
     only_a_quota_raises_the_version(&store, async || {
         let version = server.sql("SELECT max(version) FROM leasehold._sqlx_migrations");
         (server.sql("SELECT to_regclass('leasehold.records')").contains("records"), version.trim().parse().unwrap())

@@ -40,7 +40,7 @@ impl Place {
 
     async fn open(&self) -> Result<SqliteClusterStore, Error> {
         let options = Options { busy_timeout: Duration::from_millis(20), address: Some("127.0.0.1:7470".into()) };
-        SqliteClusterStore::open_with(self.db(), options).await
+        SqliteClusterStore::open(self.db(), options).await
     }
 
     /// A place with a closed store that holds the first write.
@@ -103,7 +103,7 @@ async fn a_manager_that_comes_through_a_link_is_told_by_whom_the_store_is_held()
     for (holds, asks) in [(place.db(), link.clone()), (link, place.db())] {
         let mut child = ChildManager::start("hold", &holds);
         assert_eq!(child.line(), "opened");
-        let error = SqliteClusterStore::open(&asks).await.expect_err("the store is taken");
+        let error = SqliteClusterStore::open(&asks, Default::default()).await.expect_err("the store is taken");
         for part in [&*asks.to_string_lossy(), "manager.db", &format!("process {}", child.process.id()), "child:1"] {
             assert!(text(&error).contains(part), "{part} is missing in: {error}");
         }
@@ -122,7 +122,7 @@ async fn a_second_opening_in_the_same_process_is_refused_and_the_first_goes_on()
     }
     fs::create_dir(place.0.path().join("sub")).unwrap();
     let roundabout = place.0.path().join("sub/../manager.db");
-    assert!(matches!(SqliteClusterStore::open(roundabout).await, Err(Error::NotOwner(_))));
+    assert!(matches!(SqliteClusterStore::open(roundabout, Default::default()).await, Err(Error::NotOwner(_))));
     let (write, after) = raise(&state);
     store.commit(&write).await.unwrap();
     // SQLite's locks are still there: a child that respects only them, and not ours, sees a database in use.
@@ -417,7 +417,7 @@ async fn a_path_at_which_no_file_can_be_is_refused_and_named() {
     fs::write(place.0.path().join("file"), "").unwrap();
     for (path, says) in [("", "directory"), ("no/such/folder.db", "no/such;"), ("file/manager.db", "file")] {
         let path = place.0.path().join(path);
-        let error = SqliteClusterStore::open(&path).await.expect_err("no file can be there");
+        let error = SqliteClusterStore::open(&path, Default::default()).await.expect_err("no file can be there");
         assert!(matches!(error, Error::Incompatible(_)), "{error:?}");
         assert!(text(&error).contains(&*path.to_string_lossy()) && text(&error).contains(says), "{error}");
     }
@@ -562,7 +562,7 @@ async fn this_process_plays_the_manager_that_it_is_told_to() {
 
 async fn hold(db: &Path) {
     let options = Options { address: Some("child:1".into()), ..Options::default() };
-    let _store = SqliteClusterStore::open_with(db, options).await.unwrap();
+    let _store = SqliteClusterStore::open(db, options).await.unwrap();
     say("opened");
     // Until the parent kills this process or goes away itself.
     let _ = std::io::stdin().read(&mut [0]);
@@ -570,7 +570,7 @@ async fn hold(db: &Path) {
 
 async fn commit_until_killed(db: &Path) {
     const BOUND: u32 = 100_000;
-    let store = SqliteClusterStore::open(db).await.unwrap();
+    let store = SqliteClusterStore::open(db, Default::default()).await.unwrap();
     let mut state = load(&store).await;
     say("opened");
     for _ in 0..BOUND {
@@ -591,7 +591,7 @@ async fn use_as_only_connection(db: &Path) {
 }
 
 async fn commit_on_a_small_disk(db: &Path) {
-    let store = SqliteClusterStore::open(db).await.unwrap();
+    let store = SqliteClusterStore::open(db, Default::default()).await.unwrap();
     let state = load(&store).await;
     let (write, after) = raise(&state);
     // Small enough to stay in memory until COMMIT writes it, and then the log has no room for it.
@@ -610,7 +610,7 @@ async fn commit_on_a_small_disk(db: &Path) {
 }
 
 async fn commit_on_a_full_disk(db: &Path) {
-    let store = SqliteClusterStore::open(db).await.unwrap();
+    let store = SqliteClusterStore::open(db, Default::default()).await.unwrap();
     let (write, state) = first_write();
     store.commit(&write).await.unwrap();
     let (write, after) = raise(&state);
@@ -632,7 +632,7 @@ async fn commit_on_a_full_disk(db: &Path) {
 }
 
 async fn commit_while_syncs_fail(db: &Path) {
-    let store = SqliteClusterStore::open(db).await.unwrap();
+    let store = SqliteClusterStore::open(db, Default::default()).await.unwrap();
     // One that stands in the log and nowhere else, so that the log is not simply done away with.
     let (write, state) = raise(&load(&store).await);
     store.commit(&write).await.unwrap();

@@ -111,7 +111,7 @@ mod sqlite {
 
     impl Sqlite {
         async fn with(&self, settings: Settings) -> Arc<SqliteOplogStore> {
-            Arc::new(SqliteOplogStore::open_with(self.0.path(), settings).await.unwrap())
+            Arc::new(SqliteOplogStore::open(self.0.path(), settings).await.unwrap())
         }
     }
 
@@ -173,7 +173,7 @@ mod postgres {
     impl Server {
         async fn with(&self, settings: Settings) -> Arc<PostgresOplogStore> {
             let cluster = ClusterName::new("c").unwrap();
-            Arc::new(PostgresOplogStore::open_with(&self.0.url(), &cluster, settings).await.unwrap())
+            Arc::new(PostgresOplogStore::open(&self.0.url(), &cluster, settings).await.unwrap())
         }
     }
 
@@ -218,7 +218,7 @@ mod redis {
     impl Server {
         async fn with(&self, settings: Settings) -> Arc<RedisOplogStore> {
             let cluster = ClusterName::new("c").unwrap();
-            Arc::new(RedisOplogStore::open_with(&self.0.url(), &cluster, settings).await.unwrap())
+            Arc::new(RedisOplogStore::open(&self.0.url(), &cluster, settings).await.unwrap())
         }
     }
 

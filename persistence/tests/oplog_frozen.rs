@@ -87,7 +87,7 @@ async fn be_a_child(folder: &str, orders: &str) {
         }
     };
     let settings = Settings { probe: Some(Arc::new(probe)), ..settings() };
-    let store = SqliteOplogStore::open_with(folder, settings).await.unwrap();
+    let store = SqliteOplogStore::open(folder, settings).await.unwrap();
     let ours = writer(epoch);
     let mut next = match store.claim(&agent(), SHARD, ours).await {
         Ok(claimed) => claimed.next.0,
@@ -118,7 +118,7 @@ async fn a_killed_writer_leaves_its_last_entry_only_if_it_had_committed() {
     // The signal hits the fourth append.
     for (point, stored) in [(Point::Written, 3), (Point::Committed, 4)] {
         let folder = TempDir::new().unwrap();
-        let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+        let store = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
         let mut child = Process::start(folder.path(), &format!("5 {point:?} kill"));
         child.claimed().await;
         assert_eq!(child.rest().await, (3, None), "{point:?}");
@@ -216,7 +216,7 @@ fn check(entries: &[Entry], owner: Writer, taken_over_at: u64) {
 /// The child freezes itself at `point`; the parent takes over; the child thaws and must not acknowledge anything.
 async fn frozen_at(point: Point) {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let mut child = Process::start(folder.path(), &format!("5 {point:?} stop"));
     child.claimed().await;
     child.stopped().await;
@@ -246,7 +246,7 @@ async fn a_writer_frozen_after_its_commit_is_fenced_when_it_wakes() {
 #[tokio::test]
 async fn wherever_a_writer_is_frozen_the_next_owner_gets_on_and_nothing_acknowledged_is_lost() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
     let mut epoch = 0;
     for _ in 0..24 {
@@ -270,7 +270,7 @@ async fn wherever_a_writer_is_frozen_the_next_owner_gets_on_and_nothing_acknowle
 /// A holder of the lock that stays frozen, and a stepper that is hit at `point` while it steps around it.
 async fn stepper_hit_at(point: Point, signal: &str) {
     let folder = TempDir::new().unwrap();
-    let first = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let first = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let mut holder = Process::start(folder.path(), "5 Written stop");
     holder.claimed().await;
     holder.stopped().await;
@@ -331,7 +331,7 @@ async fn steppers_at_the_same_moment_end_in_one_generation() {
     let folder = TempDir::new().unwrap();
     let mut stores = Vec::new();
     for _ in 0..4 {
-        stores.push(Arc::new(SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap()));
+        stores.push(Arc::new(SqliteOplogStore::open(folder.path(), settings()).await.unwrap()));
     }
     let mut holder = Process::start(folder.path(), "5 Written stop");
     holder.claimed().await;
@@ -368,7 +368,7 @@ async fn steppers_at_the_same_moment_end_in_one_generation() {
 #[tokio::test]
 async fn generations_that_nobody_has_open_are_deleted() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let mut holder = Process::start(folder.path(), "5 Written stop");
     holder.claimed().await;
     holder.stopped().await;
@@ -378,7 +378,7 @@ async fn generations_that_nobody_has_open_are_deleted() {
     holder.signal(Signal::CONT);
     drop(holder.rest().await);
     timeout(PATIENCE, holder.child.wait()).await.unwrap().unwrap();
-    let next = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let next = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let left: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| name.to_string_lossy().starts_with("gen-000002")), "{left:?}");
     assert_eq!(entries(&next, writer(6)).await, entries(&store, writer(6)).await);
@@ -388,8 +388,8 @@ async fn generations_that_nobody_has_open_are_deleted() {
 #[tokio::test]
 async fn a_read_in_an_old_generation_is_not_answered_from_it() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
-    let stale = SqliteOplogStore::open_with(folder.path(), settings()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
+    let stale = SqliteOplogStore::open(folder.path(), settings()).await.unwrap();
     let mut holder = Process::start(folder.path(), "5 Written stop");
     holder.claimed().await;
     holder.stopped().await;

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 async fn open(server: &Postgres) -> Result<PostgresOplogStore, Error> {
-    PostgresOplogStore::open(&server.url(), &cluster()).await
+    PostgresOplogStore::open(&server.url(), &cluster(), Default::default()).await
 }
 
 async fn with(url: &str, settings: Settings) -> Arc<PostgresOplogStore> {
-    Arc::new(PostgresOplogStore::open_with(url, &cluster(), settings).await.unwrap())
+    Arc::new(PostgresOplogStore::open(url, &cluster(), settings).await.unwrap())
 }
 
 /// Gives up soon.
@@ -520,7 +520,8 @@ async fn what_a_deletion_left_behind_is_removed_by_the_next_claim() {
 async fn clusters_in_one_database_do_not_see_each_other() {
     let (server, agent) = (Postgres::start(), agent("a"));
     let store = open(&server).await.unwrap();
-    let other = PostgresOplogStore::open(&server.url(), &ClusterName::new("c2").unwrap()).await.unwrap();
+    let other =
+        PostgresOplogStore::open(&server.url(), &ClusterName::new("c2").unwrap(), Default::default()).await.unwrap();
     fill(&store, &agent, writer(5), 2).await;
     assert_eq!(other.recorded(&agent).await, Ok(None));
     assert_eq!(other.running(SHARD, None, 10).await, Ok(vec![]));
@@ -548,14 +549,14 @@ async fn a_pooler_in_transaction_or_statement_mode_is_refused_and_one_in_session
     let server = Postgres::start();
     for mode in ["transaction", "statement"] {
         let pooler = Pooler::start(&server, mode);
-        let error = PostgresOplogStore::open(&server.url_at(pooler.port()), &cluster()).await;
+        let error = PostgresOplogStore::open(&server.url_at(pooler.port()), &cluster(), Default::default()).await;
         let error = error.map(drop).expect_err("it would give the settings away");
         assert!(matches!(error, Error::Invalid(_)), "{mode}: {error}");
         says(&error, &["pooler in transaction mode", "pool_mode = session"]);
     }
     assert_eq!(server.sql("SELECT to_regnamespace('leasehold_oplogs') IS NULL"), "t", "nothing was written");
     let pooler = Pooler::start(&server, "session");
-    let store = PostgresOplogStore::open(&server.url_at(pooler.port()), &cluster()).await.unwrap();
+    let store = PostgresOplogStore::open(&server.url_at(pooler.port()), &cluster(), Default::default()).await.unwrap();
     fill(&store, &agent("a"), writer(5), 3).await;
     assert_eq!(keys(&store, &agent("a"), writer(5)).await, ["1", "2", "3"]);
 }
@@ -597,13 +598,15 @@ async fn a_url_that_leads_nowhere_says_so_without_its_password() {
         (format!("postgres://nobody:secret@{at}/leasehold"), "nobody"),
         (format!("postgres://leasehold:secret@{at}/leasehold?sslmod=require"), "sslmod"),
     ] {
-        let error = PostgresOplogStore::open(&url, &cluster()).await.map(drop).expect_err("a wrong URL");
+        let error =
+            PostgresOplogStore::open(&url, &cluster(), Default::default()).await.map(drop).expect_err("a wrong URL");
         assert!(matches!(error, Error::Invalid(_)), "{url}: {error}");
         says(&error, &[part]);
         assert!(!error.to_string().contains("secret"), "{error}");
     }
     let nobody = format!("postgres://leasehold:secret@127.0.0.1:{}/leasehold", free_port());
-    let error = PostgresOplogStore::open(&nobody, &cluster()).await.map(drop).expect_err("nobody is there");
+    let error =
+        PostgresOplogStore::open(&nobody, &cluster(), Default::default()).await.map(drop).expect_err("nobody is there");
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
 }
 

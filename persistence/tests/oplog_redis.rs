@@ -23,13 +23,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 async fn open(server: &Redis) -> Result<RedisOplogStore, Error> {
-    RedisOplogStore::open(&server.url(), &cluster()).await
+    RedisOplogStore::open(&server.url(), &cluster(), Default::default()).await
 }
 
 /// Through a proxy, giving up soon, but not while the server syncs an append.
 async fn hasty(server: &Redis, proxy: &Proxy) -> Arc<RedisOplogStore> {
     let settings = Settings { silence: Duration::from_secs(3), ..Settings::default() };
-    let store = RedisOplogStore::open_with(&server.url_at(proxy.port()), &cluster(), settings).await;
+    let store = RedisOplogStore::open(&server.url_at(proxy.port()), &cluster(), settings).await;
     Arc::new(store.unwrap())
 }
 
@@ -48,12 +48,12 @@ async fn refused(server: &Redis) -> Error {
 async fn over_tls(port: u16, ca_file: &Path) -> [Result<(), Error>; 2] {
     let url = format!("rediss://:secret@127.0.0.1:{port}");
     let settings = Settings { ca_file: Some(ca_file.into()), ..Settings::default() };
-    let store = RedisOplogStore::open_with(&url, &cluster(), settings.clone()).await;
+    let store = RedisOplogStore::open(&url, &cluster(), settings.clone()).await;
     let written = match store {
         Ok(store) => store.claim(&agent("a"), SHARD, writer(5)).await.map(drop),
         Err(error) => Err(error),
     };
-    [written, RedisAudit::open_with(&url, &cluster(), settings).await.map(drop)]
+    [written, RedisAudit::open(&url, &cluster(), settings).await.map(drop)]
 }
 
 #[tokio::test]
@@ -98,8 +98,8 @@ async fn a_url_with_the_wrong_scheme_is_told_the_other_one() {
         (format!("redis://127.0.0.1:{port}"), patient, "; if the server speaks TLS there, write rediss://"),
         (format!("rediss://127.0.0.1:{}", server.port()), hasty, "; if the server speaks no TLS there, write redis://"),
     ] {
-        let store = RedisOplogStore::open_with(&url, &cluster(), settings.clone()).await.map(drop);
-        let audit = RedisAudit::open_with(&url, &cluster(), settings).await.map(drop);
+        let store = RedisOplogStore::open(&url, &cluster(), settings.clone()).await.map(drop);
+        let audit = RedisAudit::open(&url, &cluster(), settings).await.map(drop);
         for told in [store, audit] {
             let Err(Error::Unavailable(told)) = told else { panic!("{url}: {told:?}") };
             assert!(told.ends_with(part), "{told}");
@@ -112,7 +112,7 @@ async fn a_handshake_that_is_not_answered_ends_in_time() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let settings = Settings { connect_timeout: Duration::from_millis(100), ..Settings::default() };
     let url = format!("rediss://{}", silent.local_addr().unwrap());
-    let opened = timeout(PATIENCE, RedisOplogStore::open_with(&url, &cluster(), settings)).await.unwrap();
+    let opened = timeout(PATIENCE, RedisOplogStore::open(&url, &cluster(), settings)).await.unwrap();
     assert!(matches!(opened, Err(Error::Unavailable(_))), "{opened:?}");
 }
 
@@ -135,7 +135,8 @@ async fn sixteen_appenders_of_one_owner_on_two_handles_leave_no_gap() {
 async fn an_append_held_in_the_network_is_fenced_once_the_next_owner_took_over() {
     let (server, agent) = (Redis::start(), agent("a"));
     let proxy = Proxy::before(server.port());
-    let old = Arc::new(RedisOplogStore::open(&server.url_at(proxy.port()), &cluster()).await.unwrap());
+    let old =
+        Arc::new(RedisOplogStore::open(&server.url_at(proxy.port()), &cluster(), Default::default()).await.unwrap());
     let next = open(&server).await.unwrap();
     fill(&*old, &agent, writer(5), 2).await;
     proxy.set(Relay::HoldRequests);
@@ -153,7 +154,8 @@ async fn an_append_held_in_the_network_is_fenced_once_the_next_owner_took_over()
 async fn an_append_whose_answer_is_held_is_the_next_owners_too() {
     let (server, agent) = (Redis::start(), agent("a"));
     let proxy = Proxy::before(server.port());
-    let old = Arc::new(RedisOplogStore::open(&server.url_at(proxy.port()), &cluster()).await.unwrap());
+    let old =
+        Arc::new(RedisOplogStore::open(&server.url_at(proxy.port()), &cluster(), Default::default()).await.unwrap());
     let next = open(&server).await.unwrap();
     fill(&*old, &agent, writer(5), 2).await;
     proxy.set(Relay::HoldAnswers);
@@ -222,7 +224,7 @@ async fn a_silent_connection_is_given_up_when_an_appends_caller_goes_away() {
     let (server, agent) = (Redis::start(), agent("a"));
     let proxy = Proxy::before(server.port());
     let settings = Settings { silence: Duration::from_secs(12), ..Settings::default() };
-    let store = RedisOplogStore::open_with(&server.url_at(proxy.port()), &cluster(), settings).await.unwrap();
+    let store = RedisOplogStore::open(&server.url_at(proxy.port()), &cluster(), settings).await.unwrap();
     fill(&store, &agent, writer(5), 2).await;
     proxy.set(Relay::HoldRequests);
     let told = timeout(Duration::from_millis(3500), store.append(one(&agent, writer(5), 3, "3"))).await;
@@ -350,7 +352,9 @@ async fn a_replica_and_a_server_that_is_away_are_unavailable() {
     let error = refused(&replica).await;
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
     says(&error, &["it is a replica", "name the primary"]);
-    let away = RedisOplogStore::open(&format!("redis://:secret@127.0.0.1:{}", free_port()), &cluster()).await;
+    let away =
+        RedisOplogStore::open(&format!("redis://:secret@127.0.0.1:{}", free_port()), &cluster(), Default::default())
+            .await;
     let error = away.map(drop).expect_err("nobody is there");
     assert!(matches!(error, Error::Unavailable(_)), "{error}");
     assert!(!error.to_string().contains("secret"), "{error}");
@@ -361,14 +365,14 @@ async fn wrong_credentials_and_urls_are_refused_without_showing_them() {
     let server = Redis::start_with(&[("requirepass", "right")]);
     let at = format!("127.0.0.1:{}", server.port());
     for url in [format!("redis://{at}"), format!("redis://:secret@{at}"), "http://x".into()] {
-        let store = RedisOplogStore::open(&url, &cluster()).await.map(drop);
-        for told in [store, RedisAudit::open(&url, &cluster()).await.map(drop)] {
+        let store = RedisOplogStore::open(&url, &cluster(), Default::default()).await.map(drop);
+        for told in [store, RedisAudit::open(&url, &cluster(), Default::default()).await.map(drop)] {
             let error = told.expect_err("refused");
             assert!(matches!(error, Error::Invalid(_)), "{url}: {error}");
             assert!(!error.to_string().contains("secret") && !error.to_string().contains("right@"), "{error}");
         }
     }
-    RedisOplogStore::open(&format!("redis://:right@{at}/3"), &cluster()).await.unwrap();
+    RedisOplogStore::open(&format!("redis://:right@{at}/3"), &cluster(), Default::default()).await.unwrap();
 }
 
 #[tokio::test]
@@ -386,7 +390,7 @@ async fn settings_that_lose_what_was_acknowledged_are_warned_about() {
     let rules = ["ACL", "SETUSER", "agents", "on", ">pw", "~*", "+@all", "-config"];
     server.command(&rules);
     let url = format!("redis://agents:pw@127.0.0.1:{}", server.port());
-    let store = RedisOplogStore::open(&url, &cluster()).await.unwrap();
+    let store = RedisOplogStore::open(&url, &cluster(), Default::default()).await.unwrap();
     assert!(matches!(store.warnings(), [Warning::SettingsUnreadable(_)]), "{:?}", store.warnings());
 }
 
@@ -475,7 +479,7 @@ async fn a_primary_that_became_a_replica_is_left_for_the_new_one() {
     let (old, new, agent) = (Redis::start(), Redis::start(), agent("a"));
     let target = Arc::new(AtomicU16::new(old.port()));
     let url = old.url_at(name_that_leads_to(&target).await);
-    let store = RedisOplogStore::open(&url, &cluster()).await.unwrap();
+    let store = RedisOplogStore::open(&url, &cluster(), Default::default()).await.unwrap();
     fill(&store, &agent, writer(5), 2).await;
     new.command(&["REPLICAOF", "127.0.0.1", &old.port().to_string()]);
     let follows = || new.command(&["INFO", "replication"]).contains("master_link_status:up");
@@ -503,7 +507,8 @@ async fn scripts_that_the_server_has_forgotten_are_told_it_again() {
 async fn clusters_on_one_server_do_not_see_each_other() {
     let (server, agent) = (Redis::start(), agent("a"));
     let store = open(&server).await.unwrap();
-    let other = RedisOplogStore::open(&server.url(), &ClusterName::new("c2").unwrap()).await.unwrap();
+    let other =
+        RedisOplogStore::open(&server.url(), &ClusterName::new("c2").unwrap(), Default::default()).await.unwrap();
     fill(&store, &agent, writer(5), 2).await;
     assert_eq!(other.recorded(&agent).await, Ok(None));
     assert_eq!(other.running(SHARD, None, 10).await, Ok(vec![]));
@@ -544,7 +549,7 @@ async fn a_field_that_does_not_belong_to_an_oplog_is_found_by_the_audit() {
         let key = format!("leasehold:c:{{counter/{name}}}:oplog");
         server.command(&[&["HSET", key.as_str()], change].concat());
     }
-    let audit = RedisAudit::open(&server.url(), &cluster()).await.unwrap();
+    let audit = RedisAudit::open(&server.url(), &cluster(), Default::default()).await.unwrap();
     let layers = Layers { store: &audit, blobs: None };
     let report = check(layers, &Options::default(), &mut |_| ()).await.unwrap();
     for (name, _, told) in harms {

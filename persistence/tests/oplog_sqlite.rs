@@ -37,7 +37,7 @@ fn append(agent: &AgentId, expected: u64, size: usize) -> Append {
 
 /// A store with one oplog of three entries.
 async fn store(folder: &Path, settings: Settings) -> SqliteOplogStore {
-    let store = SqliteOplogStore::open_with(folder, settings).await.unwrap();
+    let store = SqliteOplogStore::open(folder, settings).await.unwrap();
     assert!(store.claim(&agent("a"), SHARD, writer(5)).await.is_ok());
     for index in 1..=3 {
         assert_eq!(store.append(append(&agent("a"), index, 10)).await, Ok(EntryIndex(index + 1)));
@@ -68,7 +68,7 @@ async fn meddle(folder: &Path, sql: &'static str) {
 #[tokio::test]
 async fn agents_that_are_claimed_and_read_together_hear_each_their_own() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open(folder.path()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
     let agents: Vec<_> = (0..50).map(agent).collect();
     let taken = |number: usize| number.is_multiple_of(3);
     for number in (0..agents.len()).filter(|number| taken(*number)) {
@@ -104,7 +104,7 @@ async fn agents_that_are_claimed_and_read_together_hear_each_their_own() {
 async fn what_was_acknowledged_is_there_after_reopening() {
     let folder = TempDir::new().unwrap();
     drop(store(folder.path(), Settings::default()).await);
-    let again = SqliteOplogStore::open(folder.path()).await.unwrap();
+    let again = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
     assert_eq!(again.read(&agent("a"), writer(5), EntryIndex(1), 10).await.unwrap().len(), 3);
     let (generation, report) = verify(folder.path()).await.unwrap();
     assert_eq!((generation, report.total.oplogs, report.total.entries, report.greatest_epoch), (1, 1, 3, 5));
@@ -216,7 +216,7 @@ async fn a_commit_that_was_copied_before_it_was_checked_is_acknowledged() {
     };
     let slow = Arc::new(store(folder.path(), Settings { probe: Some(Arc::new(probe)), ..Settings::default() }).await);
     let settings = Settings { step_around_after: Duration::from_millis(200), ..Settings::default() };
-    let other = SqliteOplogStore::open_with(folder.path(), settings).await.unwrap();
+    let other = SqliteOplogStore::open(folder.path(), settings).await.unwrap();
     arm.store(true, Ordering::SeqCst);
     let held = tokio::spawn({
         let slow = Arc::clone(&slow);
@@ -237,7 +237,7 @@ async fn a_commit_that_was_copied_before_it_was_checked_is_acknowledged() {
 async fn a_file_that_is_no_database_is_refused_by_name() {
     let folder = TempDir::new().unwrap();
     std::fs::write(folder.path().join("gen-000001.db"), "nonsense ".repeat(1000)).unwrap();
-    let error = SqliteOplogStore::open(folder.path()).await.unwrap_err();
+    let error = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap_err();
     assert!(matches!(&error, Error::Corrupt { place, .. } if place.ends_with("gen-000001.db")), "{error}");
     let error = verify(folder.path()).await.unwrap_err();
     assert!(matches!(&error, Error::Corrupt { place, .. } if place.ends_with("gen-000001.db")), "{error}");
@@ -248,7 +248,7 @@ async fn a_path_that_is_no_directory_is_refused_by_name() {
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("file");
     std::fs::write(&file, "").unwrap();
-    let error = SqliteOplogStore::open(&file).await.unwrap_err();
+    let error = SqliteOplogStore::open(&file, Default::default()).await.unwrap_err();
     assert!(error.to_string().contains(file.to_str().unwrap()), "{error}");
     let error = verify(folder.path().join("nowhere")).await.unwrap_err();
     assert!(error.to_string().contains("nowhere"), "{error}");
@@ -262,7 +262,7 @@ async fn another_builds_schema_is_refused() {
         let folder = TempDir::new().unwrap();
         drop(store(folder.path(), Settings::default()).await);
         meddle(folder.path(), sql).await;
-        let error = SqliteOplogStore::open(folder.path()).await.unwrap_err().to_string();
+        let error = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap_err().to_string();
         assert!(error.contains(&format!("schema version {version}, this build reads 2: use the build")), "{error}");
     }
 }
@@ -344,7 +344,7 @@ async fn a_deletion_cut_short_is_finished_by_the_next_owner() {
 #[tokio::test]
 async fn a_long_oplog_is_deleted_to_its_last_entry() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open(folder.path()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
     assert!(store.claim(&agent("a"), SHARD, writer(5)).await.is_ok());
     let mut next = 1;
     while next < 9000 {
@@ -362,7 +362,7 @@ async fn a_long_oplog_is_deleted_to_its_last_entry() {
 #[tokio::test]
 async fn of_many_appends_in_one_transaction_each_is_judged_by_itself() {
     let folder = TempDir::new().unwrap();
-    let store = SqliteOplogStore::open(folder.path()).await.unwrap();
+    let store = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
     let keyed = |key: &str| NewEntry { kind: EntryKind::Invocation, key: Some(key.into()), body: vec![2] };
     for number in 0..90 {
         let agent = agent(number);
@@ -406,7 +406,7 @@ async fn of_many_appends_in_one_transaction_each_is_judged_by_itself() {
 #[tokio::test]
 async fn appends_of_many_agents_share_commits() {
     let folder = TempDir::new().unwrap();
-    let store = Arc::new(SqliteOplogStore::open(folder.path()).await.unwrap());
+    let store = Arc::new(SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap());
     let agents: Vec<AgentId> = (0..256).map(agent).collect();
     futures::future::join_all(agents.iter().map(|agent| store.claim(agent, SHARD, writer(5)))).await;
     let before = store.commits();
@@ -425,7 +425,7 @@ async fn handles_that_write_at_once_all_get_on() {
     let folder = TempDir::new().unwrap();
     let mut tasks = Vec::new();
     for who in 0..4 {
-        let store = SqliteOplogStore::open(folder.path()).await.unwrap();
+        let store = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
         tasks.push(tokio::spawn(async move {
             let agent = agent(who);
             let mut next = store.claim(&agent, SHARD, writer(5)).await.unwrap().next.0;
@@ -480,7 +480,7 @@ async fn a_writer_with_a_slow_disk_lets_others_in() {
         }) as futures::future::BoxFuture<'static, ()>
     };
     let slow = Arc::new(store(folder.path(), Settings { probe: Some(Arc::new(probe)), ..Settings::default() }).await);
-    let other = SqliteOplogStore::open(folder.path()).await.unwrap();
+    let other = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
     let never_idle = ["b", "c"].map(|name| {
         let slow = Arc::clone(&slow);
         tokio::spawn(async move {

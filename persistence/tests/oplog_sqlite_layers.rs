@@ -26,7 +26,7 @@ fn prompt() -> Settings {
 }
 
 async fn open(folder: &Path, settings: Settings) -> Arc<SqliteOplogStore> {
-    Arc::new(SqliteOplogStore::open_with(folder, settings).await.unwrap())
+    Arc::new(SqliteOplogStore::open(folder, settings).await.unwrap())
 }
 
 /// Whoever holds the write lock of generation 1 without ever committing.

@@ -131,7 +131,7 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
     let cluster = tokio::select! {
-        cluster = Cluster::start_with_uses(&plan, &transport.security, &options.uses) => cluster?,
+        cluster = Cluster::launch(&plan, &transport.security, &options.uses) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
     for (name, definition) in quotas {

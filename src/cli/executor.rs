@@ -9,7 +9,6 @@ use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, 
 use crate::router::{Doubt, WITHIN_MOST};
 use crate::serve::certificate;
 use crate::serve::gateway::GatewayProcess;
-use crate::serve::load_security;
 use clap::{Parser, Subcommand};
 use leasehold_config::{ExecutorConfig, GatewayConfig};
 use leasehold_model::message::{Invocation, InvocationAnswer};
@@ -153,9 +152,8 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
-    let gateway = GatewayProcess::start_with_tunnels(&loaded.config, &security, loaded.tunnels.as_ref()).await?;
+    let gateway = GatewayProcess::from_loaded(&loaded).await?;
     tracing::info!(grpc = %gateway.grpc, http = %gateway.http, "routing");
     let signal = tokio::select! {
         signal = signals.recv() => signal,

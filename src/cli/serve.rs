@@ -5,7 +5,6 @@ use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::agents::{AgentTypes, shipped};
 use crate::serve::certificate;
 use crate::serve::executor::{ExecutorProcess, configured};
-use crate::serve::load_security;
 use leasehold_config::{BlobStorage, ExecutorConfig, Loaded, StorageUrl};
 use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;
@@ -22,12 +21,11 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let security = load_security(&loaded.security)?;
     let mut signals = Signals::for_server()?;
-    let types = AgentTypes::new(shipped()).with_uses(&loaded.uses);
+    let types = AgentTypes::new(shipped());
     // Its stores may not answer for a while.
     let executor = tokio::select! {
-        executor = ExecutorProcess::start_with_uplink(&loaded.config, types, &security, loaded.uplink.as_ref()) => executor?,
+        executor = ExecutorProcess::from_loaded(&loaded, types) => executor?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it registered");
             return Ok(Exit::Fine);

@@ -110,7 +110,7 @@ impl TargetArgs {
                 let client = AgentClient::new(dialer.via_gateway().dial(&gateway));
                 Target::Gateway(Arc::new(Through::new(client, At(gateway))))
             }
-            None => Target::direct_with(dialer, self.managers.find(ExecutorConfig::BINARY, options)?),
+            None => Target::through(dialer, self.managers.find(ExecutorConfig::BINARY, options)?),
         })
     }
 }
@@ -132,10 +132,10 @@ impl Target {
     /// Calls the owners that `managers` name. All calls may wait for one owner: there is nobody else whom they keep out.
     #[must_use]
     pub fn direct(managers: Vec<Address>) -> Self {
-        Self::direct_with(Dialer::tcp(), managers)
+        Self::through(Dialer::tcp(), managers)
     }
 
-    fn direct_with(dialer: Dialer, managers: Vec<Address>) -> Self {
+    fn through(dialer: Dialer, managers: Vec<Address>) -> Self {
         let settings = RouterSettings::default();
         let settings = RouterSettings { waiting_most: settings.calls_most, ..settings };
         Self::Direct(router(dialer, &managers, settings), managers)

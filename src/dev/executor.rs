@@ -40,7 +40,7 @@ impl ExecutorThread {
         let (config, security) = (config.clone(), security.clone());
         let body = move || {
             LocalSet::new().block_on(&runtime, async move {
-                match ExecutorProcess::start_secured(&config, types, &security).await {
+                match ExecutorProcess::launch(&config.clone().into(), types, &security).await {
                     Ok(executor) => {
                         // The receiver waits, unless it has given up: then the end has been asked for by dropping.
                         drop(started.send(Ok(())));

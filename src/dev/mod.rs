@@ -88,19 +88,11 @@ impl Cluster {
     /// # Errors
     /// Whatever part could not start, by name.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
-        Self::start_secured(plan, &Security::default()).await
+        Self::launch(plan, &Security::default(), &[]).await
     }
 
-    /// As [`Self::start`], with TLS and tokens.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
-        Self::start_with_uses(plan, security, &[]).await
-    }
-
-    /// As [`Self::start_secured`], with methods that reserve quotas.
-    pub(crate) async fn start_with_uses(plan: &Plan, security: &Security, uses: &[QuotaUse]) -> Result<Self, Failure> {
+    /// `uses` are the methods that reserve quotas.
+    pub(crate) async fn launch(plan: &Plan, security: &Security, uses: &[QuotaUse]) -> Result<Self, Failure> {
         let types = AgentTypes::new(shipped()).with_uses(uses).resolve_uses();
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         // A port that was free a moment ago may be another dev's by now: then any will do.
@@ -136,7 +128,7 @@ impl Cluster {
             format!("listen.grpc={grpc}"),
             format!("listen.http={http}"),
         ])?;
-        ManagerProcess::start_secured(&config, security).await
+        ManagerProcess::launch(&config.into(), security).await
     }
 
     async fn gateway(
@@ -150,7 +142,7 @@ impl Cluster {
             format!("listen.grpc={grpc}"),
             format!("listen.http={http}"),
         ])?;
-        GatewayProcess::start_secured(&config, security).await
+        GatewayProcess::launch(&config.into(), security).await
     }
 
     fn add(&mut self, number: usize, plan: &Plan, security: &Security) -> Result<(), Failure> {

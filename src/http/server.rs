@@ -91,16 +91,6 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListe
 
 /// Serves `routes` until `shutdown`. At most `connections` are open at once; further ones wait to be accepted.
 pub(crate) async fn serve(
-    listener: TcpListener,
-    routes: Guarded,
-    connections: usize,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> Result<(), Infallible> {
-    serve_with(listener, routes, connections, shutdown, Closing::PATIENT).await
-}
-
-/// As [`serve`], with other times for the end.
-pub(crate) async fn serve_with(
     mut listener: TcpListener,
     routes: Guarded,
     connections: usize,

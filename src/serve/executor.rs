@@ -1,6 +1,7 @@
 //! An executor process: ports, oplog store, actors; the lease on a thread of its own.
 
 use super::archive::{self, Layers};
+use super::load_security;
 use super::servers::Servers;
 use super::uplink::{self, ManagerLink};
 use super::{aside, bind, certificate, limits, store_url};
@@ -16,7 +17,8 @@ use leasehold_agents::agent_type::{AgentType, AgentTypes};
 use leasehold_agents::assembly::{Executor, ExecutorParts};
 use leasehold_agents::front::ExecutorFront;
 use leasehold_agents::message::Pulse;
-use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl, Uplink};
+use leasehold_config::Loaded;
+use leasehold_config::{ArchiveTo, BridgedApp, ExecutorConfig, StorageUrl};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder;
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -56,33 +58,17 @@ impl ExecutorProcess {
     /// # Errors
     /// A port in use (1), an address that nobody can dial (78), an oplog store that cannot be used (75, corrupt: 1,
     /// a folder that cannot be: 78), an archive that never can (78).
-    pub async fn start(config: &ExecutorConfig, types: AgentTypes) -> Result<Self, Failure> {
-        Self::start_secured(config, types, &Security::default()).await
+    pub async fn from_loaded(loaded: &Loaded<ExecutorConfig>, types: AgentTypes) -> Result<Self, Failure> {
+        Self::launch(loaded, types, &load_security(&loaded.security)?).await
     }
 
-    /// As [`Self::start`], with TLS and tokens.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_secured(
-        config: &ExecutorConfig,
+    pub(crate) async fn launch(
+        loaded: &Loaded<ExecutorConfig>,
         types: AgentTypes,
         security: &Security,
     ) -> Result<Self, Failure> {
-        Self::start_with_uplink(config, types, security, None).await
-    }
-
-    /// As [`Self::start_secured`]. With an `uplink`, calls arrive through a tunnel and nobody needs to dial the executor.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_with_uplink(
-        config: &ExecutorConfig,
-        types: AgentTypes,
-        security: &Security,
-        uplink: Option<&Uplink>,
-    ) -> Result<Self, Failure> {
-        let types = configured(types, config).await?;
+        let (config, uplink) = (&loaded.config, loaded.uplink.as_ref());
+        let types = configured(types.with_uses(&loaded.uses), config).await?;
         certificate::check_executor(security, config, uplink)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
@@ -115,7 +101,8 @@ impl ExecutorProcess {
         let calls = server().access(&access).serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
+        servers
+            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(executor = %name, %grpc, %http, "serving");
         Ok(Self { name, grpc, http, actors, servers })
     }

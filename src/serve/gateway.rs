@@ -1,5 +1,6 @@
 //! The gateway (`shard-executor route`): a [`crate::router::Router`] served over gRPC and HTTP/JSON. Stateless, any number of replicas.
 
+use super::load_security;
 use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
 use crate::http::{Closing, Guarded, Operations};
@@ -8,6 +9,7 @@ use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
+use leasehold_config::Loaded;
 use leasehold_gateway::forward::Forwarder;
 use leasehold_gateway::http;
 use leasehold_gateway::reservations::ReservationClient;
@@ -42,27 +44,12 @@ impl GatewayProcess {
     ///
     /// # Errors
     /// A port in use (1), with what to do.
-    pub async fn start(config: &GatewayConfig) -> Result<Self, Failure> {
-        Self::start_secured(config, &Security::default()).await
+    pub async fn from_loaded(loaded: &Loaded<GatewayConfig>) -> Result<Self, Failure> {
+        Self::launch(loaded, &load_security(&loaded.security)?).await
     }
 
-    /// As [`Self::start`], with TLS and tokens.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_secured(config: &GatewayConfig, security: &Security) -> Result<Self, Failure> {
-        Self::start_with_tunnels(config, security, None).await
-    }
-
-    /// As [`Self::start_secured`]. With `tunnels` the gateway also joins the cluster and accepts tunnels.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_with_tunnels(
-        config: &GatewayConfig,
-        security: &Security,
-        tunnels: Option<&leasehold_config::Tunnels>,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn launch(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Self, Failure> {
+        let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
         certificate::check_gateway(security, tunnels)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
@@ -82,7 +69,7 @@ impl GatewayProcess {
         let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
         let forwarder = Forwarder::new(router.clone(), dialer.clone(), access.clone(), deadline, config.limits.calls);
         if let Some(tunnels) = &tunnels {
-            tunnels.forward_with(Arc::clone(&forwarder));
+            tunnels.set_forwarder(Arc::clone(&forwarder));
         }
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
         let mut servers = Servers::default();
@@ -98,7 +85,7 @@ impl GatewayProcess {
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access).forwarding(forwarder);
-        servers.serve("HTTP", crate::http::serve_with(http_listener, routes, connections, servers.shutdown(), closing));
+        servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, router, dialer, servers, tunnels })
     }
 

@@ -14,7 +14,7 @@ use leasehold_config::{Loaded, ManagerConfig, StorageUrl};
 use leasehold_gateway::lookup;
 use leasehold_model::program::Program;
 use leasehold_model::{Address, leader};
-use leasehold_persistence::cluster::{self, ClusterStore, Error as StoreError};
+use leasehold_persistence::cluster::{self, Error as StoreError, StateStore};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
@@ -54,7 +54,8 @@ pub struct ManagerProcess {
 }
 
 /// The settings of the actors.
-pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
+pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
+    let config = &loaded.config;
     let lease = config.lease.times.ttl();
     manager::Settings {
         cluster: config.cluster.clone(),
@@ -63,20 +64,16 @@ pub(super) fn settings(config: &ManagerConfig) -> manager::Settings {
             lease,
             settle: config.rebalance.settle,
             max_moves: config.rebalance.max_moves_per_pass,
-            program: Program::new(None, Some(crate::VERSION.parse().expect("the version is short ASCII text"))),
+            program: Program::new(
+                loaded.service.clone(),
+                Some(crate::VERSION.parse().expect("the version is short ASCII text")),
+            ),
         },
-        membership: Default::default(),
-        quotas: Default::default(),
+        membership: loaded.membership,
+        quotas: loaded.quotas.clone(),
         push_deadline: config.lease.times.attempt_deadline(),
         store_patience: lease.as_duration().max(Duration::from_secs(30)),
     }
-}
-
-/// The settings of the actors, with those that are loaded beside [`ManagerConfig`].
-pub(super) fn loaded_settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
-    let mut settings = settings(&loaded.config);
-    settings.leader.program.service = loaded.service.clone();
-    manager::Settings { membership: loaded.membership, quotas: loaded.quotas.clone(), ..settings }
 }
 
 /// What the store said, and the exit code for it.
@@ -115,7 +112,7 @@ pub(crate) fn check_folder(config: &ManagerConfig) -> Result<(), Failure> {
     cluster::check_folder(&store_url(&config.store, None)).map_err(|error| store_failure(config, &error))
 }
 
-async fn open_store(config: &ManagerConfig, address: &str) -> Result<Arc<dyn ClusterStore>, Failure> {
+async fn open_store(config: &ManagerConfig, address: &str) -> Result<Arc<dyn StateStore>, Failure> {
     if let Some(folder) = folder_to_make(config) {
         make_folder(folder)?;
         tracing::info!(folder = %folder.display(), "made a folder for a new store");
@@ -127,35 +124,15 @@ async fn open_store(config: &ManagerConfig, address: &str) -> Result<Arc<dyn Clu
 impl ManagerProcess {
     /// Binds, opens the store, takes over and serves. Actors run on the current `LocalSet`, servers on the runtime's workers.
     ///
-    /// A [`ManagerConfig`] holds no `[quota.NAME]`, `[membership]` or `cluster.service`. [`Self::from_loaded`] applies those.
-    ///
     /// # Errors
-    /// A port in use (1), a store of somebody else or unavailable (75), of another cluster or shard count (78), corrupt (1): each with what to do.
-    pub async fn start(config: &ManagerConfig) -> Result<Self, Failure> {
-        Self::start_secured(config, &Security::default()).await
-    }
-
-    /// As [`Self::start`], with TLS and tokens.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_secured(config: &ManagerConfig, security: &Security) -> Result<Self, Failure> {
-        Self::start_with(config, security, settings(config)).await
-    }
-
-    /// As [`Self::start`], with all that was loaded: TLS and tokens, `[quota.NAME]`, `[membership]` and `cluster.service`.
-    ///
-    /// # Errors
-    /// As [`Self::start`], and credentials that cannot be read (78).
+    /// A port in use (1), a store of somebody else or unavailable (75), of another cluster or shard count (78), corrupt (1),
+    /// credentials that cannot be read (78): each with what to do.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
-        Self::start_with(&loaded.config, &load_security(&loaded.security)?, loaded_settings(loaded)).await
+        Self::launch(loaded, &load_security(&loaded.security)?).await
     }
 
-    async fn start_with(
-        config: &ManagerConfig,
-        security: &Security,
-        settings: manager::Settings,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
+        let config = &loaded.config;
         configured(config)?;
         certificate::check_manager(security, None, config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
@@ -171,7 +148,7 @@ impl ManagerProcess {
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),
         };
-        let Running { handle, ended } = manager::start(settings, store, with).await.map_err(failed)?;
+        let Running { handle, ended } = manager::start(settings(loaded), store, with).await.map_err(failed)?;
         let mut servers = Servers::default();
         let not_ready = not_ready(ended.clone());
         let connections = config.limits.connections as usize;
@@ -186,10 +163,8 @@ impl ManagerProcess {
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        servers.serve(
-            "HTTP",
-            http::serve_with(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK),
-        );
+        servers
+            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK));
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, handle, ended, servers })
     }

@@ -4,7 +4,7 @@
 //! leader's), or all the time (`redirect`: a standby answers `NOT_LEADER`).
 
 use super::door::Door;
-use super::manager::{Dialed, LAST_WRITE, loaded_settings, settings, store_failure};
+use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
 use crate::cli::{Exit, Failure};
@@ -14,7 +14,7 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Settings, Stage,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
     StopElection, Surroundings, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, Loaded, ManagerConfig, StandbyGrpc};
@@ -90,44 +90,17 @@ impl ReplicaProcess {
     /// Binds, connects, and stands for leadership. The election runs on a thread of its own, a leadership's actors on the current
     /// `LocalSet`, servers on the runtime's workers.
     ///
-    /// A [`ManagerConfig`] holds no `[quota.NAME]`, `[membership]` or `cluster.service`. [`Self::from_loaded`] applies those.
-    ///
     /// # Errors
-    /// A port in use (1), credentials that etcd refuses or files that cannot be read (78): each with what to do.
-    pub async fn start(config: &ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
-        Self::start_secured(config, leadership, &Security::default()).await
-    }
-
-    /// As [`Self::start`], with TLS and tokens.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_secured(
-        config: &ManagerConfig,
-        leadership: &Leadership,
-        security: &Security,
-    ) -> Result<Self, Failure> {
-        Self::start_with(config, leadership, security, settings(config)).await
-    }
-
-    /// As [`Self::start`], with all that was loaded: TLS and tokens, `[quota.NAME]`, `[membership]` and `cluster.service`.
-    ///
-    /// # Errors
-    /// As [`Self::start`], and a store that is not etcd (78).
+    /// A port in use (1); a store that is not etcd, credentials that etcd refuses or files that cannot be read (78): each with what to do.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
-        let config = &loaded.config;
+        Self::launch(loaded, &load_security(&loaded.security)?).await
+    }
+
+    pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
+        let (config, mut manager) = (&loaded.config, settings(loaded));
         let no_etcd =
             || Failure::new(Exit::BadConfiguration, format!("store.url = {}: a replica needs etcd", config.store));
         let leadership = config.leadership.as_ref().ok_or_else(no_etcd)?;
-        Self::start_with(config, leadership, &load_security(&loaded.security)?, loaded_settings(loaded)).await
-    }
-
-    async fn start_with(
-        config: &ManagerConfig,
-        leadership: &Leadership,
-        security: &Security,
-        mut manager: Settings,
-    ) -> Result<Self, Failure> {
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
@@ -194,7 +167,8 @@ impl ReplicaProcess {
                 servers.spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc));
             }
         }
-        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown()));
+        servers
+            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, election, ended, signs, servers })
     }

@@ -17,8 +17,8 @@ use leasehold_model::status::Detail;
 use leasehold_model::{
     Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ShardCount, Ttl, leader,
 };
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Counters, SqliteClusterStore, Write};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{Counters, SqliteClusterStore, Transaction};
 use leasehold_rpc::api::{ExecutorApi, InvokeApi};
 use leasehold_rpc::manager::Manager as _;
 use leasehold_rpc::server::{Limits as ServerLimits, serve_manager};
@@ -95,7 +95,7 @@ impl ExecutorLinks for Obedient {
 
 /// Starts the actors of a manager.
 pub async fn manage(
-    store: Arc<dyn ClusterStore>,
+    store: Arc<dyn StateStore>,
     links: Arc<dyn ExecutorLinks>,
     (shards, settle): (u32, Duration),
     lease: Ttl,
@@ -145,21 +145,21 @@ pub struct Manager {
 impl Manager {
     /// Takes over the SQLite store at `path`, with executors that apply every push. A cold cluster waits for `settle`.
     pub async fn start(path: &Path, shards: u32, settle: Duration) -> Result<Self> {
-        let store = SqliteClusterStore::open(path).await?;
+        let store = SqliteClusterStore::open(path, Default::default()).await?;
         let counters = store.counters();
         Self::on(Arc::new(store), counters, (shards, settle), lease()?).await
     }
 
     /// The same with one shard and another lease length.
     pub async fn with_lease(path: &Path, lease: Ttl) -> Result<Self> {
-        let store = SqliteClusterStore::open(path).await?;
+        let store = SqliteClusterStore::open(path, Default::default()).await?;
         let counters = store.counters();
         Self::on(Arc::new(store), counters, (1, Duration::ZERO), lease).await
     }
 
     /// The same on any store, which counts in `counters`.
     pub async fn on(
-        store: Arc<dyn ClusterStore>,
+        store: Arc<dyn StateStore>,
         counters: Arc<Counters>,
         (shards, settle): (u32, Duration),
         lease: Ttl,
@@ -268,7 +268,7 @@ pub fn owned_by(shards: u32, executors: usize) -> Result<ClusterState> {
 /// Writes such a state to a new store at `path`.
 pub async fn store(path: &Path, shards: u32, executors: usize) -> Result<()> {
     let state = owned_by(shards, executors)?;
-    let store = SqliteClusterStore::open(path).await?;
+    let store = SqliteClusterStore::open(path, Default::default()).await?;
     let empty = store.load(&state.cluster, state.shard_count).await?;
     let changes = leasehold_model::command::Changes {
         first: Some(leasehold_model::state::Head {
@@ -280,6 +280,6 @@ pub async fn store(path: &Path, shards: u32, executors: usize) -> Result<()> {
         executors: state.executors().map(|(id, row)| (id, Arc::clone(row))).collect(),
         ..Default::default()
     };
-    store.commit(&Write { tag: 1, expected: empty.revision, next: state.revision, changes }).await?;
+    store.commit(&Transaction::new(1, empty.revision, state.revision, changes)).await?;
     Ok(())
 }

@@ -11,8 +11,8 @@ use leasehold_model::Revision;
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::plan::{Limits, plan};
 use leasehold_model::state::ClusterState;
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{EtcdClusterStore, Write};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{EtcdClusterStore, Transaction};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ async fn assign(store: &EtcdClusterStore, state: &ClusterState) -> Result<(f64, 
     let planned = plan(draft.state(), &Limits::none());
     let _ = draft.apply(&Command::Plan(planned))?;
     let (after, changes) = draft.finish();
-    let write = Write { tag: 2, expected: state.revision, next: after.revision, changes };
+    let write = Transaction::new(2, state.revision, after.revision, changes);
     let prepared = began.elapsed().as_secs_f64();
     store.commit(&write).await?;
     Ok((began.elapsed().as_secs_f64() - prepared, prepared))
@@ -105,7 +105,7 @@ async fn assign(store: &EtcdClusterStore, state: &ClusterState) -> Result<(f64, 
 async fn registered(etcd: &mut Etcd) -> Result<(EtcdClusterStore, ClusterState)> {
     etcd.wipe();
     let (store, (state, changes)) = (store(etcd).await?, unassigned(SHARDS, EXECUTORS)?.finish());
-    let write = Write { tag: 1, expected: Revision(0), next: state.revision, changes };
+    let write = Transaction::new(1, Revision(0), state.revision, changes);
     store.load(&state.cluster, state.shard_count).await?;
     store.commit(&write).await?;
     Ok((store, state))

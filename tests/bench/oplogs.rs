@@ -66,7 +66,7 @@ fn fence_off() -> Result<Fencing> {
 }
 
 async fn open(path: &Path, fencing: Fencing) -> Result<Arc<dyn OplogStore>> {
-    Ok(Arc::new(SqliteOplogStore::open_with(path, Settings { fencing, ..Settings::default() }).await?))
+    Ok(Arc::new(SqliteOplogStore::open(path, Settings { fencing, ..Settings::default() }).await?))
 }
 
 /// `fenced_append_sqlite`: 64 agents, one table, with the fence and without.
@@ -88,7 +88,7 @@ pub async fn fenced_postgres() -> Result<Measured> {
     let cluster = ClusterName::new("bench")?;
     let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
         let settings = postgres::Settings { fencing, ..Default::default() };
-        let store = PostgresOplogStore::open_with(&server.url(), &cluster, settings).await?;
+        let store = PostgresOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
     compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
@@ -100,7 +100,7 @@ pub async fn fenced_redis() -> Result<Measured> {
     let cluster = ClusterName::new("bench")?;
     let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
         let settings = redis::Settings { fencing, ..Default::default() };
-        let store = RedisOplogStore::open_with(&server.url(), &cluster, settings).await?;
+        let store = RedisOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
     compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
@@ -122,7 +122,7 @@ pub async fn grouped_sqlite() -> Result<Measured> {
 pub async fn grouped_postgres() -> Result<Measured> {
     let server = Postgres::start_with(&[("fsync", "on"), ("full_page_writes", "on")]);
     let store: Arc<dyn OplogStore> =
-        Arc::new(PostgresOplogStore::open(&server.url(), &ClusterName::new("bench")?).await?);
+        Arc::new(PostgresOplogStore::open(&server.url(), &ClusterName::new("bench")?, Default::default()).await?);
     let mut raw = RawPostgres::open(&server).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
     in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
@@ -131,7 +131,8 @@ pub async fn grouped_postgres() -> Result<Measured> {
 /// `grouped_append_redis`: the same on a server that syncs before each answer.
 pub async fn grouped_redis() -> Result<Measured> {
     let server = Redis::start();
-    let store: Arc<dyn OplogStore> = Arc::new(RedisOplogStore::open(&server.url(), &ClusterName::new("bench")?).await?);
+    let store: Arc<dyn OplogStore> =
+        Arc::new(RedisOplogStore::open(&server.url(), &ClusterName::new("bench")?, Default::default()).await?);
     let mut raw = RawRedis::open(&server).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
     in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await

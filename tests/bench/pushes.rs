@@ -9,8 +9,8 @@ use leasehold_actors::manager::ExecutorLinks;
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, CallError, ClusterName, ExecutorId, ExecutorName, Revision, ShardCount};
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Error as StoreError, SqliteClusterStore, Write};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{Error as StoreError, SqliteClusterStore, Transaction};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
@@ -40,7 +40,15 @@ fn lock<T>(of: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 struct Timed(SqliteClusterStore, Arc<Times>);
 
 #[async_trait]
-impl ClusterStore for Timed {
+impl StateStore for Timed {
+    fn keeps_records(&self) -> bool {
+        self.store.keeps_records()
+    }
+
+    async fn history(&self, after: Revision) -> std::result::Result<Vec<leasehold_model::history::Entry>, StoreError> {
+        self.store.history(after).await
+    }
+
     async fn load(
         &self,
         cluster: &ClusterName,
@@ -49,7 +57,7 @@ impl ClusterStore for Timed {
         self.0.load(cluster, shard_count).await
     }
 
-    async fn commit(&self, write: &Write) -> std::result::Result<(), StoreError> {
+    async fn commit(&self, write: &Transaction) -> std::result::Result<(), StoreError> {
         self.0.commit(write).await?;
         lock(&self.1.commits).push((write.next, Instant::now(), write.changes.touched.clone()));
         Ok(())
@@ -128,7 +136,7 @@ pub async fn p99_beyond_bare() -> Result<Measured> {
         registration.address = address;
         registrations.push(registration);
     }
-    let store = SqliteClusterStore::open(folder.path().join("manager.db")).await?;
+    let store = SqliteClusterStore::open(folder.path().join("manager.db"), Default::default()).await?;
     let store = Arc::new(Timed(store, Arc::clone(&times)));
     let manager = manage(store, Arc::new(Dialed(Dialer::tcp())), (SHARDS, SETTLE), lease()?).await?;
     try_join_all(registrations.iter().map(|registration| manager.register(registration.clone()))).await?;

@@ -108,7 +108,7 @@ fn agent(number: usize) -> Result<AgentId> {
 /// `recover_agents_per_s`: against reads of the same rows, agent after agent, on a connection of the same file.
 pub async fn agents() -> Result<Measured> {
     let folder = folder()?;
-    let store: Arc<dyn OplogStore> = Arc::new(SqliteOplogStore::open(folder.path()).await?);
+    let store: Arc<dyn OplogStore> = Arc::new(SqliteOplogStore::open(folder.path(), Default::default()).await?);
     let first = Life::begin(Arc::clone(&store), 1)?;
     for call in 0..INVOCATIONS {
         let calls =
@@ -162,7 +162,7 @@ const LONG: u64 = 100_000;
 /// entries are all where they were written.
 pub async fn replay() -> Result<Measured> {
     let folder = folder()?;
-    let store = Arc::new(SqliteOplogStore::open(folder.path()).await?);
+    let store = Arc::new(SqliteOplogStore::open(folder.path(), Default::default()).await?);
     let layered = Arc::new(Layered::in_list(Arc::clone(&store) as _));
     let writer = Writer { epoch: ShardEpoch::owned(1)?, executor: ExecutorId::from_u128(1) };
     let (archived, whole) = (agent(1)?, agent(2)?);

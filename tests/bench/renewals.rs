@@ -8,7 +8,7 @@ use crate::rounds::{in_turns, median};
 use crate::state_cas::{Form, Place, StateCas};
 use leasehold_model::Address;
 use leasehold_model::quota::{QuotaReport, WhenExhausted};
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Counters;
 use leasehold_rpc::baseline::{BareClient, BareServer};
 use leasehold_rpc::manager::Manager as _;
@@ -84,7 +84,7 @@ impl Subject {
     }
 
     /// On any store, which counts in `counters`.
-    pub async fn on(store: Arc<dyn ClusterStore>, counters: Arc<Counters>) -> Result<Self> {
+    pub async fn on(store: Arc<dyn StateStore>, counters: Arc<Counters>) -> Result<Self> {
         Self::of(Manager::on(store, counters, (SHARDS, SETTLE), lease()?).await?).await
     }
 

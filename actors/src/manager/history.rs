@@ -2,7 +2,7 @@
 
 use leasehold_model::history::{Entry, History};
 use leasehold_model::{Refusal, Revision};
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -50,7 +50,7 @@ impl SharedHistory {
     }
 
     /// Reads what earlier leaders stored, up to revision `upto`. It runs in the background: no lease waits for it.
-    pub(super) async fn load(self, store: Arc<dyn ClusterStore>, upto: Revision) {
+    pub(super) async fn load(self, store: Arc<dyn StateStore>, upto: Revision) {
         let mut after = Revision(0);
         while after < upto {
             match store.history(after).await {

@@ -47,7 +47,7 @@ use actix::{Actor, Addr, Context};
 use leasehold_model::leader as core;
 use leasehold_model::quota::Definitions;
 use leasehold_model::{ClusterName, ManagerId, ShardCount};
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Error as StoreError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,11 +98,7 @@ pub struct Surroundings {
 ///
 /// # Errors
 /// What the store said: it belongs to somebody else, is corrupt, or was written with another shard count.
-pub async fn start(
-    settings: Settings,
-    store: Arc<dyn ClusterStore>,
-    with: Surroundings,
-) -> Result<Running, StoreError> {
+pub async fn start(settings: Settings, store: Arc<dyn StateStore>, with: Surroundings) -> Result<Running, StoreError> {
     let state = Arc::new(store.load(&settings.cluster, settings.shard_count).await?);
     let manager = ManagerId(uuid::Uuid::new_v4());
     tracing::info!(

@@ -16,8 +16,8 @@ use leasehold_model::command::{Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Ended, Said, WriteEnd, looked_up};
 use leasehold_model::leader::{BatchId, CommitFailure, Committed, Confirmation};
 use leasehold_model::state::ClusterState;
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Class, Error, Write, WriteExtras};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{Class, Error, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -69,7 +69,7 @@ struct Gathered;
 
 /// The actor; see the module.
 pub struct Persistence {
-    store: Arc<dyn ClusterStore>,
+    store: Arc<dyn StateStore>,
     commits: Commits<Recipient<CommitEnded>>,
     patience: Duration,
     idle: tokio::sync::watch::Sender<bool>,
@@ -87,7 +87,7 @@ impl Persistence {
     /// Writes to `store`, which is at `committed`. `patience` bounds a write with its look-ups, and a confirmation with its retries.
     #[must_use]
     pub fn new(
-        store: Arc<dyn ClusterStore>,
+        store: Arc<dyn StateStore>,
         committed: Arc<ClusterState>,
         patience: Duration,
         with: &super::Surroundings,
@@ -126,13 +126,12 @@ impl Persistence {
             Begun::Write(due) => {
                 let (commands, began) = (self.commits.commands(), Instant::now());
                 let changes = Changes::clone(&due.changes);
-                let write = Write { tag: rand::random(), expected: due.expected, next: due.next, changes };
+                let mut write = Transaction::new(rand::random(), due.expected, due.next, changes);
                 let (now, at_ms) = (self.clock.now(), self.clock.wall_ms());
                 let prepared = self.history.lock().prepare(now, at_ms, self.commits.committed(), &due.changes);
-                let mut extras = WriteExtras::default();
-                (extras.oplog_store, extras.history) = (due.oplog_store, prepared.write.clone());
-                extras.records = due.records;
-                let end = write_and_learn(Arc::clone(&self.store), write, extras, self.patience);
+                (write.oplog_store, write.history, write.records) =
+                    (due.oplog_store, prepared.write.clone(), due.records);
+                let end = write_and_learn(Arc::clone(&self.store), write, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);
                     let ended = actor.commits.end(&end);
@@ -211,14 +210,9 @@ fn evidence(error: Error) -> String {
 }
 
 /// Writes, and where the answer is unknown looks it up by the write's tag until it is known or `patience` is over.
-async fn write_and_learn(
-    store: Arc<dyn ClusterStore>,
-    write: Write,
-    extras: WriteExtras,
-    patience: Duration,
-) -> WriteEnd {
+async fn write_and_learn(store: Arc<dyn StateStore>, write: Transaction, patience: Duration) -> WriteEnd {
     let mut until = Instant::now() + patience;
-    let unknown = match answered(&mut until, patience, store.commit_with(&write, &extras)).await.map(said) {
+    let unknown = match answered(&mut until, patience, store.commit(&write)).await.map(said) {
         Some(said) => match said.end() {
             Ok(end) => return end,
             Err(unknown) => unknown,

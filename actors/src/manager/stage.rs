@@ -1,7 +1,7 @@
 //! Where the actors of a leadership run: beside the election, or on a thread that the election is not to wait for (R45).
 
 use super::{Running, Settings, Surroundings, start};
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Error as StoreError;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -13,7 +13,7 @@ pub struct Stage(Option<mpsc::Sender<Opening>>);
 /// A leadership to be started.
 struct Opening {
     settings: Settings,
-    store: Arc<dyn ClusterStore>,
+    store: Arc<dyn StateStore>,
     with: Surroundings,
     reply: oneshot::Sender<Result<Unclaimed, StoreError>>,
 }
@@ -53,7 +53,7 @@ impl Stage {
     pub(super) async fn start(
         self,
         settings: Settings,
-        store: Arc<dyn ClusterStore>,
+        store: Arc<dyn StateStore>,
         with: Surroundings,
     ) -> Result<Running, StoreError> {
         let Some(openings) = self.0 else { return start(settings, store, with).await };

@@ -335,7 +335,7 @@ async fn a_store_with_another_shard_count_is_refused_untouched() {
         sleep(Duration::from_millis(1)).await;
         w.manager.stop().await;
         let before = w.stored();
-        use leasehold_persistence::ClusterStore;
+        use leasehold_persistence::StateStore;
         let other = settings(128);
         let error = w.store.another().load(&other.cluster, other.shard_count).await.unwrap_err().to_string();
         assert!(error.contains("64") && error.contains("128"), "{error}");

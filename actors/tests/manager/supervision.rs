@@ -8,6 +8,7 @@ use leasehold_model::state::ClusterState;
 use leasehold_model::status::Detail;
 use leasehold_model::{Address, CallError, ClusterName, Revision, ShardCount};
 use leasehold_persistence::ClusterStore;
+use leasehold_persistence::cluster::compat::adapt;
 use leasehold_persistence::cluster::{Error, MemoryClusterStore, Write};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::manager::Manager;
@@ -88,7 +89,7 @@ async fn a_dead_persistence_ends_the_leadership() {
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut Registry::default()),
         };
-        let running = start(settings(8), store, with).await.unwrap();
+        let running = start(settings(8), adapt(store), with).await.unwrap();
         a.register(&running.handle).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         panics.store(true, Ordering::Relaxed);

@@ -217,7 +217,7 @@ impl Tunnels {
     }
 
     /// Lets the tunnel port take requests with `Leasehold-Key`, from callers and other gateways. The first call counts.
-    pub fn forward_with(&self, forwarder: Arc<Forwarder>) {
+    pub fn set_forwarder(&self, forwarder: Arc<Forwarder>) {
         self.shared.forwarder.get_or_init(|| forwarder);
     }
 

@@ -109,7 +109,7 @@ impl Session {
 
     async fn start(&self, upgrade: OnUpgrade) -> io::Result<Tunnel> {
         let start = async {
-            Tunnel::start_with(
+            Tunnel::start(
                 TokioIo::new(upgrade.await.map_err(io::Error::other)?),
                 self.hello.serves,
                 self.shared.settings.timing,

@@ -4,7 +4,7 @@
 //! A job once begun is done to its end, whether or not anybody still waits for its answer: a caller that gives up leaves no
 //! transaction open.
 
-use super::{Counters, Error, Write, WriteExtras};
+use super::{Counters, Error, Transaction};
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
@@ -25,8 +25,7 @@ pub(super) enum Job {
         reply: Reply<ClusterState>,
     },
     Commit {
-        write: Box<Write>,
-        extras: WriteExtras,
+        write: Box<Transaction>,
         reply: Reply<()>,
     },
     History {
@@ -49,7 +48,7 @@ pub(super) trait Worker {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error>;
 
     /// Answers how many rows were written.
-    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error>;
+    async fn commit(&mut self, write: &Transaction) -> Result<u64, Error>;
 
     async fn history(&mut self, after: Revision) -> Result<Vec<Entry>, Error>;
 
@@ -67,10 +66,10 @@ impl Job {
             Self::Load { cluster, shard_count, reply } => {
                 let _ = reply.send(worker.load(&cluster, shard_count).await);
             }
-            Self::Commit { write, extras, reply } => {
-                let written = worker.commit(&write, &extras).await;
+            Self::Commit { write, reply } => {
+                let written = worker.commit(&write).await;
                 match &written {
-                    Ok(rows) => counters.committed(*rows, write.bytes(&extras.records)),
+                    Ok(rows) => counters.committed(*rows, write.bytes()),
                     Err(_) => Counters::add(&counters.refused, 1),
                 }
                 let _ = reply.send(written.map(drop));
@@ -116,11 +115,11 @@ impl Jobs {
         self.ask(|reply| Job::Load { cluster, shard_count, reply }, ended()).await
     }
 
-    pub async fn commit(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+    pub async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         write.check()?;
         let write = Box::new(write.clone());
         let lost = Error::Unknown("the store's worker ended during the write".into());
-        self.ask(|reply| Job::Commit { write, extras: extras.clone(), reply }, lost).await
+        self.ask(|reply| Job::Commit { write, reply }, lost).await
     }
 
     pub async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {

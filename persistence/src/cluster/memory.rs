@@ -12,7 +12,7 @@ mod stored;
 pub use script::{Call, Fault, Op};
 pub use stored::Snapshot;
 
-use super::{ClusterStore, Counters, Error, Write, WriteExtras, check_head};
+use super::{Counters, Error, StateStore, Transaction, check_head};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
@@ -144,7 +144,7 @@ impl MemoryClusterStore {
     async fn call<T: Send + 'static>(
         &self,
         op: Op,
-        write: Option<&Write>,
+        write: Option<&Transaction>,
         apply: impl FnOnce(&mut Inner) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let course = self.shared.lock().script.course(op, self.token, write);
@@ -242,7 +242,7 @@ impl Inner {
 }
 
 #[async_trait]
-impl ClusterStore for MemoryClusterStore {
+impl StateStore for MemoryClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         Counters::add(&self.shared.counters.loads, 1);
         let (token, cluster) = (self.token, cluster.clone());
@@ -256,18 +256,14 @@ impl ClusterStore for MemoryClusterStore {
         .await
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
-    }
-
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         write.check()?;
         let (token, counters) = (self.token, self.counters());
-        let (owned, extras) = (write.clone(), extras.clone());
+        let owned = write.clone();
         self.call(Op::Commit, Some(write), move |inner| {
             inner.owned_by(token)?;
-            let bytes = owned.bytes(&extras.records);
-            let rows = inner.stored.apply(&owned, extras)?;
+            let bytes = owned.bytes();
+            let rows = inner.stored.apply(&owned)?;
             counters.committed(rows, bytes);
             Ok(())
         })

@@ -1,5 +1,6 @@
 //! The manager's store.
 
+pub mod compat;
 mod counters;
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -17,6 +18,7 @@ pub(crate) mod schema;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 
+pub use compat::{ClusterStore, Write, WriteExtras};
 pub use counters::{Counters, Counts};
 #[cfg(feature = "etcd")]
 pub use etcd::EtcdClusterStore;
@@ -38,7 +40,8 @@ use std::sync::Arc;
 
 /// One compare-and-swap: `changes` take the store from revision `expected` to `next`.
 #[derive(Debug, Clone)]
-pub struct Write {
+#[non_exhaustive]
+pub struct Transaction {
     /// Unique to this write: how an unknown outcome is looked up.
     pub tag: u128,
     /// The revision the writer believes is stored; 0 on an empty store.
@@ -47,9 +50,22 @@ pub struct Write {
     pub next: Revision,
     /// What changes.
     pub changes: Changes,
+    /// The cluster's oplog store, if it changes. [`StateStore::load`] gives it back by [`ClusterState::with_oplog_store`].
+    pub oplog_store: Option<OplogStoreRef>,
+    /// Changes of the history. [`StateStore::history`] gives it back.
+    pub history: HistoryWrite,
+    /// Changes of the records of quotas and gateways. [`StateStore::load`] gives them back by [`ClusterState::with_records`].
+    pub records: RecordChanges,
 }
 
-impl Write {
+impl Transaction {
+    /// One that changes only shards and executors.
+    #[must_use]
+    pub fn new(tag: u128, expected: Revision, next: Revision, changes: Changes) -> Self {
+        let (history, records) = Default::default();
+        Self { tag, expected, next, changes, oplog_store: None, history, records }
+    }
+
     /// Checks, before anything is written, what every store relies on.
     ///
     /// # Errors
@@ -73,7 +89,7 @@ impl Write {
     }
 
     /// About how many bytes of rows it carries, for measuring.
-    pub(crate) fn bytes(&self, records: &RecordChanges) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         const HEAD: usize = 48;
         const SHARD: usize = 48;
         const EXECUTOR: usize = 96;
@@ -84,28 +100,16 @@ impl Write {
         let rows = self.changes.shards.len() * SHARD
             + self.changes.executors.len() * EXECUTOR
             + self.changes.removed.len() * ID;
-        let put = records.put.iter().map(|(key, value)| key.len() + value.len());
-        let records: usize = put.chain(records.delete.iter().map(String::len)).sum();
+        let put = self.records.put.iter().map(|(key, value)| key.len() + value.len());
+        let records: usize = put.chain(self.records.delete.iter().map(String::len)).sum();
         (HEAD + rows + texts + records) as u64
     }
 
     /// How many rows it changes, the head included.
-    pub(crate) fn rows(&self, records: &RecordChanges) -> u64 {
+    pub(crate) fn rows(&self) -> u64 {
         let changes = &self.changes;
-        (1 + changes.shards.len() + changes.executors.len() + changes.removed.len() + records.len()) as u64
+        (1 + changes.shards.len() + changes.executors.len() + changes.removed.len() + self.records.len()) as u64
     }
-}
-
-/// What is stored in the same transaction as a [`Write`].
-#[derive(Debug, Clone, Default)]
-#[non_exhaustive]
-pub struct WriteExtras {
-    /// The cluster's oplog store, if it changes. [`ClusterStore::load`] gives it back by [`ClusterState::with_oplog_store`].
-    pub oplog_store: Option<OplogStoreRef>,
-    /// Changes of the history. [`ClusterStore::history`] gives it back.
-    pub history: HistoryWrite,
-    /// Changes of the records of quotas and gateways. [`ClusterStore::load`] gives them back by [`ClusterState::with_records`].
-    pub records: RecordChanges,
 }
 
 /// What became of a write, or of a question to the store.
@@ -125,7 +129,7 @@ pub enum Error {
     /// Provably nothing was written; the same may succeed later (locked, full, read-only, unreachable).
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// It may or may not have been written: look it up with [`ClusterStore::outcome`].
+    /// It may or may not have been written: look it up with [`StateStore::outcome`].
     #[error("outcome unknown: {0}")]
     Unknown(String),
     /// What is stored cannot be right; says where. The process must not start or go on.
@@ -169,7 +173,7 @@ impl Error {
 ///
 /// Dropping a returned future must be safe: the write then has an unknown outcome.
 #[async_trait]
-pub trait ClusterStore: Send + Sync + 'static {
+pub trait StateStore: Send + Sync + 'static {
     /// Reads the state linearizably; on an empty store, the empty state of `cluster` with `shard_count` shards at revision 0.
     ///
     /// # Errors
@@ -180,30 +184,17 @@ pub trait ClusterStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// Three kinds: refused (nothing written), unavailable (nothing written), unknown.
-    async fn commit(&self, write: &Write) -> Result<(), Error>;
+    async fn commit(&self, write: &Transaction) -> Result<(), Error>;
 
-    /// As [`ClusterStore::commit`], and stores the extras in the same write. The default drops them: then a cluster
-    /// remembers them for one leadership only.
-    ///
-    /// # Errors
-    /// As [`ClusterStore::commit`].
-    async fn commit_with(&self, write: &Write, _: &WriteExtras) -> Result<(), Error> {
-        self.commit(write).await
-    }
-
-    /// Whether [`WriteExtras::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
+    /// Whether [`Transaction::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
     /// to define a quota.
-    fn keeps_records(&self) -> bool {
-        false
-    }
+    fn keeps_records(&self) -> bool;
 
     /// The next few entries of the history after this revision, oldest first. Empty when there are no more.
     ///
     /// # Errors
     /// Whatever the store said.
-    async fn history(&self, _after: Revision) -> Result<Vec<Entry>, Error> {
-        Ok(Vec::new())
-    }
+    async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error>;
 
     /// Whether the write tagged `tag` is the last one stored. Asked only by its writer, before it writes anything else.
     ///
@@ -212,7 +203,7 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// [`Error::Unavailable`] and is asked again.
     ///
     /// # Errors
-    /// As [`ClusterStore::load`]; `Unknown` is not an answer to this question.
+    /// As [`StateStore::load`]; `Unknown` is not an answer to this question.
     async fn outcome(&self, tag: u128) -> Result<bool, Error>;
 
     /// R7: confirms, by a linearizable check that begins now, that this process still owns the store.
@@ -262,11 +253,7 @@ pub fn check_folder(url: &StoreUrl) -> Result<(), Error> {
 /// # Errors
 /// [`Error::Incompatible`] when the backend was not built in (names the cargo feature), otherwise as
 /// [`SqliteClusterStore::open`] and [`PostgresClusterStore::open`].
-pub async fn open(
-    url: &StoreUrl,
-    cluster: &ClusterName,
-    address: Option<&str>,
-) -> Result<Arc<dyn ClusterStore>, Error> {
+pub async fn open(url: &StoreUrl, cluster: &ClusterName, address: Option<&str>) -> Result<Arc<dyn StateStore>, Error> {
     // Some of it is of use only to a backend that may not be built in.
     let _ = (cluster, address);
     match url {
@@ -274,7 +261,7 @@ pub async fn open(
         #[cfg(feature = "sqlite")]
         StoreUrl::Sqlite(path) => {
             let options = sqlite::Options { address: address.map(str::to_owned), ..sqlite::Options::default() };
-            Ok(Arc::new(SqliteClusterStore::open_with(path, options).await?))
+            Ok(Arc::new(SqliteClusterStore::open(path, options).await?))
         }
         #[cfg(not(feature = "sqlite"))]
         StoreUrl::Sqlite(_) => Err(Error::Incompatible(format!(
@@ -283,7 +270,7 @@ pub async fn open(
         #[cfg(feature = "postgres")]
         StoreUrl::Postgres(url) => {
             let options = postgres::Options { address: address.map(str::to_owned), ..postgres::Options::default() };
-            Ok(Arc::new(PostgresClusterStore::open_with(url, cluster, options).await?))
+            Ok(Arc::new(PostgresClusterStore::open(url, cluster, options).await?))
         }
         #[cfg(not(feature = "postgres"))]
         StoreUrl::Postgres(_) => Err(Error::Incompatible(format!(

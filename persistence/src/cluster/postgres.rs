@@ -14,7 +14,7 @@ mod server;
 mod writer;
 
 use super::jobs::Jobs;
-use super::{ClusterStore, Counters, Error, Write, WriteExtras};
+use super::{Counters, Error, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
@@ -75,15 +75,7 @@ impl PostgresClusterStore {
     /// [`Error::NotOwner`] when another process has it, naming whom; [`Error::Incompatible`] when the URL, the
     /// credentials, a certificate or the database are wrong, when a newer build wrote the tables, or when a pooler in transaction mode is
     /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
-    pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
-        Self::open_with(url, cluster, Options::default()).await
-    }
-
-    /// As [`PostgresClusterStore::open`].
-    ///
-    /// # Errors
-    /// As [`PostgresClusterStore::open`].
-    pub async fn open_with(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
+    pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
         let counters = Arc::<Counters>::default();
         let server = Server::new(url, cluster, options)?;
         let mut holder = server.connect().await.map_err(|error| server.refused(&error))?;
@@ -108,7 +100,7 @@ impl PostgresClusterStore {
 }
 
 #[async_trait]
-impl ClusterStore for PostgresClusterStore {
+impl StateStore for PostgresClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         if *cluster != self.cluster {
             return Err(Error::Incompatible(format!(
@@ -120,12 +112,8 @@ impl ClusterStore for PostgresClusterStore {
         self.jobs.load(cluster, shard_count).await
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
-    }
-
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
-        self.jobs.commit(write, extras).await
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
+        self.jobs.commit(write).await
     }
 
     fn keeps_records(&self) -> bool {

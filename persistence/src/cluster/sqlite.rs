@@ -9,7 +9,7 @@ mod rows;
 mod worker;
 
 use super::jobs::{self, Jobs};
-use super::{ClusterStore, Counters, Error, Write, WriteExtras};
+use super::{Counters, Error, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
@@ -71,15 +71,7 @@ impl SqliteClusterStore {
     /// [`Error::Incompatible`] when another application or a newer build wrote it, or no file can be at `path` (there is no such
     /// folder, this user may not write there); [`Error::Unavailable`] when it cannot be opened otherwise or is locked. A file that is
     /// refused is not changed.
-    pub async fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
-        Self::open_with(path, Options::default()).await
-    }
-
-    /// As [`SqliteClusterStore::open`].
-    ///
-    /// # Errors
-    /// As [`SqliteClusterStore::open`].
-    pub async fn open_with(path: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
+    pub async fn open(path: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         // Absolute: the process may change its directory, and SQLite takes names that begin with "file:" for URIs.
         let path = absolute(path.as_ref())?;
         if path.to_str().is_none() {
@@ -130,17 +122,13 @@ impl Drop for SqliteClusterStore {
 }
 
 #[async_trait]
-impl ClusterStore for SqliteClusterStore {
+impl StateStore for SqliteClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         self.jobs().load(cluster, shard_count).await
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
-    }
-
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
-        self.jobs().commit(write, extras).await
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
+        self.jobs().commit(write).await
     }
 
     fn keeps_records(&self) -> bool {

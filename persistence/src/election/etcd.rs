@@ -10,7 +10,7 @@ pub use roster::EtcdRoster;
 
 use super::Elections;
 use crate::cluster::etcd::check_stored;
-use crate::cluster::{ClusterStore, Error, EtcdClusterStore};
+use crate::cluster::{Error, EtcdClusterStore, StateStore};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey, failure};
 use async_trait::async_trait;
 use etcd_client::{
@@ -203,7 +203,7 @@ impl Elections for EtcdElections {
         }
     }
 
-    fn store(&self, leading: &Leading) -> Arc<dyn ClusterStore> {
+    fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
         let key = LeaderKey { key: self.place(leading.candidacy).into_bytes(), create_revision: leading.since };
         Arc::new(EtcdClusterStore::new(self.storing.clone(), &self.cluster, key))
     }

@@ -3,7 +3,7 @@
 //! Each [`MemoryElections`] is one process's way to the same queue; [`MemoryElections::another`] is another process's.
 
 use super::Elections;
-use crate::cluster::{ClusterStore, Error, MemoryClusterStore, Write, WriteExtras};
+use crate::cluster::{Error, MemoryClusterStore, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::election::{Call, CandidacyId, Kept, Leading};
 use leasehold_model::history::Entry;
@@ -269,7 +269,7 @@ impl Elections for MemoryElections {
         }
     }
 
-    fn store(&self, leading: &Leading) -> Arc<dyn ClusterStore> {
+    fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
         Arc::new(Led {
             data: self.shared.data.another(),
             shared: Arc::clone(&self.shared),
@@ -338,19 +338,15 @@ impl Led {
 }
 
 #[async_trait]
-impl ClusterStore for Led {
+impl StateStore for Led {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         self.reach().await?;
         self.data.load(cluster, shard_count).await
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
-    }
-
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         self.reach().await?;
-        self.data.commit_with(write, extras).await
+        self.data.commit(write).await
     }
 
     fn keeps_records(&self) -> bool {

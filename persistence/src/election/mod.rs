@@ -12,7 +12,7 @@ pub mod memory;
 pub use etcd::{EtcdElections, EtcdRoster};
 pub use memory::MemoryElections;
 
-use crate::cluster::{ClusterStore, Error};
+use crate::cluster::{Error, StateStore};
 use async_trait::async_trait;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::report::{ManagerStatus, StoreMember};
@@ -55,7 +55,7 @@ pub trait Elections: Send + Sync + 'static {
     async fn observe(&self, known: Option<&Leading>) -> Result<Option<Leading>, Error>;
 
     /// The store in the hands of `leading`: every write and confirmation is conditional on its place.
-    fn store(&self, leading: &Leading) -> Arc<dyn ClusterStore>;
+    fn store(&self, leading: &Leading) -> Arc<dyn StateStore>;
 
     /// Ends the lease and with it the place in the queue; one that is gone already has been left.
     ///

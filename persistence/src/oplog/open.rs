@@ -61,7 +61,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
         #[cfg(feature = "sqlite")]
         StoreUrl::Sqlite(folder) => {
             let settings = super::sqlite::Settings { step_around_after, ..Default::default() };
-            let store = super::SqliteOplogStore::open_with(folder, settings).await?;
+            let store = super::SqliteOplogStore::open(folder, settings).await?;
             // Whoever was here before, under a name that was a mistake, has left nothing.
             if super::sqlite::owner::check(folder, cluster).is_err() && store.is_empty().await? {
                 super::sqlite::owner::forget(folder)?;
@@ -74,7 +74,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
         StoreUrl::Sqlite(_) => Err(absent("SQLite", "sqlite")),
         #[cfg(feature = "postgres")]
         StoreUrl::Postgres(url) => {
-            let store = super::PostgresOplogStore::open(url, cluster).await?;
+            let store = super::PostgresOplogStore::open(url, cluster, Default::default()).await?;
             Ok(Opened { mark: store.mark(fresh).await?, warnings: store.warnings().to_vec(), store: Arc::new(store) })
         }
         #[cfg(not(feature = "postgres"))]
@@ -82,7 +82,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
         #[cfg(feature = "redis")]
         StoreUrl::Redis { url, ca_file } => {
             let settings = super::redis::Settings { ca_file: ca_file.clone(), ..Default::default() };
-            let store = super::RedisOplogStore::open_with(url, cluster, settings).await?;
+            let store = super::RedisOplogStore::open(url, cluster, settings).await?;
             Ok(Opened { mark: store.mark(fresh).await?, warnings: store.warnings().to_vec(), store: Arc::new(store) })
         }
         #[cfg(not(feature = "redis"))]

@@ -38,18 +38,7 @@ impl Tunnel {
     ///
     /// # Errors
     /// The connection is broken.
-    pub async fn start<T>(io: T, serves: Serves) -> io::Result<Self>
-    where
-        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
-        Self::start_with(io, serves, Timing::default()).await
-    }
-
-    /// As [`Self::start`], with other times.
-    ///
-    /// # Errors
-    /// The connection is broken.
-    pub async fn start_with<T>(io: T, serves: Serves, timing: Timing) -> io::Result<Self>
+    pub async fn start<T>(io: T, serves: Serves, timing: Timing) -> io::Result<Self>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {

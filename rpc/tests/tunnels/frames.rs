@@ -46,7 +46,7 @@ async fn check_frames(mut io: DuplexStream) -> BTreeMap<u32, u32> {
 #[tokio::test(start_paused = true)]
 async fn g14_the_gateway_announces_its_windows_pings_every_15_seconds_and_ends_after_two_silent_intervals() {
     let (gateway, mut io) = duplex(4096);
-    let _tunnel = Tunnel::start(gateway, Serves::Agents).await.unwrap();
+    let _tunnel = Tunnel::start(gateway, Serves::Agents, Default::default()).await.unwrap();
     let mut preface = [0; 24];
     io.read_exact(&mut preface).await.unwrap();
     assert_eq!(&preface, PREFACE);

@@ -163,7 +163,7 @@ impl Network {
         }
         let hello = Hello::parse(request.headers())?;
         tokio::spawn(async move {
-            let tunnel = Tunnel::start(io.await, hello.serves).await.unwrap();
+            let tunnel = Tunnel::start(io.await, hello.serves, Default::default()).await.unwrap();
             self.state().opened.push_back(Opened { gateway, hello, tunnel });
         });
         Ok(tunnel::accepted())

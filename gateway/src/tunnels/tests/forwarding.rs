@@ -37,7 +37,7 @@ impl Gateway {
     async fn start(world: &World, host: &'static str) -> Self {
         let tunnels = world.gateway(host).await;
         let forwarder = forwarder(world, host, tunnels.router().clone());
-        tunnels.forward_with(Arc::clone(&forwarder));
+        tunnels.set_forwarder(Arc::clone(&forwarder));
         Self { tunnels, forwarder }
     }
 

@@ -14,7 +14,7 @@ mod plan;
 mod values;
 mod wire;
 
-use super::{ClusterStore, Counters, Error, Write, WriteExtras};
+use super::{Counters, Error, StateStore, Transaction};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey, Limit};
 use async_trait::async_trait;
 use keys::Keys;
@@ -269,7 +269,7 @@ impl EtcdClusterStore {
     }
 
     /// Begins `write` on top of what is known.
-    async fn begin(&self, inner: &mut Inner, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+    async fn begin(&self, inner: &mut Inner, write: &Transaction) -> Result<(), Error> {
         self.settle(inner).await?;
         let found = inner.known.as_ref().map(|known| known.rows.revision);
         let found = match found {
@@ -289,9 +289,9 @@ impl EtcdClusterStore {
         inner.pending = Some(Pending {
             tag: write.tag,
             expected: write.expected,
-            planned: known.rows.plan(&self.wire.keys, write, extras, inner.limits),
-            rows: write.rows(&extras.records),
-            bytes: write.bytes(&extras.records),
+            planned: known.rows.plan(&self.wire.keys, write, inner.limits),
+            rows: write.rows(),
+            bytes: write.bytes(),
             landed: 0,
             changed_at: known.changed_at,
             before: known.head.clone(),
@@ -346,7 +346,7 @@ impl Pending {
 /// Refuses what is stored for another cluster or shard count, as a load does, without leading: what a standby asks at its start.
 ///
 /// # Errors
-/// As [`ClusterStore::load`].
+/// As [`StateStore::load`].
 pub async fn check_stored(
     connection: &EtcdConnection,
     cluster: &ClusterName,
@@ -360,7 +360,7 @@ pub async fn check_stored(
 }
 
 #[async_trait]
-impl ClusterStore for EtcdClusterStore {
+impl StateStore for EtcdClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         Counters::add(&self.counters.loads, 1);
         let mut inner = self.inner.lock().await;
@@ -382,14 +382,10 @@ impl ClusterStore for EtcdClusterStore {
         Ok(state)
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
-    }
-
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         write.check()?;
         let mut inner = self.inner.lock().await;
-        let begun = self.begin(&mut inner, write, extras).await;
+        let begun = self.begin(&mut inner, write).await;
         let stuck = match begun {
             Ok(()) => match self.drive(&mut inner).await {
                 Ok(()) => return Ok(()),

@@ -6,7 +6,7 @@
 use super::journal;
 use super::keys::Keys;
 use super::values::{HeadValue, encode, encode_chunk, encode_executor, encode_oplog_store};
-use crate::cluster::{Write, WriteExtras, history};
+use crate::cluster::{Transaction, history};
 use crate::etcd::Limit;
 use leasehold_model::rows::RowChange;
 use leasehold_model::state::{CHUNK, ClusterState, Executor, Head, Shard};
@@ -103,7 +103,7 @@ impl Rows {
     }
 
     /// What `write` makes of these rows, and the operations for it in an order of which every beginning is sound.
-    fn apply(&self, keys: &Keys, write: &Write) -> (Self, Vec<Op>) {
+    fn apply(&self, keys: &Keys, write: &Transaction) -> (Self, Vec<Op>) {
         let mut after = Self { revision: write.next, ..self.clone() };
         let mut ops = Vec::new();
         let mut rows = write.changes.rows(|id| self.executors.get(&id)).peekable();
@@ -137,13 +137,13 @@ impl Rows {
     ///
     /// # Panics
     /// When the write changes a shard that does not exist.
-    pub fn plan(&self, keys: &Keys, write: &Write, extras: &WriteExtras, limits: Limits) -> Planned {
+    pub fn plan(&self, keys: &Keys, write: &Transaction, limits: Limits) -> Planned {
         let (mut after, mut ops) = self.apply(keys, write);
-        if let Some(store) = &extras.oplog_store {
+        if let Some(store) = &write.oplog_store {
             // First, so that no executor is stored without the oplog store that it brought.
             ops.insert(0, Op { key: keys.oplog_store(), value: Some(encode_oplog_store(store)) });
         }
-        let records = &extras.records;
+        let records = &write.records;
         after.excludes_older_managers |= records.excludes_older_managers;
         // An older manager would lead from the rows without finishing a journal. While one may follow, rows stay out of it.
         let atomic_from = if after.excludes_older_managers { 0 } else { ops.len() };
@@ -153,10 +153,10 @@ impl Rows {
         ops.extend(records.delete.iter().map(|key| Op { key: keys.record(key), value: None }));
         let atomic = (!records.is_empty()).then_some(atomic_from..ops.len());
         // Last, so that no entry is stored without the change that it tells of.
-        for entry in &extras.history.put {
+        for entry in &write.history.put {
             ops.push(Op { key: keys.history_entry(entry.revision), value: Some(history::encode(entry)) });
         }
-        ops.extend(extras.history.delete.iter().map(|revision| Op { key: keys.history_entry(*revision), value: None }));
+        ops.extend(write.history.delete.iter().map(|revision| Op { key: keys.history_entry(*revision), value: None }));
         if let Some(first) = &write.changes.first {
             (after.cluster, after.shard_count) = (first.cluster.clone(), first.shard_count);
         }

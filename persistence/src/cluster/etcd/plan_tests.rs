@@ -109,7 +109,7 @@ fn random_command(state: &ClusterState, (kind, whom, shard): (u8, u8, u16)) -> C
     }
 }
 
-fn write(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
+fn write(state: &ClusterState, tag: u128, commands: &[Command]) -> (Transaction, ClusterState) {
     let mut draft = Draft::on(state);
     for command in commands {
         // What does not fit the state is left out.
@@ -117,7 +117,7 @@ fn write(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, Clust
     }
     let (mut after, changes) = draft.finish();
     after.revision = state.revision.next();
-    (Write { tag, expected: state.revision, next: after.revision, changes }, after)
+    (Transaction::new(tag, state.revision, after.revision, changes), after)
 }
 
 fn epochs(state: &ClusterState) -> Vec<ShardEpoch> {
@@ -125,8 +125,13 @@ fn epochs(state: &ClusterState) -> Vec<ShardEpoch> {
 }
 
 /// Carries `write` out as the store's loop does, and looks at what is stored after each part.
-fn carry_out(store: &mut Store, (rows, limits): (&Rows, &mut Limits), write: &Write, before: &ClusterState) -> Rows {
-    let mut planned = rows.plan(&store.keys, write, &WriteExtras::default(), *limits);
+fn carry_out(
+    store: &mut Store,
+    (rows, limits): (&Rows, &mut Limits),
+    write: &Transaction,
+    before: &ClusterState,
+) -> Rows {
+    let mut planned = rows.plan(&store.keys, write, *limits);
     let mut landed = 0;
     while let Some(part) = planned.parts.get(landed) {
         if let Err(limit) = store.take(part) {

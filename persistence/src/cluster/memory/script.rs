@@ -1,7 +1,7 @@
 //! The faults that a store in memory can be told to have.
 
 use super::Snapshot;
-use crate::cluster::{Error, Write};
+use crate::cluster::{Error, Transaction};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use std::time::Duration;
 /// A kind of call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
-    /// [`crate::ClusterStore::load`]
+    /// [`crate::StateStore::load`]
     Load,
-    /// [`crate::ClusterStore::commit`]
+    /// [`crate::StateStore::commit`]
     Commit,
-    /// [`crate::ClusterStore::outcome`]
+    /// [`crate::StateStore::outcome`]
     Outcome,
-    /// [`crate::ClusterStore::confirm_leadership`]
+    /// [`crate::StateStore::confirm_leadership`]
     Confirm,
-    /// [`crate::ClusterStore::compact`]
+    /// [`crate::StateStore::compact`]
     Compact,
 }
 
@@ -64,7 +64,7 @@ pub struct Call<'a> {
     /// Which handle calls, from 1.
     pub handle: u64,
     /// What is to be written.
-    pub write: Option<&'a Write>,
+    pub write: Option<&'a Transaction>,
 }
 
 type Choose = Box<dyn FnMut(&Call<'_>) -> Vec<Fault> + Send>;
@@ -128,7 +128,7 @@ impl Script {
         self.choose = None;
     }
 
-    pub fn course(&mut self, op: Op, handle: u64, write: Option<&Write>) -> Course {
+    pub fn course(&mut self, op: Op, handle: u64, write: Option<&Transaction>) -> Course {
         let calls = self.calls.entry(op).or_default();
         let call = Call { op, number: *calls, handle, write };
         *calls += 1;

@@ -1,6 +1,6 @@
 //! The rows of a store in memory.
 
-use crate::cluster::{Error, Write, WriteExtras};
+use crate::cluster::{Error, Transaction};
 use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor, Head, Shard};
@@ -51,7 +51,7 @@ impl Stored {
     }
 
     /// Applies `write` if its condition holds; answers how many rows it changed.
-    pub fn apply(&mut self, write: &Write, extras: WriteExtras) -> Result<u64, Error> {
+    pub fn apply(&mut self, write: &Transaction) -> Result<u64, Error> {
         let found = self.head().map_or(Revision(0), |head| head.revision);
         if found != write.expected {
             return Err(Error::Conflict { expected: write.expected, found });
@@ -61,18 +61,18 @@ impl Stored {
             Some((head, tag)) => (head.revision, *tag) = (write.next, write.tag),
             None => self.head = changes.first.clone().map(|head| (head, write.tag)),
         }
-        self.oplog_store = extras.oplog_store.or(self.oplog_store.take());
-        self.history.extend(extras.history.put.into_iter().map(|entry| (entry.revision, entry)));
-        for revision in &extras.history.delete {
+        self.oplog_store = write.oplog_store.clone().or(self.oplog_store.take());
+        self.history.extend(write.history.put.iter().map(|entry| (entry.revision, Arc::clone(entry))));
+        for revision in &write.history.delete {
             self.history.remove(revision);
         }
-        extras.records.apply_to(&mut self.records);
+        write.records.apply_to(&mut self.records);
         self.shards.extend(&changes.shards);
         self.executors.extend(changes.executors.iter().map(|(id, row)| (*id, Arc::clone(row))));
         changes.removed.iter().for_each(|id| {
             self.executors.remove(id);
         });
-        Ok(write.rows(&extras.records))
+        Ok(write.rows())
     }
 
     /// Somebody else commits, changing nothing but the revision; on an empty store there is nothing to change.

@@ -21,7 +21,7 @@ async fn load(store: &MemoryClusterStore) -> ClusterState {
 }
 
 /// A write tagged `tag` that registers one more executor.
-fn write(state: &ClusterState, tag: u128) -> Write {
+fn write(state: &ClusterState, tag: u128) -> Transaction {
     let mut draft = Draft::on(state);
     let executor = Executor {
         name: ExecutorName::new(format!("e{tag}")).unwrap(),
@@ -37,7 +37,7 @@ fn write(state: &ClusterState, tag: u128) -> Write {
     let register = Command::Register { id: ExecutorId::from_u128(tag), executor, replaces: None };
     assert_eq!(draft.apply(&register), Ok(leasehold_model::command::Outcome::Changed));
     let (after, changes) = draft.finish();
-    Write { tag, expected: state.revision, next: after.revision, changes }
+    Transaction::new(tag, state.revision, after.revision, changes)
 }
 
 /// A store with one write, and what it holds.

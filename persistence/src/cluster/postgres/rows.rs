@@ -3,7 +3,7 @@
 use super::error::{Failed, unwritten};
 use super::lock::Title;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write, WriteExtras, history, schema};
+use crate::cluster::{Error, Transaction, history, schema};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -75,8 +75,7 @@ const WRITE_WITH_RECORDS: &str = write_statement!(
 pub(super) async fn write(
     connection: &mut PgConnection,
     (title, writer): (Title, i64),
-    write: &Write,
-    extras: &WriteExtras,
+    write: &Transaction,
 ) -> Result<u64, sqlx::Error> {
     let changes = &write.changes;
     let executors: Vec<_> = changes.executors.iter().collect();
@@ -91,7 +90,7 @@ pub(super) async fn write(
     let flag = |of: fn(&leasehold_model::state::Executor) -> bool| -> Vec<bool> {
         executors.iter().map(|(_, row)| of(row)).collect()
     };
-    let records = &extras.records;
+    let records = &write.records;
     let mut statement = query(if records.is_empty() { WRITE } else { WRITE_WITH_RECORDS })
         .bind(title.id)
         .bind(title.owner)
@@ -116,11 +115,11 @@ pub(super) async fn write(
         .bind(states.iter().map(|(state, _)| *state).collect::<Vec<_>>())
         .bind(shards.iter().map(|(_, row)| row.state.executor().map(|it| it.to_string())).collect::<Vec<_>>())
         .bind(states.iter().map(|(_, since)| *since).collect::<Vec<_>>())
-        .bind(extras.oplog_store.as_ref().map(|store| store.mark().to_string()))
-        .bind(extras.oplog_store.as_ref().map(OplogStoreRef::location))
-        .bind(extras.history.put.iter().map(|entry| signed(entry.revision.0)).collect::<Vec<_>>())
-        .bind(extras.history.put.iter().map(|entry| history::encode(entry)).collect::<Vec<_>>())
-        .bind(extras.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>());
+        .bind(write.oplog_store.as_ref().map(|store| store.mark().to_string()))
+        .bind(write.oplog_store.as_ref().map(OplogStoreRef::location))
+        .bind(write.history.put.iter().map(|entry| signed(entry.revision.0)).collect::<Vec<_>>())
+        .bind(write.history.put.iter().map(|entry| history::encode(entry)).collect::<Vec<_>>())
+        .bind(write.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>());
     if !records.is_empty() {
         let (keys, values): (Vec<&str>, Vec<&str>) = records.put.iter().map(|(key, value)| (&**key, &**value)).unzip();
         let version = records.excludes_older_managers.then_some(schema::WITH_QUOTAS);

@@ -9,7 +9,7 @@ use super::lock::{LockHandle, Title};
 use super::rows;
 use super::server::Server;
 use crate::cluster::jobs::{Job, Worker};
-use crate::cluster::{Counters, Error, Write, WriteExtras};
+use crate::cluster::{Counters, Error, Transaction};
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
@@ -101,7 +101,7 @@ impl Writer {
     }
 
     /// Why the condition of `write` did not hold. Nothing was written.
-    async fn refusal(&mut self, write: &Write) -> Error {
+    async fn refusal(&mut self, write: &Transaction) -> Error {
         let mut connection = match self.connection().await {
             Ok(connection) => connection,
             Err(error) => return error,
@@ -159,11 +159,11 @@ impl Worker for Writer {
         Ok(stored.is_some_and(|stored| stored == tag.to_be_bytes()))
     }
 
-    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Transaction) -> Result<u64, Error> {
         if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.server.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
         }
-        if !self.has_records && !extras.records.is_empty() {
+        if !self.has_records && !write.records.is_empty() {
             let mut connection = self.connection().await?;
             let added = self.server.bounded(rows::add_table(&mut connection, rows::RECORDS)).await;
             self.keep(connection, added)
@@ -171,7 +171,7 @@ impl Worker for Writer {
             self.has_records = true;
         }
         let mut connection = self.connection().await?;
-        let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write, extras)).await;
+        let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write)).await;
         let rows = self.keep(connection, written).map_err(|failed| of_commit(&self.server.place, &failed))?;
         if rows == 0 {
             return Err(self.refusal(write).await);

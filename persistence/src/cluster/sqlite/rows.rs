@@ -2,7 +2,7 @@
 
 use super::error::unwritten;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
-use crate::cluster::{Error, Write, WriteExtras, history, schema};
+use crate::cluster::{Error, Transaction, history, schema};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
 use leasehold_model::records::RecordChanges;
@@ -57,7 +57,7 @@ const COMMIT: &str = "commit";
 
 /// A whole write in one call, since each call goes to another thread and back. Immediate: a transaction that read first would be refused
 /// at once when it wants to write beside another writer.
-fn script(write: &Write, extras: &WriteExtras) -> Script {
+fn script(write: &Transaction) -> Script {
     let changes = &write.changes;
     let mut script = Script { sql: QueryBuilder::new(""), about: Vec::new() };
     script.next(HEAD).push("BEGIN IMMEDIATE");
@@ -71,7 +71,7 @@ fn script(write: &Write, extras: &WriteExtras) -> Script {
         sql.push(" WHERE id = 1 AND revision = ").push_bind(signed(write.expected.0));
     }
     script.next(HEAD).push(OR_FAIL);
-    if let Some(store) = &extras.oplog_store {
+    if let Some(store) = &write.oplog_store {
         let sql = script.next(HEAD).push("UPDATE head SET oplog_mark = ").push_bind(store.mark().to_string());
         sql.push(", oplog_location = ").push_bind(store.location().to_owned());
     }
@@ -93,15 +93,15 @@ fn script(write: &Write, extras: &WriteExtras) -> Script {
     for chunk in shards.chunks(ROWS_PER_STATEMENT) {
         upsert_shards(script.next(SHARDS), chunk);
     }
-    for entry in &extras.history.put {
+    for entry in &write.history.put {
         let sql = script.next(HISTORY).push("INSERT OR REPLACE INTO history (revision, entry) VALUES (");
         sql.push_bind(signed(entry.revision.0)).push(", ").push_bind(history::encode(entry)).push(")");
     }
-    for revision in &extras.history.delete {
+    for revision in &write.history.delete {
         script.next(HISTORY).push("DELETE FROM history WHERE revision = ").push_bind(signed(revision.0));
     }
-    if !extras.records.is_empty() {
-        write_records(&mut script, &extras.records);
+    if !write.records.is_empty() {
+        write_records(&mut script, &write.records);
     }
     script.next(COMMIT).push("COMMIT");
     script
@@ -124,12 +124,8 @@ fn write_records(script: &mut Script, records: &RecordChanges) {
 }
 
 /// Writes everything, the condition first, and commits; answers how many rows. Whoever gets an error rolls back.
-pub(super) async fn write(
-    connection: &mut SqliteConnection,
-    write: &Write,
-    extras: &WriteExtras,
-) -> Result<u64, Failed> {
-    let Script { mut sql, about } = script(write, extras);
+pub(super) async fn write(connection: &mut SqliteConnection, write: &Transaction) -> Result<u64, Failed> {
+    let Script { mut sql, about } = script(write);
     let changes = &write.changes;
     let kept = changes.removed.len() + changes.executors.len() + changes.shards.len() <= KEPT_ROWS;
     // One result for each statement that was carried out.

@@ -4,7 +4,7 @@ use super::error::{at_commit, sync_failed, unwritten};
 use super::owner::{Ownership, Title};
 use super::{Options, rows};
 use crate::cluster::jobs::{self, Job, Reply};
-use crate::cluster::{Counters, Error, Write, WriteExtras, schema};
+use crate::cluster::{Counters, Error, Transaction, schema};
 use futures::executor::block_on;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
@@ -143,7 +143,7 @@ impl Worker {
     }
 
     /// What the store holds instead of what `write` expected.
-    async fn conflict(&mut self, write: &Write) -> Error {
+    async fn conflict(&mut self, write: &Transaction) -> Error {
         let place = format!("{}, table head", self.file);
         let connection = match self.connection().await {
             Ok(connection) => connection,
@@ -201,12 +201,12 @@ impl jobs::Worker for Worker {
         Ok(stored == tag.to_be_bytes())
     }
 
-    async fn commit(&mut self, write: &Write, extras: &WriteExtras) -> Result<u64, Error> {
+    async fn commit(&mut self, write: &Transaction) -> Result<u64, Error> {
         // A file that was deleted would take the write and lose it.
         self.ownership.title().check()?;
         let file = self.file.clone();
         let connection = self.connection().await?;
-        let failed = match rows::write(connection, write, extras).await {
+        let failed = match rows::write(connection, write).await {
             Ok(rows) => return Ok(rows),
             Err(failed) => failed,
         };

@@ -36,7 +36,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName) -> Result<Box<dyn Oplog
         #[cfg(feature = "redis")]
         StoreUrl::Redis { url, ca_file } => {
             let settings = crate::oplog::redis::Settings { ca_file: ca_file.clone(), ..Default::default() };
-            Ok(Box::new(crate::oplog::redis::RedisAudit::open_with(url, cluster, settings).await?))
+            Ok(Box::new(crate::oplog::redis::RedisAudit::open(url, cluster, settings).await?))
         }
         #[cfg(not(feature = "redis"))]
         StoreUrl::Redis { .. } => Err(absent("Redis", "redis")),

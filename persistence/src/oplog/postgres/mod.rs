@@ -123,20 +123,12 @@ impl fmt::Debug for PostgresOplogStore {
 type Asked = Query<'static, Postgres, PgArguments>;
 
 impl PostgresOplogStore {
-    /// Opens the oplogs of `cluster` at `url` (`postgres://USER@HOST:PORT/DATABASE?sslmode=…`), with default settings.
-    ///
-    /// # Errors
-    /// As [`PostgresOplogStore::open_with`].
-    pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
-        Self::open_with(url, cluster, Settings::default()).await
-    }
-
     /// Opens the oplogs of `cluster` at `url`, and makes the tables if there are none. Needs a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Invalid`] when the URL, the credentials or the database are wrong, when a newer build made the tables, or when a
     /// pooler in transaction mode is between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
-    pub async fn open_with(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
+    pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let sizes = (settings.writers.max(1), settings.readers.max(1));
         let settings = Settings { writers: sizes.0, readers: sizes.1, ..settings };
         let server = Arc::new(Server::new(url, cluster, settings)?);

@@ -142,15 +142,7 @@ impl RedisAudit {
     /// # Errors
     /// [`Error::Invalid`] when the URL, the credentials or the server are not right, or the cluster has no oplogs there;
     /// [`Error::Unavailable`] when the server is away.
-    pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
-        Self::open_with(url, cluster, Settings::default()).await
-    }
-
-    /// The same, with settings.
-    ///
-    /// # Errors
-    /// As [`RedisAudit::open`].
-    pub async fn open_with(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
+    pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let client = trust::client(url, settings.ca_file.as_deref())?;
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));

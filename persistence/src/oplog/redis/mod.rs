@@ -103,20 +103,12 @@ impl fmt::Debug for RedisOplogStore {
 }
 
 impl RedisOplogStore {
-    /// Opens the oplogs of `cluster` at `url` (`redis://[USER:PASSWORD@]HOST:PORT[/DATABASE]`, or `rediss://` for TLS), with default settings.
-    ///
-    /// # Errors
-    /// As [`RedisOplogStore::open_with`].
-    pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
-        Self::open_with(url, cluster, Settings::default()).await
-    }
-
-    /// Opens the oplogs of `cluster` at `url`. Needs a tokio runtime.
+    /// Opens the oplogs of `cluster` at `url` (`redis://[USER:PASSWORD@]HOST:PORT[/DATABASE]`, or `rediss://` for TLS). Needs a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Invalid`] when the URL or the credentials are wrong, when the server is in Cluster mode, evicts keys or is too old, or
     /// when a newer build has written to it; [`Error::Unavailable`] otherwise.
-    pub async fn open_with(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
+    pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let client = trust::client(url, settings.ca_file.as_deref())?;
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));

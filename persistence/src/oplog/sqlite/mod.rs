@@ -158,20 +158,12 @@ pub struct SqliteOplogStore {
 }
 
 impl SqliteOplogStore {
-    /// Opens the store in `folder`, which is created if it is not there, with default settings. Needs a tokio runtime.
-    ///
-    /// # Errors
-    /// As [`SqliteOplogStore::open_with`].
-    pub async fn open(folder: impl AsRef<Path>) -> Result<Self, Error> {
-        Self::open_with(folder, Settings::default()).await
-    }
-
-    /// Opens the store in `folder`.
+    /// Opens the store in `folder`, which is created if it is not there. Needs a tokio runtime.
     ///
     /// # Errors
     /// [`Error::Unavailable`] naming the path when it is no directory, cannot be written, or has a newer build's schema;
     /// [`Error::Corrupt`] when the database is none.
-    pub async fn open_with(folder: impl AsRef<Path>, settings: Settings) -> Result<Self, Error> {
+    pub async fn open(folder: impl AsRef<Path>, settings: Settings) -> Result<Self, Error> {
         let path = folder.as_ref().to_path_buf();
         std::fs::create_dir_all(&path).map_err(|e| generation::io(&path, "is no usable directory", &e))?;
         let directory = Directory { path, settings };

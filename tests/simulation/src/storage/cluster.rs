@@ -6,8 +6,8 @@ use crate::world::{Event, lock};
 use async_trait::async_trait;
 use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{ClusterName, Revision, ShardCount};
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::{Error, Write, WriteExtras};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{Error, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -15,11 +15,11 @@ use tokio::time::timeout;
 /// One leadership's way to the store.
 pub struct SimCluster {
     connection: Connection,
-    inner: Arc<dyn ClusterStore>,
+    inner: Arc<dyn StateStore>,
 }
 
 impl SimCluster {
-    pub fn new(connection: Connection, inner: Arc<dyn ClusterStore>) -> Self {
+    pub fn new(connection: Connection, inner: Arc<dyn StateStore>) -> Self {
         Self { connection, inner }
     }
 }
@@ -44,7 +44,7 @@ fn misread(storage: &Storage, state: ClusterState) -> ClusterState {
 }
 
 #[async_trait]
-impl ClusterStore for SimCluster {
+impl StateStore for SimCluster {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         let (inner, cluster) = (Arc::clone(&self.inner), cluster.clone());
         let Connection { storage, host, .. } = self.connection.clone();
@@ -58,16 +58,17 @@ impl ClusterStore for SimCluster {
         self.connection.call((Kind::Load, true), load, FAILS).await
     }
 
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
-        self.commit_with(write, &WriteExtras::default()).await
+    /// No invariant is about the history, so it is not read again.
+    async fn history(&self, _: Revision) -> Result<Vec<leasehold_model::history::Entry>, Error> {
+        Ok(Vec::new())
     }
 
     fn keeps_records(&self) -> bool {
         true
     }
 
-    async fn commit_with(&self, write: &Write, extras: &WriteExtras) -> Result<(), Error> {
-        let (inner, write, extras) = (Arc::clone(&self.inner), write.clone(), extras.clone());
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
+        let (inner, write) = (Arc::clone(&self.inner), write.clone());
         let Connection { storage, host, .. } = self.connection.clone();
         let commit = async move {
             if bugs::is(Around::StaleLoad) {
@@ -76,8 +77,8 @@ impl ClusterStore for SimCluster {
             let torn = storage.torn(&host, &write);
             let committed = match &torn {
                 // As on etcd: records come last, and the next leader completes a write that changes quotas.
-                Some(torn) if !extras.records.excludes_older_managers => inner.commit(torn).await,
-                Some(_) | None => inner.commit_with(&write, &extras).await,
+                Some(torn) if !write.records.excludes_older_managers => inner.commit(torn).await,
+                Some(_) | None => inner.commit(&write).await,
             };
             match &committed {
                 Ok(()) => {

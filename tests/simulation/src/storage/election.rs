@@ -7,7 +7,7 @@ use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use leasehold_persistence::cluster::Error;
 use leasehold_persistence::election::MemoryElections;
-use leasehold_persistence::{ClusterStore, Elections};
+use leasehold_persistence::{Elections, StateStore};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -78,7 +78,7 @@ impl Elections for SimElections {
         }
     }
 
-    fn store(&self, leading: &Leading) -> Arc<dyn ClusterStore> {
+    fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
         Arc::new(SimCluster::new(self.connection.clone(), self.inner.store(leading)))
     }
 

@@ -13,7 +13,7 @@ pub use oplogs::SimOplogs;
 
 use crate::world::{Event, TICK, World, lock};
 use leasehold_model::state::ClusterState;
-use leasehold_persistence::cluster::Write;
+use leasehold_persistence::cluster::Transaction;
 use leasehold_persistence::cluster::memory::Snapshot;
 use leasehold_persistence::election::MemoryElections;
 use leasehold_persistence::oplog::MemoryOplogStore;
@@ -198,7 +198,7 @@ impl Storage {
 
     /// The beginning of `write` that is stored, if the manager on `host` is to die in the middle of it. A store that takes a large write in
     /// parts has so many of them then.
-    fn torn(&self, host: &str, write: &Write) -> Option<Write> {
+    fn torn(&self, host: &str, write: &Transaction) -> Option<Transaction> {
         let mut doomed = lock(&self.doomed);
         if doomed.as_deref() != Some(host) {
             return None;
@@ -210,7 +210,12 @@ impl Storage {
         }
         *doomed = None;
         let rows = lock(&self.sky).rng.random_range(1..rows);
-        Some(Write { changes: write.changes.beginning(|id| stored.executor(id), rows), ..write.clone() })
+        Some(Transaction::new(
+            write.tag,
+            write.expected,
+            write.next,
+            write.changes.beginning(|id| stored.executor(id), rows),
+        ))
     }
 
     /// The oplogs, for those who look without touching.
