@@ -69,7 +69,6 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
                 Some(crate::VERSION.parse().expect("the version is short ASCII text")),
             ),
         },
-        membership: loaded.membership,
         quotas: loaded.quotas.clone(),
         push_deadline: config.lease.times.attempt_deadline(),
         store_patience: lease.as_duration().max(Duration::from_secs(30)),

@@ -103,8 +103,13 @@ pub async fn manage(
     let settings = Settings {
         cluster: cluster_name()?,
         shard_count: ShardCount::new(shards)?,
-        leader: leader::Settings { lease, settle, max_moves: 1024, program: Default::default() },
-        membership: Default::default(),
+        leader: leader::Settings {
+            lease,
+            settle,
+            max_moves: 1024,
+            program: Default::default(),
+            membership: Default::default(),
+        },
         quotas: Default::default(),
         push_deadline: Duration::from_secs(5),
         store_patience: Duration::from_secs(60),

@@ -42,11 +42,11 @@ struct Timed(SqliteClusterStore, Arc<Times>);
 #[async_trait]
 impl StateStore for Timed {
     fn keeps_records(&self) -> bool {
-        self.store.keeps_records()
+        self.0.keeps_records()
     }
 
     async fn history(&self, after: Revision) -> std::result::Result<Vec<leasehold_model::history::Entry>, StoreError> {
-        self.store.history(after).await
+        self.0.history(after).await
     }
 
     async fn load(

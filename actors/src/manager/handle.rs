@@ -1,13 +1,14 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
-use super::history::{LOADING, SharedHistory};
+use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
-use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, MembersReader};
+use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
     SetOplogStore, Snapshot, Stop,
 };
+use super::members::MembersReader;
 use super::registration_queue::RegistrationQueue;
 use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
@@ -85,11 +86,9 @@ impl ManagerHandle {
     /// # Errors
     /// `NOT_LEADER` or `OVERLOADED`.
     pub async fn cluster_overview(&self) -> Result<ClusterOverview, CallError> {
-        let Snapshot { view, gateways, wall_ms } = self.snapshot().await?;
-        // Read first: a history that is loaded while the overview is made may not be in it.
-        let is_loaded = self.history.is_loaded();
-        let mut overview = view.overview(wall_ms, || self.history.lock());
-        gateways.report(view.now(), overview.state.members(), &mut overview.status);
+        let Snapshot { view, wall_ms } = self.snapshot().await?;
+        let Recorded { history, is_loaded } = self.history.snapshot();
+        let mut overview = view.overview(wall_ms, &history);
         if !is_loaded {
             overview.status.block_restarts(LOADING);
         }
@@ -215,8 +214,8 @@ impl Manager for ManagerHandle {
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
         let _room = self.room()?;
         // Only the history knows who left under an earlier leader.
-        self.history.wait_for_entries().await?;
-        self.ask(|reply| Forget(name, reply)).await
+        let in_history = self.history.wait_for_entries().await?.iter().any(|entry| entry.left.contains(&name));
+        self.ask(|reply| Forget { name, in_history, reply }).await
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {

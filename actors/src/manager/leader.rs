@@ -13,9 +13,9 @@ pub(super) mod quotas;
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
-use super::history::SharedHistory;
+use super::members::MembersReader;
 use super::metrics::ManagerMetrics;
-use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce};
+use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce, Record};
 use super::registration_queue::Place;
 use super::{Settings, roomy};
 use crate::clock::SharedClock;
@@ -25,7 +25,7 @@ use actix::prelude::*;
 use leasehold_model::command::Changes;
 use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, View};
-use leasehold_model::membership::Tracker;
+use leasehold_model::membership::{BeatAnswer, Calendar, Joined};
 use leasehold_model::message::{Push, ShardExplanation};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::state::ClusterState;
@@ -91,10 +91,8 @@ pub struct AskSnapshot;
 
 /// The leader at one moment.
 pub struct Snapshot {
-    /// Executors and shards.
+    /// Executors, gateways and shards.
     pub view: View,
-    /// The leases of gateways.
-    pub gateways: Tracker,
     /// Unix milliseconds.
     pub wall_ms: i64,
 }
@@ -137,7 +135,8 @@ enum ReplyTo {
     Register(Place, GrantReply),
     Renew(GrantReply),
     Done(DoneReply),
-    Member(membership::Waiter),
+    Join(membership::Answer<Joined>),
+    Beat(membership::Answer<BeatAnswer>),
     Reservation(oneshot::Sender<Reply>),
 }
 
@@ -146,7 +145,6 @@ pub struct Leader {
     core: leader::Leader,
     takeover: Vec<Effect>,
     persistence: Addr<Persistence>,
-    history: SharedHistory,
     links: Arc<dyn ExecutorLinks>,
     clock: SharedClock,
     push_deadline: Duration,
@@ -154,7 +152,7 @@ pub struct Leader {
     /// One for all of them: each recipient of its own would be three allocations.
     for_sessions: Option<Arc<Recipient<PushAnswered>>>,
     followers: Followers,
-    membership: membership::Membership,
+    pub(super) members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
     published: watch::Sender<Arc<Published>>,
@@ -175,14 +173,16 @@ impl Leader {
         settings: Settings,
         manager: ManagerId,
         state: Arc<ClusterState>,
-        (persistence, history): (Addr<Persistence>, SharedHistory),
+        persistence: Addr<Persistence>,
         with: super::Surroundings,
     ) -> NewLeader {
-        let membership = membership::Membership::new(settings.membership, &with.clock, state.members());
         let mut takeover = Vec::new();
-        let now = with.clock.now();
+        let (now, wall_ms) = (with.clock.now(), with.clock.wall_ms());
+        let (calendar, grace) =
+            (Calendar { origin: now, origin_ms: wall_ms }, settings.leader.membership.reconnect_grace);
+        let members = MembersReader::new(Arc::clone(&with.clock), calendar, grace);
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
-        core.step(now, Event::Utc(with.clock.wall_ms()), &mut takeover);
+        core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
         let (published, publications) = watch::channel(Arc::new(Published::new(manager, state)));
         let (ended, end) = watch::channel(None);
@@ -190,14 +190,13 @@ impl Leader {
             core,
             takeover,
             persistence,
-            history,
             links: with.links,
             clock: with.clock,
             push_deadline: settings.push_deadline,
             sessions: BTreeMap::new(),
             for_sessions: None,
             followers: Followers::default(),
-            membership,
+            members,
             replies: HashMap::new(),
             next_request: 0,
             published,
@@ -231,7 +230,7 @@ impl Leader {
         for effect in effects {
             match effect {
                 Effect::Commit { batch, commands } => {
-                    self.history.lock().hear(self.core.last_words(&commands));
+                    self.persistence.do_send(Record::LastWords(self.core.last_words(&commands)));
                     self.persistence.do_send(Commit { batch, commands, to: ctx.address().recipient() });
                 }
                 Effect::Confirm => self.persistence.do_send(ConfirmLeadership { to: ctx.address().recipient() }),
@@ -256,17 +255,13 @@ impl Leader {
                 Effect::Push(push) => self.deliver(push, ctx),
                 Effect::Hint(push) => self.hint(push),
                 Effect::Delivered(executor, revision) => {
-                    let now = self.clock.now();
-                    for (from, gap) in self.history.lock().acknowledge(now, executor, revision) {
-                        self.metrics.not_served().add(from, now, gap);
-                    }
+                    self.persistence.do_send(Record::Acknowledged(executor, revision, self.clock.now()));
                     if let Some(session) = self.sessions.get(&executor) {
                         session.do_send(Delivered(revision));
                     }
                 }
                 Effect::Arm(at) => self.arm(at, ctx),
                 Effect::Publish(state, changes) => {
-                    self.observe_members(ctx);
                     self.watch_quotas(ctx);
                     self.publish(state, &changes);
                 }
@@ -290,8 +285,12 @@ impl Leader {
                 self.metrics.renewed(outcome(&answer));
                 let _ = to.send(answer);
             }
-            (Some(ReplyTo::Done(to)), reply) => drop(to.send(done(reply))),
-            (Some(ReplyTo::Member(waiter)), reply) => self.answer_member(waiter, done(reply)),
+            (Some(ReplyTo::Done(to)), Reply::Done) => drop(to.send(Ok(()))),
+            (Some(ReplyTo::Done(to)), reply) => drop(to.send(Err(failure(reply)))),
+            (Some(ReplyTo::Join(to)), Reply::Joined(joined)) => drop(to.send(Ok(joined))),
+            (Some(ReplyTo::Join(to)), reply) => drop(to.send(Err(failure(reply)))),
+            (Some(ReplyTo::Beat(to)), Reply::Beat(answer)) => drop(to.send(Ok(answer))),
+            (Some(ReplyTo::Beat(to)), reply) => drop(to.send(Err(failure(reply)))),
             (Some(ReplyTo::Reservation(to)), reply) => drop(to.send(reply)),
             (None, _) => {}
         }
@@ -349,6 +348,8 @@ impl Leader {
 
     fn publish(&self, state: Arc<ClusterState>, changes: &Changes) {
         self.metrics.published(&state, changes);
+        self.metrics.members().published(state.members());
+        membership::log_tunnels(self.published.borrow().state.members(), state.members());
         super::move_log::log_moves(&state, &changes.moves);
         self.published.send_replace(Arc::new(Published::new(self.core.manager(), state)));
     }
@@ -365,14 +366,7 @@ impl Leader {
 }
 
 fn granted(reply: Reply) -> Result<Grant, CallError> {
-    match reply {
-        Reply::Granted(grant) => Ok(grant),
-        Reply::Refused(refusal) => Err(refusal.into()),
-        Reply::Unknown(why) => Err(CallError::Unknown(why)),
-        Reply::Done | Reply::Reservation(_) => {
-            unreachable!("the core answers a registration or a renewal with a grant or a refusal")
-        }
-    }
+    if let Reply::Granted(grant) = reply { Ok(grant) } else { Err(failure(reply)) }
 }
 
 fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
@@ -382,11 +376,14 @@ fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
     }
 }
 
-fn done(reply: Reply) -> Result<(), CallError> {
+/// A reply other than the one that its request hopes for.
+fn failure(reply: Reply) -> CallError {
     match reply {
-        Reply::Done | Reply::Granted(..) | Reply::Reservation(_) => Ok(()),
-        Reply::Refused(refusal) => Err(refusal.into()),
-        Reply::Unknown(why) => Err(CallError::Unknown(why)),
+        Reply::Refused(refusal) => refusal.into(),
+        Reply::Unknown(why) => CallError::Unknown(why),
+        Reply::Done | Reply::Granted(_) | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => {
+            unreachable!("the core gave the answer to another kind of request: {reply:?}")
+        }
     }
 }
 
@@ -451,7 +448,7 @@ impl Handler<SetDraining> for Leader {
     type Result = ();
     fn handle(&mut self, SetDraining { name, draining, by, reply }: SetDraining, ctx: &mut Self::Context) {
         if draining && let Some((id, _)) = self.core.state().named(&name) {
-            self.history.lock().drain_asked(id, by);
+            self.persistence.do_send(Record::DrainAsked(id, by));
         }
         let request = self.request(ReplyTo::Done(reply));
         self.step(Event::SetDraining { request, name, draining }, ctx);
@@ -461,8 +458,7 @@ impl Handler<SetDraining> for Leader {
 impl Handler<AskSnapshot> for Leader {
     type Result = MessageResult<AskSnapshot>;
     fn handle(&mut self, _: AskSnapshot, _: &mut Self::Context) -> Self::Result {
-        let (view, gateways) = (self.core.view(self.clock.now()), self.membership.tracker.clone());
-        MessageResult(Snapshot { view, gateways, wall_ms: self.clock.wall_ms() })
+        MessageResult(Snapshot { view: self.core.view(self.clock.now()), wall_ms: self.clock.wall_ms() })
     }
 }
 
@@ -479,11 +475,7 @@ impl Handler<Explain> for Leader {
     fn handle(&mut self, Explain(shard): Explain, _: &mut Self::Context) -> Self::Result {
         let accepted = self.core.state().shard_count.numbers();
         let unknown = || Refusal::InvalidField(InvalidValue::new("shard", shard, accepted));
-        let (now, members) = (self.clock.now(), self.core.state().members());
-        let mut explanation = self.core.explain(now, shard).ok_or_else(unknown)?;
-        let owner = explanation.owner.as_ref();
-        explanation.because.extend(owner.and_then(|it| self.membership.tracker.explain(now, members, it.executor)));
-        Ok(explanation)
+        self.core.explain(self.clock.now(), shard).ok_or_else(unknown)
     }
 }
 

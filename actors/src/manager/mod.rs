@@ -17,6 +17,7 @@ mod history;
 mod leader;
 mod leader_gauge;
 mod member_metrics;
+mod members;
 mod metrics;
 mod move_log;
 mod not_served;
@@ -62,8 +63,6 @@ pub struct Settings {
     pub shard_count: ShardCount,
     /// The leader's own.
     pub leader: core::Settings,
-    /// For gateways that take tunnels.
-    pub membership: leasehold_model::membership::Settings,
     /// The quotas of the configuration. A leader applies those that changed since they were last applied.
     pub quotas: Definitions,
     /// The deadline of a push's attempt.
@@ -110,10 +109,10 @@ pub async fn start(settings: Settings, store: Arc<dyn StateStore>, with: Surroun
         "took over the store"
     );
     let persistence = Persistence::new(store, Arc::clone(&state), settings.store_patience, &with);
-    let history = persistence.history.clone();
+    let history = persistence.history();
     let persistence = roomy(LEADER_MAILBOX, persistence);
-    let (actor, published, ended) = Leader::new(settings, manager, state, (persistence, history.clone()), with);
-    let members = actor.members_reader();
+    let (actor, published, ended) = Leader::new(settings, manager, state, persistence, with);
+    let members = actor.members.clone();
     let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published, history, members);
     Ok(Running { handle, ended })
 }

@@ -1,19 +1,25 @@
-//! `Persistence`: owns the committed state; all writes, one compare-and-swap at a time, grouped.
+//! `Persistence`: owns the committed state and the history; all writes, one compare-and-swap at a time, grouped.
 //!
 //! Spawned by [`super::start`], one per leadership. While one write is in flight, commands collect; the next write carries all of them in arrival
 //! order. Everyone is answered after their write is known. A write whose outcome is unknown is looked up by its tag, never guessed. Who is written
 //! together and who is told what is decided by [`leasehold_model::commits`]. It does not limp on: when the store turns out to be somebody else's, or
 //! an outcome cannot be learnt within the patience, it answers `Lost` to everybody from then on and the leadership ends. Its queue is bounded by what
-//! the `Leader` sends: one batch per waiting request or pass.
+//! the `Leader` sends: one batch per waiting request or pass, and one acknowledgement per set.
 
-use super::history::SharedHistory;
+mod recording;
+
+pub use recording::Record;
+
+use super::history::Recorded;
 use super::metrics::ManagerMetrics;
 use crate::clock::SharedClock;
 use crate::throttle::Throttle;
 use actix::prelude::*;
+use leasehold_model::Revision;
 use leasehold_model::backoff::Backoff;
 use leasehold_model::command::{Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Ended, Said, WriteEnd, looked_up};
+use leasehold_model::history::Recorder;
 use leasehold_model::leader::{BatchId, CommitFailure, Committed, Confirmation};
 use leasehold_model::state::ClusterState;
 use leasehold_persistence::StateStore;
@@ -80,7 +86,8 @@ pub struct Persistence {
     /// Whether a compaction is under way.
     compacting: bool,
     failed_compactions: Throttle,
-    pub(super) history: SharedHistory,
+    recorder: Recorder,
+    recorded: tokio::sync::watch::Sender<Recorded>,
 }
 
 impl Persistence {
@@ -104,7 +111,8 @@ impl Persistence {
             refusals: Throttle::default(),
             compacting: false,
             failed_compactions: Throttle::default(),
-            history: SharedHistory::default(),
+            recorder: Recorder::default(),
+            recorded: tokio::sync::watch::Sender::default(),
         }
     }
 
@@ -128,7 +136,7 @@ impl Persistence {
                 let changes = Changes::clone(&due.changes);
                 let mut write = Transaction::new(rand::random(), due.expected, due.next, changes);
                 let (now, at_ms) = (self.clock.now(), self.clock.wall_ms());
-                let prepared = self.history.lock().prepare(now, at_ms, self.commits.committed(), &due.changes);
+                let prepared = self.recorder.prepare(now, at_ms, self.commits.committed(), &due.changes);
                 (write.oplog_store, write.history, write.records) =
                     (due.oplog_store, prepared.write.clone(), due.records);
                 let end = write_and_learn(Arc::clone(&self.store), write, self.patience);
@@ -136,7 +144,8 @@ impl Persistence {
                     actor.measure(&end, commands, began);
                     let ended = actor.commits.end(&end);
                     if end == WriteEnd::Applied {
-                        actor.history.lock().commit(prepared);
+                        actor.recorder.commit(prepared);
+                        actor.publish_history();
                         actor.compact(ctx);
                     }
                     actor.answer(ended, ctx);
@@ -277,8 +286,7 @@ impl Actor for Persistence {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let load = self.history.clone().load(Arc::clone(&self.store), self.commits.committed().revision);
-        ctx.spawn(load.into_actor(self));
+        self.load_history(Revision(0), self.commits.committed().revision, ctx);
     }
 }
 

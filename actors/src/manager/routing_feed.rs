@@ -3,7 +3,7 @@
 //! There is one feed for each [`Pace`]. A feed is a task that runs while it has watchers, on the runtime of the first one. So a
 //! commit wakes at most two tasks, and costs nothing here without watchers. Every watch ends with the leadership.
 
-use super::leader::membership::MembersReader;
+use super::members::MembersReader;
 use futures::{StreamExt, stream};
 use leasehold_model::leader::Published;
 use leasehold_model::routing::{Pace, Update};

@@ -205,7 +205,7 @@ fn g5_a_new_leader_waits_the_stored_liveness_and_dates_by_its_take_over() {
         sleep(20 * SECOND).await;
         w.manager.stop().await;
         let mut shorter = settings(4);
-        shorter.membership.liveness = 15 * SECOND;
+        shorter.leader.membership.liveness = 15 * SECOND;
         let w = w.successor(shorter).await;
         sleep(29 * SECOND).await;
         assert_eq!(w.presence("e1").await, "present at g1:1");

@@ -3,7 +3,7 @@
 
 mod recorder;
 
-pub use recorder::{History, HistoryWrite, LastWord, Prepared};
+pub use recorder::{History, HistoryWrite, LastWord, Prepared, Recorder};
 
 use crate::ids::{ExecutorName, Revision, ShardId};
 use serde::{Deserialize, Serialize};

@@ -6,6 +6,7 @@ use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId};
 use crate::leader::millis;
 use crate::state::ClusterState;
 use crate::time::Tick;
+use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,28 +64,27 @@ pub struct Prepared {
 
 type Groups = BTreeMap<(Option<Arc<Loss>>, Option<ExecutorId>), Vec<(ShardId, ShardEpoch)>>;
 
-/// The history as one leader has it.
-#[derive(Debug, Default)]
+/// The history at one moment. A copy shares all of it.
+#[derive(Debug, Clone, Default)]
 pub struct History {
-    entries: BTreeMap<Revision, Arc<Entry>>,
+    entries: OrdMap<Revision, Arc<Entry>>,
+    /// The shards that are not served now.
+    losses: OrdMap<ShardId, Arc<Loss>>,
+    version: u64,
+}
+
+/// Writes the history of one leadership.
+#[derive(Debug, Default)]
+pub struct Recorder {
+    history: History,
     /// Entries that changed after they were stored.
     unsaved: BTreeSet<Revision>,
-    version: u64,
-    losses: BTreeMap<ShardId, Arc<Loss>>,
     awaited: BTreeMap<ExecutorId, Vec<Awaited>>,
     last_words: BTreeMap<ExecutorId, LastWord>,
     requesters: BTreeMap<ExecutorId, Option<String>>,
 }
 
 impl History {
-    /// Takes in stored entries.
-    pub fn restore(&mut self, entries: Vec<Entry>) {
-        for entry in entries {
-            self.entries.entry(entry.revision).or_insert_with(|| Arc::new(entry));
-        }
-        self.version += 1;
-    }
-
     /// All entries, oldest first.
     pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Arc<Entry>> {
         self.entries.values()
@@ -100,6 +100,22 @@ impl History {
     #[must_use]
     pub fn not_served_since(&self, shard: ShardId) -> Option<Tick> {
         self.losses.get(&shard)?.since
+    }
+}
+
+impl Recorder {
+    /// What is recorded so far.
+    #[must_use]
+    pub const fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Takes in stored entries.
+    pub fn restore(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            self.history.entries.entry(entry.revision).or_insert_with(|| Arc::new(entry));
+        }
+        self.history.version += 1;
     }
 
     /// Notes what the leader knows of executors that the next write takes shards from.
@@ -142,16 +158,21 @@ impl History {
         if transfers.len() + left.len() > 0 {
             put.push(Arc::new(Entry { revision, at_ms, transfers, left }));
         }
-        delete.extend(self.entries.keys().take((self.entries.len() + put.len()).saturating_sub(KEPT).min(CATCH_UP)));
+        delete.extend(
+            self.history
+                .entries
+                .keys()
+                .take((self.history.entries.len() + put.len()).saturating_sub(KEPT).min(CATCH_UP)),
+        );
         let unsaved = self.unsaved.iter().filter(|revision| !delete.contains(revision));
-        put.extend(unsaved.filter_map(|revision| self.entries.get(revision)).take(CATCH_UP).cloned());
+        put.extend(unsaved.filter_map(|revision| self.history.entries.get(revision)).take(CATCH_UP).cloned());
         prepared
     }
 
     /// Groups the shards whose holder or epoch changes, and notes in `prepared` which are left without an owner.
     fn group(&self, now: Tick, before: &ClusterState, changes: &Changes, prepared: &mut Prepared) -> Groups {
         let (mut shared, mut new) = (BTreeMap::new(), BTreeMap::new());
-        for step in changes.moves.iter().filter(|step| !self.losses.contains_key(&step.shard)) {
+        for step in changes.moves.iter().filter(|step| !self.history.losses.contains_key(&step.shard)) {
             let Some(id) = step.from.state.executor() else { continue };
             let refused = self.last_words.get(&id).is_some_and(|word| word.refused.contains(&step.shard));
             let key = (id, step.cause, refused, step.from.state.owner().is_some());
@@ -161,7 +182,7 @@ impl History {
         }
         let mut groups = Groups::new();
         for (shard, row) in &changes.shards {
-            let (loss, owner) = (self.losses.get(shard).or_else(|| new.get(shard)).cloned(), row.state.owner());
+            let (loss, owner) = (self.history.losses.get(shard).or_else(|| new.get(shard)).cloned(), row.state.owner());
             if loss.is_some() {
                 prepared.losses.insert(*shard, loss.clone().filter(|_| owner.is_none()));
             }
@@ -204,20 +225,20 @@ impl History {
     /// The write is stored.
     pub fn commit(&mut self, Prepared { write, losses, awaited, removed }: Prepared) {
         for entry in write.put {
-            self.version += 1;
+            self.history.version += 1;
             // It may have changed again during the write.
-            if *self.entries.entry(entry.revision).or_insert_with(|| Arc::clone(&entry)) == entry {
+            if *self.history.entries.entry(entry.revision).or_insert_with(|| Arc::clone(&entry)) == entry {
                 self.unsaved.remove(&entry.revision);
             }
         }
         for revision in &write.delete {
-            self.entries.remove(revision);
+            self.history.entries.remove(revision);
             self.unsaved.remove(revision);
         }
         for (shard, loss) in losses {
             match loss {
-                Some(loss) => self.losses.insert(shard, loss),
-                None => self.losses.remove(&shard),
+                Some(loss) => self.history.losses.insert(shard, loss),
+                None => self.history.losses.remove(&shard),
             };
         }
         for (owner, awaited) in awaited {
@@ -235,12 +256,12 @@ impl History {
         let Some(awaited) = self.awaited.get_mut(&owner) else { return Vec::new() };
         let mut gaps = Vec::new();
         for Awaited { revision, transfer, since } in awaited.extract_if(.., |it| it.revision <= applied) {
-            let entry = self.entries.get_mut(&revision).map(Arc::make_mut);
+            let entry = self.history.entries.get_mut(&revision).map(Arc::make_mut);
             let Some(transfer) = entry.and_then(|entry| entry.transfers.get_mut(transfer)) else { continue };
             transfer.not_served_ms = Some(millis(now.since(since)));
             gaps.extend(transfer.from.clone().map(|from| (from, now.since(since))));
             self.unsaved.insert(revision);
-            self.version += 1;
+            self.history.version += 1;
         }
         gaps
     }

@@ -1,8 +1,9 @@
 //! What goes into a leader's step, and what comes out.
 
-use super::Note;
+use super::{GatewayCall, Note};
 use crate::command::{Changes, Command, Outcome};
 use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, StoreMark};
+use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
@@ -70,8 +71,6 @@ pub enum Event {
         /// Who answered there, if anybody did.
         answered_by: Option<ExecutorId>,
     },
-    /// These executors have had no tunnel for the reconnect grace.
-    Gone(std::collections::BTreeSet<ExecutorId>),
     /// An answer to [`Effect::Look`].
     Looked {
         /// For whom.
@@ -109,7 +108,8 @@ pub enum Event {
     ConfigureQuotas(Definitions),
     /// The leadership is being given up, after the writes that this causes.
     Stopping,
-    /// The UTC clock reads this, in Unix milliseconds. Only the periods of renewing capacities depend on it.
+    /// The UTC clock reads this, in Unix milliseconds. The periods of renewing budgets follow it. The first reading also dates
+    /// departures.
     Utc(i64),
     /// An operator asks an executor to leave, or to stay.
     SetDraining {
@@ -122,14 +122,21 @@ pub enum Event {
     },
     /// An operator drains this life only.
     DrainLife(RequestId, ExecutorId),
-    /// An operator says that this name left on purpose.
-    Forget(RequestId, ExecutorName),
+    /// An operator says that a name left on purpose.
+    Forget {
+        /// Who waits.
+        request: RequestId,
+        /// Which.
+        name: ExecutorName,
+        /// Whether the history says that it left.
+        in_history: bool,
+    },
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].
     Confirmed(Confirmation),
-    /// Gateways or tunnel records are to be changed.
-    ChangeMembers(RequestId, Vec<crate::membership::Change>),
+    /// A gateway called, and presented the key with this hash.
+    Gateway(RequestId, GatewayCall, SecretHash),
     /// A commit ended.
     CommitEnded {
         /// Which.
@@ -155,6 +162,10 @@ pub enum Reply {
     Granted(Grant),
     /// To [`Event::Reserve`].
     Reservation(ReservationState),
+    /// To [`GatewayCall::Join`].
+    Joined(Joined),
+    /// To [`GatewayCall::Beat`].
+    Beat(BeatAnswer),
     /// To the others.
     Done,
     /// Nothing was done.

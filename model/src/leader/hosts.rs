@@ -2,6 +2,7 @@
 
 use super::fleet::Fleet;
 use super::{Effect, Leader, Note};
+use crate::backoff;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ShardId};
 use crate::plan::{Placement, Plan};
@@ -9,7 +10,7 @@ use crate::program::Program;
 use crate::state::ClusterState;
 use crate::time::Tick;
 use imbl::OrdSet;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What the leader remembers of refusals between passes.
@@ -64,8 +65,7 @@ impl Leader {
         true
     }
 
-    pub(super) fn on_gone(&mut self, now: Tick, gone: BTreeSet<ExecutorId>, out: &mut Vec<Effect>) {
-        let gone = OrdSet::from(gone);
+    pub(super) fn set_gone(&mut self, now: Tick, gone: OrdSet<ExecutorId>, out: &mut Vec<Effect>) {
         if self.records.gone != gone {
             self.records.gone.iter().chain(&gone).for_each(|id| self.planner.touch(*id));
             self.records.gone = gone;
@@ -97,7 +97,7 @@ impl Leader {
             self.arm(due, out);
             return false;
         }
-        *offer = Offer { pause: (offer.pause * 2).min(lease * 2), due: None };
+        *offer = Offer { pause: backoff::doubled(offer.pause, 1, lease * 2), due: None };
         true
     }
 }

@@ -1,9 +1,9 @@
 //! Executors that vanished without a clean stop, for the report.
 
-use super::Leader;
-use crate::command::Changes;
-use crate::history::History;
-use crate::ids::{Address, ExecutorName, Revision};
+use super::{Effect, Leader, Purpose, RequestId};
+use crate::command::{Changes, Command};
+use crate::ids::{Address, ExecutorName, InvalidValue, Revision};
+use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use crate::time::Tick;
 use std::collections::{BTreeSet, VecDeque};
@@ -52,11 +52,12 @@ impl Leader {
         missing.drain(..missing.len().saturating_sub(LIMIT));
     }
 
-    /// Whether an executor has this name, or is known to have had it.
-    #[must_use]
-    pub fn knows(&self, name: &ExecutorName, history: &History) -> bool {
-        self.state.named(name).is_some()
-            || self.missing.0.iter().any(|(missing, ..)| missing == name)
-            || history.entries().any(|entry| entry.left.contains(name))
+    /// Refuses a name that no executor is known to have had.
+    pub(super) fn forget(&mut self, request: RequestId, name: ExecutorName, in_history: bool, out: &mut Vec<Effect>) {
+        if in_history || self.state.named(&name).is_some() || self.missing.iter().any(|(known, ..)| *known == name) {
+            return self.commit(Purpose::Answer(request), vec![Command::Forget(name)], out);
+        }
+        let unknown = InvalidValue::new("name", name, "an executor that has left, as `shard-manager status` names it");
+        Self::refuse(request, Refusal::InvalidField(unknown), out);
     }
 }

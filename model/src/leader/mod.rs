@@ -7,6 +7,7 @@ mod delivery;
 mod event;
 mod fleet;
 mod followers;
+mod gateways;
 mod handovers;
 mod hosts;
 mod last_words;
@@ -23,6 +24,7 @@ mod views;
 
 pub use crate::compat::status::Overview;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
+pub use gateways::GatewayCall;
 pub use note::Note;
 pub(crate) use views::millis;
 pub use views::{ClusterOverview, Published, View, routing_table};
@@ -30,7 +32,8 @@ pub use views::{ClusterOverview, Published, View, routing_table};
 use crate::command::{Command, Outcome};
 use crate::compat::follower_mark::kind_of;
 use crate::follow::ExecutorKind;
-use crate::ids::{ExecutorId, LeaseKeyHash, ManagerId};
+use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
+use crate::membership::{self, Calendar};
 use crate::plan::Planner;
 use crate::program::Program;
 use crate::protocol::Registration;
@@ -55,6 +58,8 @@ pub struct Settings {
     pub max_moves: u32,
     /// This manager's version, and `cluster.service`.
     pub program: Program,
+    /// For gateways that take tunnels.
+    pub membership: membership::Settings,
 }
 
 impl Settings {
@@ -92,10 +97,29 @@ struct Waiting {
 enum Purpose {
     Register(RequestId, Box<Registration>),
     Answer(RequestId),
+    Gateway(RequestId, gateways::Answer),
+    /// Ends the leases of these gateways, and purges old tunnel records.
+    Expiry(Vec<(GatewayId, Address)>),
     Reap(Vec<ExecutorId>),
     Quota(ResourceName),
     Reservation(RequestId, ResourceName, ReservationId),
-    Pass { released: usize, granted: usize },
+    Pass {
+        released: usize,
+        granted: usize,
+    },
+}
+
+impl Purpose {
+    /// Who waits for its outcome.
+    const fn request(&self) -> Option<RequestId> {
+        match self {
+            Self::Register(request, _)
+            | Self::Answer(request)
+            | Self::Gateway(request, _)
+            | Self::Reservation(request, ..) => Some(*request),
+            Self::Expiry(_) | Self::Quota(_) | Self::Reap(_) | Self::Pass { .. } => None,
+        }
+    }
 }
 
 /// The leader's memory. Deadlines live only here (R6).
@@ -110,6 +134,7 @@ pub struct Leader {
     woke: Tick,
     state: Arc<ClusterState>,
     records: Records,
+    gateways: gateways::Gateways,
     planner: Planner,
     missing: missing::Missing,
     registrations: registration::Registrations,
@@ -125,7 +150,7 @@ pub struct Leader {
     quotas: Allocator,
     /// When leases and passes need the timer.
     due: Tick,
-    /// When the timer fires: at `due`, or earlier for quotas.
+    /// When the timer fires: at `due`, or earlier for quotas or gateways.
     armed: Tick,
     search: search::Search,
     over: bool,
@@ -149,6 +174,7 @@ impl Leader {
             woke: now,
             state: Arc::clone(&state),
             records: Records::default(),
+            gateways: gateways::Gateways::default(),
             planner: Planner::new(&state),
             missing: missing::Missing::default(),
             registrations: registration::Registrations::default(),
@@ -168,6 +194,8 @@ impl Leader {
         state.executors().for_each(|(id, row)| leader.enter(id, row, now, out));
         state.executors().for_each(|(id, _)| leader.push_set(id, now, out));
         leader.arm(now.plus(leader.settings.pass_interval()), out);
+        leader.observe_gateways(now);
+        leader.set_timer(leader.gateways.next_check(), out);
         leader.want_pass(now, out);
         leader
     }
@@ -184,7 +212,6 @@ impl Leader {
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
-            Event::Gone(executors) => self.on_gone(now, executors, out),
             Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (renewal, key_hash), out),
             Event::Deregister { request, id, key_hash, quotas } => {
                 self.on_deregister(request, (id, key_hash), quotas, out)
@@ -194,44 +221,47 @@ impl Leader {
             Event::Withdraw(request, name) => self.quotas.withdraw(name, request),
             Event::ConfigureQuotas(definitions) => self.quotas.configure(&self.state, definitions),
             Event::Stopping => self.hand_over_quotas(now, out),
-            Event::Utc(at_ms) => self.quotas.set_utc(now, at_ms),
+            Event::Utc(at_ms) => {
+                self.quotas.set_utc(now, at_ms);
+                self.gateways.calendar.get_or_insert(Calendar { origin: now, origin_ms: at_ms });
+            }
             Event::SetDraining { request, name, draining } => {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
             }
             Event::DrainLife(request, id) => self.commit(Purpose::Answer(request), vec![Command::DrainLife(id)], out),
-            Event::Forget(request, name) => self.commit(Purpose::Answer(request), vec![Command::Forget(name)], out),
+            Event::Forget { request, name, in_history } => self.forget(request, name, in_history, out),
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
-            Event::ChangeMembers(request, changes) => {
-                self.commit(Purpose::Answer(request), changes.into_iter().map(Command::Members).collect(), out);
-            }
+            Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, (call, key_hash), out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Timer => self.on_timer(now, out),
         }
-        self.plan_quotas(now, out);
+        if !self.over {
+            self.plan_quotas(now, out);
+            self.set_timer(self.gateways.next_check(), out);
+        }
     }
 
     /// After the end of a leadership nobody is left waiting.
     fn decline(event: Event, out: &mut Vec<Effect>) {
         match event {
             Event::Register { request, .. }
-            | Event::ChangeMembers(request, _)
+            | Event::Gateway(request, ..)
             | Event::Renew { request, .. }
             | Event::Quota(request, _)
             | Event::Reserve(request, _)
             | Event::Deregister { request, .. }
             | Event::DrainLife(request, _)
-            | Event::Forget(request, _)
+            | Event::Forget { request, .. }
             | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {
                 out.push(Effect::Reply(request, Reply::Refused(Refusal::NotLeader { leader: None })));
             }
             Event::Probed { .. }
             | Event::Looked { .. }
-            | Event::Gone(_)
             | Event::Confirmed(_)
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }
@@ -275,8 +305,12 @@ impl Leader {
 
     fn on_timer(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.armed = Tick::NEVER;
-        // Callers that wait for a quota need the timer often. That must not cost a pass each time.
-        if self.quotas.next_wake() <= now && now < self.due {
+        let gateways_due = self.gateways.next_check() <= now;
+        if gateways_due {
+            self.check_gateways(now, out);
+        }
+        // Gateways, and callers that wait for a quota, need the timer often. That must not cost a pass each time.
+        if (gateways_due || self.quotas.next_wake() <= now) && now < self.due {
             return self.set_timer(self.due, out);
         }
         self.due = Tick::NEVER;
@@ -345,7 +379,10 @@ impl Leader {
         let refusal = results.iter().find_map(|result| result.clone().err());
         match (purpose, refusal) {
             (
-                Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..),
+                Purpose::Register(request, ..)
+                | Purpose::Answer(request)
+                | Purpose::Gateway(request, _)
+                | Purpose::Reservation(request, ..),
                 Some(refusal),
             ) => {
                 Self::refuse(request, refusal, out);
@@ -368,6 +405,14 @@ impl Leader {
                 out.push(Effect::Reply(request, Reply::Done));
                 self.want_pass(now, out);
             }
+            (Purpose::Gateway(request, answer), None) => {
+                self.answer_gateway(now, request, answer, out);
+                self.want_pass(now, out);
+            }
+            (Purpose::Expiry(reaped), refusal) => {
+                self.expired(refusal.map_or(Ok(reaped), Err), out);
+                self.want_pass(now, out);
+            }
             (Purpose::Quota(name), refusal) => {
                 out.extend(refusal.map(|refusal| Effect::Note(Note::QuotaRefused(name.clone(), refusal))));
                 self.quota_written(now, name, None, out);
@@ -383,10 +428,17 @@ impl Leader {
 
     fn after_failure(&mut self, now: Tick, purpose: Purpose, why: String, out: &mut Vec<Effect>) {
         match purpose {
-            Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..) => {
+            Purpose::Register(request, ..)
+            | Purpose::Answer(request)
+            | Purpose::Gateway(request, _)
+            | Purpose::Reservation(request, ..) => {
                 // Who asked was told that it was not done, and repeats it; the manager must not.
                 self.pass.refused = Some((now, why.clone()));
                 Self::refuse(request, Refusal::StoreUnavailable { why }, out);
+            }
+            Purpose::Expiry(_) => {
+                self.pass.refused = Some((now, why.clone()));
+                self.expired(Err(Refusal::StoreUnavailable { why }), out);
             }
             Purpose::Quota(name) => {
                 self.quota_written(now, name, Some(&why), out);
@@ -421,6 +473,7 @@ impl Leader {
         for (id, row) in changes.executors.iter() {
             self.enter(*id, row, now, out);
         }
+        self.observe_gateways(now);
         out.push(Effect::Publish(Arc::clone(&self.state), Arc::clone(changes)));
         if !changes.shards.is_empty() {
             changes.touched.iter().for_each(|id| self.push_set(*id, now, out));
@@ -461,12 +514,7 @@ impl Leader {
         let unknown = Reply::Unknown(format!("the leadership ended in the middle of the write: {why}"));
         let writing: Vec<RequestId> = std::mem::take(&mut self.batches)
             .into_values()
-            .filter_map(|purpose| match purpose {
-                Purpose::Register(request, ..) | Purpose::Answer(request) | Purpose::Reservation(request, ..) => {
-                    Some(request)
-                }
-                Purpose::Quota(_) | Purpose::Reap(_) | Purpose::Pass { .. } => None,
-            })
+            .filter_map(|purpose| purpose.request())
             .chain(self.quotas.abandon_opening())
             .collect();
         quotas::reply_to_all(self.quotas.dismiss_waiting(), out);

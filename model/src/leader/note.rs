@@ -25,6 +25,10 @@ pub enum Note {
     FloorRefused(ExecutorId, ShardId, ShardEpoch),
     /// These two keep their agents' oplogs in different stores: whatever moves between them loses its state.
     StoresDiffer(ExecutorId, ExecutorId),
+    /// A silent gateway was removed.
+    GatewayReaped(crate::ids::GatewayId, Address),
+    /// Silent gateways or old departures could not be removed.
+    ExpiryFailed(Refusal),
     /// The first runs and is superseded: the process at this address has its name.
     Displaced(ExecutorId, Address),
     /// This executor came in under a name that is drained, and is given no shards.

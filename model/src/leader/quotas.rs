@@ -79,9 +79,6 @@ impl Leader {
 
     /// Last in every step.
     pub(super) fn plan_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        if self.over {
-            return;
-        }
         let actions = self.quotas.plan(now, &self.state);
         reply_to_all(actions.replies, out);
         for (name, commands) in actions.writes {

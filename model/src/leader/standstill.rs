@@ -4,7 +4,6 @@
 //! here (R6, R39): leases are taken as running in full from now. A deadline only ever gets later by this (S1, S5).
 
 use super::{Effect, Leader, Note, Settings};
-use crate::lease::granter_deadline;
 use crate::time::Tick;
 use std::time::Duration;
 
@@ -19,30 +18,42 @@ impl Settings {
     }
 }
 
+/// The end of a time in which the leader took no step.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pause {
+    pub end: Tick,
+    /// For how long its timer was overdue: then it stood still for certain.
+    pub late: Duration,
+}
+
+impl Pause {
+    /// The one rule for executors and gateways. A member that was `heard` since the leader last woke gets its `lease` in full,
+    /// so as to have time to come back. One that was not has had that, and gets only the lost time: however often the leader
+    /// pauses, whoever is gone is reaped within two leases of the time in which it ran (L1).
+    pub fn extend(self, deadline: Tick, heard: bool, lease: Duration) -> Tick {
+        let later = deadline.plus(self.late);
+        if heard { later.max(self.end.plus(lease)) } else { later }
+    }
+}
+
 impl Leader {
     /// First in every step, because any event may come before the timer that is late.
-    ///
-    /// An executor that was heard since this leader last woke gets its stored lease in full, so as to have time to come back.
-    /// One that was not has had that, and gets only the time since the timer was due, when this leader stood still for certain:
-    /// however often that happens, whoever is gone is reaped within two leases of the time in which it ran (L1).
     pub(super) fn notice_standstill(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let span = now.since(self.active);
-        self.active = now;
+        let last_step = std::mem::replace(&mut self.active, now);
+        let (span, pause) = (now.since(last_step), Pause { end: now, late: now.since(self.armed.max(last_step)) });
+        self.excuse_gateways(pause);
         if span <= self.settings.stands_still_after() {
             return;
         }
-        let late = now.since(self.armed);
         let mut in_full = 0;
         for (id, row) in self.state.executors() {
             let Some(record) = self.records.get_mut(id) else { continue };
             // The time in which the leader was paused is not held against it.
-            record.unheard = record.unheard.map(|(seq, given)| (seq, given.plus(late)));
+            record.unheard = record.unheard.map(|(seq, given)| (seq, given.plus(pause.late)));
             record.lagging_since = record.lagging_since.map(|_| now);
-            let mut deadline = record.deadline().plus(late);
-            if record.heard_at.is_some_and(|at| at >= self.woke) {
-                deadline = granter_deadline(deadline, now, row.lease_length);
-                in_full += 1;
-            }
+            let heard = record.heard_at.is_some_and(|at| at >= self.woke);
+            in_full += usize::from(heard);
+            let deadline = pause.extend(record.deadline(), heard, row.lease_length.as_duration());
             self.records.set_deadline(id, deadline);
         }
         self.quotas.restart_ttls(now, &self.state);

@@ -65,12 +65,12 @@ impl ClusterState {
     }
 
     /// What [`Change::EndUnregistered`] ends.
-    pub(super) fn held_for_nobody(&self) -> impl Iterator<Item = (&ExecutorId, &TunnelRecord)> {
+    pub(crate) fn held_for_nobody(&self) -> impl Iterator<Item = (&ExecutorId, &TunnelRecord)> {
         self.members().tunnels.iter().filter(|(id, record)| record.holder().is_some() && self.executor(**id).is_none())
     }
 
     /// What [`Change::Purge`] deletes. A registered executor needs its secret's hash and its number to come back.
-    pub(super) fn purgeable(&self, until_ms: i64) -> impl Iterator<Item = ExecutorId> {
+    pub(crate) fn purgeable(&self, until_ms: i64) -> impl Iterator<Item = ExecutorId> {
         let is_old =
             move |it: &TunnelRecord| it.holder().is_none() && it.departed_at_ms().is_none_or(|at| at <= until_ms);
         self.members()
@@ -124,7 +124,7 @@ impl ClusterState {
     }
 }
 
-pub(super) fn check_key(stored: SecretHash, presented: SecretHash) -> Result<(), Refusal> {
+pub(crate) fn check_key(stored: SecretHash, presented: SecretHash) -> Result<(), Refusal> {
     if stored == presented { Ok(()) } else { Err(Refusal::BadCredential(Credential::LeaseKey)) }
 }
 
@@ -141,12 +141,12 @@ impl Members {
     }
 
     /// G2: the gateway's row, if this is its present membership.
-    pub(super) fn member(&self, (id, joined): MembershipId) -> Result<&Gateway, Refusal> {
+    pub(crate) fn member(&self, (id, joined): MembershipId) -> Result<&Gateway, Refusal> {
         self.gateways.get(&id).filter(|row| row.membership == joined).ok_or(Refusal::UnknownExecutor)
     }
 
     /// T6: the record that `notice` is about, if the notice proves its secret.
-    pub(super) fn record_for(&self, notice: &Notice<SecretHash>) -> Option<&TunnelRecord> {
+    pub(crate) fn record_for(&self, notice: &Notice<SecretHash>) -> Option<&TunnelRecord> {
         self.tunnels.get(&notice.executor).filter(|record| record.secret_hash == notice.secret)
     }
 

@@ -7,19 +7,20 @@ mod change;
 mod message;
 mod presence;
 mod record;
-mod tracker;
-mod view;
 
 pub use crate::ids::{GatewayId, TunnelNumber};
+pub(crate) use change::check_key;
 pub use change::{Change, MAX_GATEWAYS, MembershipId};
 pub use message::{Beat, BeatAnswer, Join, Joined, MAX_NOTICES, Member, Notice, Secret, SecretHash};
 pub use presence::{Presence, PresenceReport};
 pub use record::{Gateway, TunnelRecord, TunnelState};
-pub use tracker::{Calendar, Tracker};
-pub use view::GatewayStatus;
 
+use crate::ids::Address;
+use crate::leader::millis;
 use crate::message::RoutingTable;
 use crate::records::Table;
+use crate::time::Tick;
+use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,6 +51,38 @@ impl Settings {
     pub fn retention(&self) -> Duration {
         self.liveness.saturating_mul(10).max(self.reconnect_grace.saturating_mul(5))
     }
+}
+
+/// Dates steady instants by one reading of the wall clock, so that stepping that clock changes no departure's age.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Calendar {
+    /// When the wall clock was read.
+    pub origin: Tick,
+    /// What it showed, in Unix milliseconds.
+    pub origin_ms: i64,
+}
+
+impl Calendar {
+    /// `at` in Unix milliseconds.
+    #[must_use]
+    pub fn unix_ms(self, at: Tick) -> i64 {
+        self.origin_ms.saturating_add_unsigned(millis(at.since(self.origin)))
+    }
+}
+
+/// One gateway as the leader sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct GatewayStatus {
+    /// The process.
+    pub id: GatewayId,
+    /// Where it is dialled.
+    pub address: Address,
+    /// How many executors it holds the newest tunnel of.
+    pub tunnels: u32,
+    /// Milliseconds until it is reaped, unless it beats.
+    pub lease_remaining_ms: u64,
+    /// Whether it is stopping.
+    pub leaving: bool,
 }
 
 /// All gateways and tunnel records of one committed state.

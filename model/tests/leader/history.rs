@@ -23,15 +23,15 @@ fn wait(w: &mut World, seconds: u64, alive: &[u128]) {
 }
 
 fn summary(w: &World) -> Summary {
-    w.core.view(w.now).overview(w.wall_ms(), || &w.history).status.summary.unwrap()
+    w.core.view(w.now).overview(w.wall_ms(), w.history.history()).status.summary.unwrap()
 }
 
 fn entries(w: &World) -> Vec<Arc<Entry>> {
-    w.history.entries().cloned().collect()
+    w.history.history().entries().cloned().collect()
 }
 
 fn last_transfer(w: &World) -> Transfer {
-    w.history.entries().next_back().unwrap().transfers[0].clone()
+    w.history.history().entries().next_back().unwrap().transfers[0].clone()
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn a_drained_executor_may_restart_only_while_nothing_else_is_wrong() {
     let (mut w, drained) = (settled(&[1, 2]), "e1".parse().unwrap());
     w.drain("e1", true);
     (0..3).for_each(|_| wait(&mut w, 1, &[1, 2]));
-    let mut report = w.core.view(w.now).overview(w.wall_ms(), || &w.history).status;
+    let mut report = w.core.view(w.now).overview(w.wall_ms(), w.history.history()).status;
     assert_eq!(report.restart_blocker(Some(&drained)), None);
     report.add_trouble("a manager is missing".to_owned());
     assert_eq!(report.restart_blocker(Some(&drained)).unwrap(), "a manager is missing");

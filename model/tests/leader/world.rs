@@ -2,7 +2,7 @@
 
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::compat::follower_mark::kind_of;
-use leasehold_model::history::History;
+use leasehold_model::history::Recorder;
 use leasehold_model::holder::Life;
 use leasehold_model::leader::{
     BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
@@ -28,6 +28,7 @@ pub fn settings() -> Settings {
         settle: Duration::ZERO,
         max_moves: 10_000,
         program: Default::default(),
+        membership: Default::default(),
     }
 }
 
@@ -58,7 +59,7 @@ pub struct World {
     pub armed: Tick,
     pub other: Vec<Effect>,
     /// Of the batches that were written one by one.
-    pub history: History,
+    pub history: Recorder,
     next_request: u64,
 }
 
@@ -88,7 +89,7 @@ impl World {
             probes: Vec::new(),
             armed: Tick::NEVER,
             other: Vec::new(),
-            history: History::default(),
+            history: Recorder::default(),
             next_request: 0,
         };
         world.perform(out);
@@ -236,7 +237,7 @@ impl World {
     }
 
     pub fn full_status(&self) -> ClusterStatus {
-        self.core.view(self.now).overview(self.wall_ms(), || &self.history).status
+        self.core.view(self.now).overview(self.wall_ms(), self.history.history()).status
     }
 
     pub fn renewal(&self, n: u128, claim: Claim, heard: u64) -> Renewal {

@@ -92,8 +92,13 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
         let settings = manager::Settings {
             cluster: ClusterName::new("leasehold").unwrap(),
             shard_count: ShardCount::new(shards).unwrap(),
-            leader: leader::Settings { lease, settle: Duration::ZERO, max_moves: 1024, program: Default::default() },
-            membership: Default::default(),
+            leader: leader::Settings {
+                lease,
+                settle: Duration::ZERO,
+                max_moves: 1024,
+                program: Default::default(),
+                membership: Default::default(),
+            },
             quotas: Default::default(),
             push_deadline: LEASE / 6,
             store_patience: LEASE,

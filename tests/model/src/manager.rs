@@ -59,7 +59,13 @@ impl State {
         let id = ManagerId::from_u128(number.into());
         let units = if number == 1 { protocol.scenario.leases.0 } else { protocol.scenario.leases.1 };
         let lease = Ttl::from_duration(UNIT * units.into()).expect("a valid lease");
-        let settings = Settings { lease, settle: Duration::ZERO, max_moves: 2, program: Default::default() };
+        let settings = Settings {
+            lease,
+            settle: Duration::ZERO,
+            max_moves: 2,
+            program: Default::default(),
+            membership: Default::default(),
+        };
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
         let state = self.loaded(protocol.bug, lease);
         let mut effects = Vec::new();
@@ -561,7 +567,9 @@ impl State {
             Waits::Registration(to, attempt) | Waits::Renewal(to, attempt, _) => (to, attempt),
             Waits::Departure(to, attempt) => {
                 let result = match reply {
-                    Reply::Granted(..) | Reply::Done | Reply::Reservation(_) => Ok(()),
+                    Reply::Granted(..) | Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => {
+                        Ok(())
+                    }
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };
@@ -606,7 +614,7 @@ impl State {
                 Err(CallError::Refused(refusal))
             }
             Reply::Unknown(why) => Err(CallError::Unknown(why)),
-            Reply::Done | Reply::Reservation(_) => return Ok(()),
+            Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => return Ok(()),
         };
         self.send(Message::Granted(to, attempt, result));
         Ok(())

@@ -1,9 +1,10 @@
 //! The `Leader`'s messages for executors that leave on purpose.
 
 use super::{DoneReply, Leader, ReplyTo};
+use crate::manager::persistence::Record;
 use actix::prelude::*;
-use leasehold_model::leader::{Event, Reply};
-use leasehold_model::{ExecutorId, ExecutorName, InvalidValue, Refusal};
+use leasehold_model::leader::Event;
+use leasehold_model::{ExecutorId, ExecutorName};
 
 /// An operator drains one life.
 #[derive(Debug, Message)]
@@ -20,13 +21,20 @@ pub struct DrainLife {
 /// An operator says that a name left on purpose.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Forget(pub ExecutorName, pub DoneReply);
+pub struct Forget {
+    /// Which.
+    pub name: ExecutorName,
+    /// Whether the history says that it left.
+    pub in_history: bool,
+    /// Where the answer goes.
+    pub reply: DoneReply,
+}
 
 impl Handler<DrainLife> for Leader {
     type Result = ();
     fn handle(&mut self, DrainLife { id, by, reply }: DrainLife, ctx: &mut Self::Context) {
         if self.core.state().executor(id).is_some() {
-            self.history.lock().drain_asked(id, by);
+            self.persistence.do_send(Record::DrainAsked(id, by));
         }
         let request = self.request(ReplyTo::Done(reply));
         self.step(Event::DrainLife(request, id), ctx);
@@ -35,14 +43,8 @@ impl Handler<DrainLife> for Leader {
 
 impl Handler<Forget> for Leader {
     type Result = ();
-    fn handle(&mut self, Forget(name, reply): Forget, ctx: &mut Self::Context) {
+    fn handle(&mut self, Forget { name, in_history, reply }: Forget, ctx: &mut Self::Context) {
         let request = self.request(ReplyTo::Done(reply));
-        if self.core.knows(&name, &self.history.lock()) {
-            self.step(Event::Forget(request, name), ctx);
-        } else {
-            let unknown =
-                InvalidValue::new("name", name, "an executor that has left, as `shard-manager status` names it");
-            self.reply(request, Reply::Refused(Refusal::InvalidField(unknown)));
-        }
+        self.step(Event::Forget { request, name, in_history }, ctx);
     }
 }

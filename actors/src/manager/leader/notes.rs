@@ -44,6 +44,13 @@ impl Leader {
             Note::StoresDiffer(executor, other) => {
                 tracing::error!(%executor, %other, "these executors keep oplogs in different stores: agents that move between them lose their state; give all executors one oplog.url");
             }
+            Note::GatewayReaped(gateway, address) => {
+                self.metrics.members().reaped.inc();
+                tracing::warn!(%gateway, %address, "a silent gateway was removed; check that it runs and reaches the managers");
+            }
+            Note::ExpiryFailed(error) => {
+                tracing::warn!(%error, "silent gateways or old departures could not be removed; the next check tries again");
+            }
             Note::Displaced(executor, by) => {
                 let (name, address) = self.whereabouts(*executor);
                 tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each an executor.name of its own");

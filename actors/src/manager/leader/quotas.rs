@@ -101,12 +101,7 @@ async fn pass_on(answer: oneshot::Receiver<Reply>, mut caller: ReservationReply)
     };
     // Without an answer the leadership has ended, which dropping `caller` tells.
     let Ok(reply) = answer else { return true };
-    let outcome = match reply {
-        Reply::Reservation(state) => Ok(state),
-        Reply::Refused(refusal) => Err(refusal.into()),
-        Reply::Unknown(why) => Err(CallError::Unknown(why)),
-        Reply::Done | Reply::Granted(..) => unreachable!("the core answers a reservation with its state or a refusal"),
-    };
+    let outcome = if let Reply::Reservation(state) = reply { Ok(state) } else { Err(super::failure(reply)) };
     drop(caller.send(outcome));
     true
 }

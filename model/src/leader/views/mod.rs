@@ -1,5 +1,6 @@
 //! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
 
+mod gateways;
 mod overview;
 mod programs;
 mod reports;
@@ -10,6 +11,7 @@ pub use overview::ClusterOverview;
 pub use routing::{Published, routing_table};
 
 use super::fleet::Fleet;
+use super::gateways::Gateways;
 use super::missing::Missing;
 use super::records::Records;
 use super::{Leader, Settings};
@@ -35,6 +37,7 @@ pub struct View {
     began: Tick,
     state: Arc<ClusterState>,
     records: Records,
+    gateways: Gateways,
     missing: Missing,
     /// Those whose renewal waits for the store.
     asking: BTreeSet<ExecutorId>,
@@ -46,12 +49,6 @@ pub struct View {
 impl View {
     fn fleet(&self) -> Fleet<'_> {
         Fleet { now: self.now, settings: &self.settings, state: &self.state, records: &self.records }
-    }
-
-    /// When it was taken.
-    #[must_use]
-    pub const fn now(&self) -> Tick {
-        self.now
     }
 }
 
@@ -84,6 +81,7 @@ impl Leader {
             began: self.began,
             state: Arc::clone(&self.state),
             records: self.records.clone(),
+            gateways: self.gateways.clone(),
             missing: self.missing.clone(),
             asking: self.asking(now),
             settle_until: self.pass.settle_until,
@@ -101,10 +99,12 @@ impl Leader {
     /// One shard's row at `now`, and why it is as it is. `None` if there is no such shard.
     #[must_use]
     pub fn explain(&self, now: Tick, shard: ShardId) -> Option<ShardExplanation> {
-        let mut explanation = self.view(now).explain(shard)?;
+        let view = self.view(now);
+        let mut explanation = view.explain(shard)?;
         let offered = self.refused.next_offer(shard).filter(|due| now < *due && !self.fleet(now).is_accepted(shard));
         explanation.because.extend(offered.map(|due| format!("it is offered again in {} ms", millis(due.since(now)))));
         explanation.because.extend(self.handovers.explain(shard));
+        explanation.because.extend(explanation.owner.as_ref().and_then(|it| view.explain_tunnel(it.executor)));
         Some(explanation)
     }
 }

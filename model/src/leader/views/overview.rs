@@ -10,7 +10,6 @@ use crate::state::{ClusterState, ShardState};
 use crate::status::{ClusterStatus, ExecutorStatus};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,20 +34,19 @@ pub struct ClusterOverview {
 }
 
 impl View {
-    /// The cluster at this moment, which is `wall_ms` in Unix milliseconds. `history` is called late, because it may take a lock.
+    /// The cluster at this moment, which is `wall_ms` in Unix milliseconds.
     #[must_use]
-    pub fn overview<H: Deref<Target = History>>(&self, wall_ms: i64, history: impl FnOnce() -> H) -> ClusterOverview {
+    pub fn overview(&self, wall_ms: i64, history: &History) -> ClusterOverview {
         let (mut status, asking) = (self.status(), &self.asking);
         self.add_details(&mut status);
         let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
         let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
         let in_doubt = self.in_doubt(&status, &doubts, asking);
-        let (history, mut parts) = (history(), Vec::new());
-        parts.extend(self.unserved(&status, &history).map(|text| (Level::NotServed, text)));
+        let mut parts = Vec::new();
+        parts.extend(self.unserved(&status, history).map(|text| (Level::NotServed, text)));
         parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
-        parts.extend(self.moving(&status, &history).map(|text| (Level::Moving, text)));
-        let absent = absent(&self.state, wall_ms, &history);
-        drop(history);
+        parts.extend(self.moving(&status, history).map(|text| (Level::Moving, text)));
+        let absent = absent(&self.state, wall_ms, history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
             (Level::Served, 1) => "The only shard is served.".to_owned(),
@@ -58,6 +56,7 @@ impl View {
         let restart_blocker = absent.or_else(|| unsettled(&status, level, &doubts));
         status.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut status);
+        self.add_gateways(&mut status);
         let reports = self.records.reports().map(|(id, report)| match &report.unfit {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),

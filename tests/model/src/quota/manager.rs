@@ -35,8 +35,16 @@ pub struct Manager {
 impl Manager {
     pub fn take_over(number: u8, state: ClusterState, now: Tick, effects: &mut Vec<Effect>) -> Self {
         let lease = Ttl::from_duration(UNIT * LEASE.into()).expect("a valid lease");
-        let (settings, state) =
-            (Settings { lease, settle: Duration::ZERO, max_moves: 1, program: Default::default() }, Arc::new(state));
+        let (settings, state) = (
+            Settings {
+                lease,
+                settle: Duration::ZERO,
+                max_moves: 1,
+                program: Default::default(),
+                membership: Default::default(),
+            },
+            Arc::new(state),
+        );
         let leader = Leader::take_over(settings, ManagerId::from_u128(number.into()), Arc::clone(&state), now, effects);
         Self { number, leader, commits: Commits::new(state), callers: BTreeMap::new(), writing: None, stalled: false }
     }
@@ -164,7 +172,7 @@ impl Cluster {
                 let Some((at, attempt, delivery)) = self.manager.callers.remove(&request) else { return };
                 let result = match reply {
                     Reply::Granted(grant) => Ok(Some(grant)),
-                    Reply::Done | Reply::Reservation(_) => Ok(None),
+                    Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => Ok(None),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };

@@ -1,42 +1,27 @@
 //! Gateways and presence in `status` and `explain`.
 
-use super::tracker::Lease;
-use super::{Members, Presence, PresenceReport, Tracker};
+use super::{View, millis};
 use crate::ids::{Address, ExecutorId, GatewayId};
-use crate::leader::millis;
+use crate::leader::gateways::Lease;
+use crate::membership::{GatewayStatus, Members, Presence, PresenceReport};
 use crate::report::span;
 use crate::status::ClusterStatus;
-use crate::time::Tick;
-use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// One gateway as the leader sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct GatewayStatus {
-    /// The process.
-    pub id: GatewayId,
-    /// Where it is dialled.
-    pub address: Address,
-    /// How many executors it holds the newest tunnel of.
-    pub tunnels: u32,
-    /// Milliseconds until it is reaped, unless it beats.
-    pub lease_remaining_ms: u64,
-    /// Whether it is stopping.
-    pub leaving: bool,
-}
-
-impl Tracker {
+impl View {
     /// Adds the gateways, the presence of each name, and a trouble for each silent gateway and shared address.
-    pub fn report(&self, now: Tick, members: &Members, status: &mut ClusterStatus) {
+    pub(super) fn add_gateways(&self, status: &mut ClusterStatus) {
+        let (now, members) = (self.now, self.state.members());
         let mut held = BTreeMap::<GatewayId, u32>::new();
         for holder in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
             *held.entry(holder).or_default() += 1;
         }
         for (id, row) in members.gateways.iter() {
-            let left = self.leases.get(&(*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
+            let left =
+                self.gateways.leases.get(&(*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
             let (address, tunnels) = (row.address.clone(), held.get(id).copied().unwrap_or(0));
-            if left < millis(self.settings.liveness / 2) {
+            if left < millis(self.settings.membership.liveness / 2) {
                 let left = span(left);
                 status.add_trouble(format!(
                     "gateway {address} is silent and is removed in {left}: check that it runs and reaches the managers"
@@ -61,7 +46,7 @@ impl Tracker {
         status.presence.extend(lives.into_iter().map(|(id, record)| PresenceReport {
             name: record.name.clone(),
             executor: Some(*id),
-            presence: record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace),
+            presence: record.presence(self.gateways.unix_ms(now), self.settings.membership.reconnect_grace),
         }));
     }
 
@@ -69,7 +54,7 @@ impl Tracker {
     fn shared_addresses<'m>(&self, members: &'m Members) -> Vec<&'m Address> {
         let mut by_address = BTreeMap::<_, Vec<&Lease>>::new();
         for (id, row) in members.gateways.iter().filter(|(_, row)| !row.leaving) {
-            by_address.entry(&row.address).or_default().extend(self.leases.get(&(*id, row.membership)));
+            by_address.entry(&row.address).or_default().extend(self.gateways.leases.get(&(*id, row.membership)));
         }
         by_address.retain(|_, leases| {
             let newest = leases.iter().map(|lease| lease.since).max();
@@ -79,10 +64,10 @@ impl Tracker {
     }
 
     /// A sentence on the tunnel of a shard's `owner`, if it uses one.
-    #[must_use]
-    pub fn explain(&self, now: Tick, members: &Members, owner: ExecutorId) -> Option<String> {
+    pub(super) fn explain_tunnel(&self, owner: ExecutorId) -> Option<String> {
+        let (now, members) = (self.now, self.state.members());
         let record = members.tunnels.get(&owner)?;
-        let presence = record.presence(self.calendar.unix_ms(now), self.settings.reconnect_grace);
+        let presence = record.presence(self.gateways.unix_ms(now), self.settings.membership.reconnect_grace);
         (presence != Presence::Unknown).then(|| format!("{} is reached through a tunnel: {presence}", record.name))
     }
 }

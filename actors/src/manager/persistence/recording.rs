@@ -1,0 +1,72 @@
+//! `Persistence` owns the history, because it is stored with the writes. The `Leader` sends what only it knows.
+
+use super::Persistence;
+use crate::manager::history::SharedHistory;
+use actix::prelude::*;
+use leasehold_model::history::LastWord;
+use leasehold_model::{ExecutorId, Revision, Tick};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause after a failed read of the stored history.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// A fact for the history. It comes before the commit that it explains.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub enum Record {
+    /// What is known of executors that are about to lose shards.
+    LastWords(BTreeMap<ExecutorId, LastWord>),
+    /// Who asked to drain a registered executor.
+    DrainAsked(ExecutorId, Option<String>),
+    /// An executor acknowledged its set of this revision, at this time.
+    Acknowledged(ExecutorId, Revision, Tick),
+}
+
+impl Persistence {
+    pub(in crate::manager) fn history(&self) -> SharedHistory {
+        SharedHistory(self.recorded.subscribe())
+    }
+
+    pub(super) fn publish_history(&self) {
+        self.recorded.send_modify(|recorded| recorded.history = self.recorder.history().clone());
+    }
+
+    /// Reads what earlier leaders stored, page by page, between the revisions `after` and `upto`. No lease waits for it.
+    pub(super) fn load_history(&mut self, after: Revision, upto: Revision, ctx: &mut Context<Self>) {
+        if after >= upto {
+            return self.recorded.send_modify(|recorded| recorded.is_loaded = true);
+        }
+        let store = Arc::clone(&self.store);
+        ctx.spawn(async move { store.history(after).await }.into_actor(self).map(move |page, actor, ctx| match page {
+            Ok(mut page) => {
+                let last = page.last().map_or(upto, |entry| entry.revision);
+                page.retain(|entry| entry.revision <= upto);
+                actor.recorder.restore(page);
+                actor.publish_history();
+                actor.load_history(last, upto, ctx);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the history could not be read; trying again");
+                ctx.run_later(RETRY_AFTER, move |actor, ctx| actor.load_history(after, upto, ctx));
+            }
+        }));
+    }
+}
+
+impl Handler<Record> for Persistence {
+    type Result = ();
+    fn handle(&mut self, record: Record, _: &mut Self::Context) {
+        match record {
+            Record::LastWords(words) => self.recorder.hear(words),
+            Record::DrainAsked(executor, by) => self.recorder.drain_asked(executor, by),
+            Record::Acknowledged(executor, revision, at) => {
+                for (from, gap) in self.recorder.acknowledge(at, executor, revision) {
+                    self.metrics.not_served().add(from, at, gap);
+                }
+                self.publish_history();
+            }
+        }
+    }
+}
