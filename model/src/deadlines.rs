@@ -38,6 +38,13 @@ impl<K: Ord + Clone> Deadlines<K> {
         }
     }
 
+    /// Sets the deadline, unless `key` has an earlier one.
+    pub fn hasten(&mut self, key: K, at: Tick) {
+        if self.get(&key).is_none_or(|known| known > at) {
+            self.set(key, at);
+        }
+    }
+
     pub fn remove(&mut self, key: &K) {
         if let Some(at) = self.by_key.remove(key) {
             self.by_time.remove(&(at, key.clone()));

@@ -51,6 +51,8 @@ pub(super) struct User {
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct CountedPool {
     pub users: BTreeMap<ExecutorId, User>,
+    /// The places in line that users have.
+    tickets: BTreeSet<u64>,
     /// What the last plan left over.
     free: u64,
     /// What was neither spent nor written off at the last plan.
@@ -62,6 +64,13 @@ pub(super) struct CountedPool {
 }
 
 impl User {
+    fn set_ticket(&mut self, ticket: Option<u64>, all: &mut BTreeSet<u64>) {
+        if let Some(before) = std::mem::replace(&mut self.ticket, ticket) {
+            all.remove(&before);
+        }
+        all.extend(ticket);
+    }
+
     fn claimant(&self, context: &Context<'_>, executor: ExecutorId) -> Claimant {
         let row = context.holding(executor).with_totals(&self.usage);
         let usage = row.own(&self.usage);
@@ -134,8 +143,8 @@ impl CountedPool {
     }
 
     fn last_in_line(&self) -> u64 {
-        let tickets = self.users.values().filter_map(|user| user.ticket);
-        tickets.chain(self.callers_ticket.map(|(ticket, _)| ticket)).max().map_or(0, |last| last + 1)
+        let last = self.tickets.last().copied();
+        last.max(self.callers_ticket.map(|(ticket, _)| ticket)).map_or(0, |last| last + 1)
     }
 
     /// Callers keep their place between two requests, for as long as the same one is the first to wait.
@@ -162,7 +171,9 @@ impl CountedPool {
     }
 
     pub fn remove(&mut self, executor: ExecutorId) {
-        self.users.remove(&executor);
+        if let Some(mut user) = self.users.remove(&executor) {
+            user.set_ticket(None, &mut self.tickets);
+        }
     }
 
     pub fn totals(&self, executor: ExecutorId) -> Option<HoldingUpdate> {
@@ -184,7 +195,7 @@ impl CountedPool {
         }
         let joins = user.ticket.is_none() || before.granted != heard.usage.granted;
         if joins || next_ticket.is_none() {
-            user.ticket = next_ticket;
+            user.set_ticket(next_ticket, &mut self.tickets);
         }
         if demand.first > 0 {
             let arrived = now.minus(Duration::from_millis(demand.waited_ms));
@@ -284,7 +295,8 @@ impl CountedPool {
         };
         let leaves_line = refused && context.rejects();
         if leaves_line {
-            (user.usage.demand, user.ticket, user.decision.exhausted) = (Demand::default(), None, false);
+            (user.usage.demand, user.decision.exhausted) = (Demand::default(), false);
+            user.set_ticket(None, &mut self.tickets);
         }
         (user.told, leaves_line)
     }

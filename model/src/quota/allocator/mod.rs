@@ -35,6 +35,11 @@ use std::time::Duration;
 /// The pause after a write that the store did not take.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
+/// A plan visits every user. So a pool with more users than this does not plan for each report, but once for many.
+const FEW_USERS: usize = 64;
+/// How long such a pool gathers reports, for each user: 20 ms at 1,000. Plans then take a bounded part of the leader's time.
+const GATHER_PER_USER: Duration = Duration::from_micros(20);
+
 /// What the allocator wants done.
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
@@ -83,6 +88,15 @@ impl Pool {
         }
     }
 
+    /// For how long reports wait after a plan.
+    fn gathering(&self) -> Duration {
+        let users = match self {
+            Self::Counted(pool) => pool.users.len(),
+            Self::Rate(pool) => pool.users.len(),
+        };
+        if users > FEW_USERS { GATHER_PER_USER * u32::try_from(users).unwrap_or(u32::MAX) } else { Duration::ZERO }
+    }
+
     fn knows(&self, executor: ExecutorId) -> bool {
         match self {
             Self::Counted(pool) => pool.users.contains_key(&executor),
@@ -106,6 +120,10 @@ pub(crate) struct Allocator {
     linger_ends: BTreeMap<(ResourceName, Lingering), Tick>,
     /// Resources that need a new plan.
     dirty: BTreeSet<ResourceName>,
+    /// Resources of which a renewal has brought news.
+    reported: BTreeSet<ResourceName>,
+    /// Until when such news waits, for the resources with many users.
+    gathers_until: BTreeMap<ResourceName, Tick>,
     /// When each resource needs a new plan at the latest.
     wakes: Deadlines<ResourceName>,
     /// Resources with a write in flight, and whether it applies their configured definition.
@@ -130,6 +148,8 @@ impl Allocator {
             configured: Definitions::new(),
             linger_ends: BTreeMap::new(),
             dirty: BTreeSet::new(),
+            reported: BTreeSet::new(),
+            gathers_until: BTreeMap::new(),
             wakes: Deadlines::default(),
             writing: BTreeMap::new(),
             not_before: Tick::ZERO,
@@ -238,7 +258,7 @@ impl Allocator {
                 Pool::Rate(pool) => pool.hear(&context, executor, &heard),
             };
             if needs_plan {
-                self.dirty.insert(name.clone());
+                self.reported.insert(name.clone());
                 self.expected.insert(executor);
             }
         }
@@ -261,7 +281,7 @@ impl Allocator {
                 Pool::Counted(pool) => pool.grant(&context, executor, seq),
                 Pool::Rate(pool) => (pool.grant(&context, executor, seq), false),
             };
-            self.dirty.extend(needs_plan.then(|| name.clone()));
+            self.reported.extend(needs_plan.then(|| name.clone()));
             allotments.insert(name.clone(), allotment);
         }
         Some(QuotaGrant {
@@ -338,6 +358,12 @@ impl Allocator {
 
     /// Plans for the resources that need it.
     pub fn plan(&mut self, now: Tick, state: &ClusterState) -> Actions {
+        for name in std::mem::take(&mut self.reported) {
+            match self.gathers_until.get(&name).filter(|until| now < **until) {
+                Some(until) => self.wakes.hasten(name, *until),
+                None => _ = self.dirty.insert(name),
+            }
+        }
         self.dirty.extend(self.wakes.due(now).cloned());
         let mut actions = Actions::default();
         if self.dirty.is_empty() || self.stopping {
@@ -347,6 +373,10 @@ impl Allocator {
             // The end of its write marks it again.
             if !self.writing.contains_key(&name) {
                 let commands = self.plan_one(now, state, &name, &mut actions);
+                match self.pools.get(&name).map(Pool::gathering).filter(|span| !span.is_zero()) {
+                    Some(span) => self.gathers_until.insert(name.clone(), now.plus(span)),
+                    None => self.gathers_until.remove(&name),
+                };
                 if now < self.not_before {
                     actions.wake_at(self.not_before);
                 } else if !commands.is_empty() {

@@ -315,3 +315,21 @@ fn a_stored_allotment_without_its_resource_is_reported_as_damage() {
     let rest = w.stored.stored_records().into_iter().filter(|(key, _)| key != "quota/api");
     assert_eq!((*w.stored).clone().with_records(rest).unwrap_err().key, format!("allotment/api/{}", executor(1)));
 }
+
+#[test]
+fn a_quota_with_many_users_plans_once_for_many_reports_and_serves_them_all() {
+    let (mut w, all) = (World::with_quota(slots(1000), 500), 1..=500);
+    for n in all.clone() {
+        w.tell(n, Usage::default());
+    }
+    w.define(slots(1001));
+    let before = w.written.len();
+    for n in all.clone() {
+        assert!(matches!(w.tell(n, wants(1)).supply, Supply::Pending { .. }));
+    }
+    w.other.clear();
+    w.pass_time(SECOND / 50);
+    assert_eq!(w.written.len() - before, 1, "writes for 500 reports");
+    assert!(all.clone().all(|n| w.was_hinted(n)));
+    assert!(all.into_iter().all(|n| w.tell(n, wants(1)).granted >= 1));
+}
