@@ -37,11 +37,13 @@ impl RoutingFeeds {
 
     /// The table, then differences.
     pub fn watch(&self, pace: Pace) -> Updates {
-        let updates = stream::unfold((self.feed(pace), None), |(feed, differences)| async move {
+        let feed = self.feed(pace);
+        let Some((table, differences)) = feed.subscribe() else { return stream::empty().boxed() };
+        let later = stream::unfold((feed, differences), |(feed, differences)| async move {
             let (update, differences) = feed.next(differences).await?;
-            Some((Ok(update), (feed, Some(differences))))
+            Some((update, (feed, differences)))
         });
-        updates.boxed()
+        stream::iter([table]).chain(later).map(Ok).boxed()
     }
 
     fn feed(&self, pace: Pace) -> Arc<Feed> {
@@ -85,8 +87,7 @@ impl Feed {
     }
 
     /// The next update of a watcher, and where it reads on. `None` once the leadership has ended.
-    async fn next(&self, differences: Option<Differences>) -> Option<(SharedUpdate, Differences)> {
-        let Some(mut differences) = differences else { return self.subscribe() };
+    async fn next(&self, mut differences: Differences) -> Option<(SharedUpdate, Differences)> {
         match differences.recv().await {
             Ok(difference) => Some((difference, differences)),
             Err(RecvError::Lagged(_)) => self.subscribe(),
