@@ -86,6 +86,14 @@ verify: lint build-tests ## formatting, clippy, doc tests and all tests; writes 
 test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
 
+.PHONY: test-upgrade
+# The release that `make test-upgrade` starts from: 0.1.0.
+UPGRADE_FROM = b796a97
+test-upgrade: tools ## build an earlier release from git and upgrade its running clusters under load; no caller may see an error
+	tests/upgrade/build-release.sh $(UPGRADE_FROM)
+	$(CARGO) build --locked --bins --example carts
+	python3 -B tests/upgrade/upgrade.py --old "$$(tests/upgrade/build-release.sh $(UPGRADE_FROM))"
+
 build-tests: protoc
 	$(CARGO) test --locked --workspace --tests --no-run
 

@@ -1,0 +1,280 @@
+#!/usr/bin/env python3
+"""Upgrade two running clusters of an earlier release, one process at a time and under load, as docs/backup.md says.
+
+`agents` has three managers on etcd, three executors and two gateways. `library` has one manager on SQLite and three
+copies of examples/carts.rs on PostgreSQL. Exit code 0: every process ran the old release and then the new one, no
+caller saw an error, and every acknowledged write is there once. The logs are kept if something failed.
+"""
+
+import argparse
+import http.client
+import json
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "demos"))
+
+from demo_cluster import PATIENCE, Cluster, Failed, Probes, allow, free_port, say, wait_for
+from demo_ha import MANAGERS, MEMBERS, RESTARTED, HaCluster
+from demo_library import Demo, Services
+from demo_story import BUSY, SECOND, Story, arguments, perform
+
+EXECUTORS = ("executor-1", "executor-2", "executor-3")
+GATEWAYS = ("gateway-1", "gateway-2")
+# Host by host, so that new gateways call old executors and old gateways call new ones.
+AFTER_MANAGERS = ("executor-1", "gateway-1", "executor-2", "gateway-2", "executor-3")
+CALLS_PER_CONNECTION = 5
+LEASE_MS = 12_000  # of the profile `lan`
+WHOLE_S = 900.0
+
+
+class Upgradable(Cluster):
+    """A cluster that starts with the old binaries. Each process keeps its settings and addresses when it restarts."""
+
+    profile = "lease.profile=lan"
+
+    def __init__(self, options: argparse.Namespace, folder: str) -> None:
+        super().__init__(options, folder)
+        self.old, self.new = Path(options.old).resolve(), self.bin
+        self.bin = self.old
+        self.servers: dict[str, tuple[str, ...]] = {}
+
+    def serve(self, name: str, binary: str, command: str, *settings: str) -> str:
+        if name not in self.servers:
+            ports = [f"listen.http=127.0.0.1:{free_port()}"]
+            if binary == "shard-executor":
+                ports.append(f"listen.grpc=127.0.0.1:{free_port()}")
+            self.servers[name] = (binary, command, *settings, *ports)
+        return super().serve(name, *self.servers[name])
+
+    def attempt(self, binary: str, *args: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of the installed release."""
+        command = [self.bin / binary, *args]
+        return subprocess.run(command, cwd=self.folder, capture_output=True, text=True, timeout=PATIENCE, check=False)
+
+    def version(self) -> str:
+        """The version of the installed release."""
+        return self.attempt("shard-manager", "--version").stdout.strip().rpartition(" ")[2]
+
+    def install(self) -> None:
+        """Switches to the new binaries for all that starts from now on, and checks each configuration with them."""
+        old_version = self.version()
+        self.bin = self.new
+        if self.version() == old_version:
+            raise Failed(f"{self.old} and {self.new} both hold version {old_version}")
+        say(f"upgrading from {old_version} to {self.version()}")
+        for name, (binary, command, *settings) in self.servers.items():
+            role = ["--route"] if command == "route" else []
+            check = self.attempt(binary, *(f"--set={setting}" for setting in settings), "config", *role, "check")
+            if check.returncode:
+                raise Failed(f"the new release refuses the configuration of {name}: {check.stdout}{check.stderr}")
+
+    def is_ready(self, name: str) -> bool:
+        """Whether a server passes `/readyz`."""
+        try:
+            self.get(name, "/readyz")
+        except (OSError, http.client.HTTPException):
+            return False
+        return True
+
+    def must_run(self, name: str, release: Path) -> None:
+        """Fails unless the kernel says that the process runs a program of this release."""
+        if not self.runs(name):
+            raise Failed(f"{name} ended by itself, with {self.processes[name].returncode}")
+        expected = release / (self.servers[name][0] if name in self.servers else "examples/carts")
+        running = Path(f"/proc/{self.processes[name].pid}/exe")
+        if not running.samefile(expected):
+            raise Failed(f"{name} runs {running.readlink()}, not {expected}")
+
+    def upgrade(self, name: str) -> None:
+        """Restarts one process and waits as the manual's rolling restart does."""
+        self.must_run(name, self.old)
+        if code := self.signal(name, signal.SIGTERM):
+            raise Failed(f"{name} ended with {code} after SIGTERM")
+        if name in self.servers:
+            self.serve(name, *self.servers[name])
+            wait_for(f"{name} to be ready", lambda: self.is_ready(name))
+        else:
+            self.executor(name)
+        status = ("shard-manager", "status", "--manager", self.manager_grpc)
+        wait_for(f"`status` to exit with 0 after {name}", lambda: self.attempt(*status).returncode == 0, pause=0.2)
+        self.must_run(name, self.new)
+
+    def status(self) -> dict[str, Any]:
+        """What the leader says of the cluster; empty if none answers."""
+        return json.loads(self.run("shard-manager", "status", "--json", "--manager", self.manager_grpc) or "{}")
+
+    def outlast_a_lease(self) -> None:
+        """Waits until all leases of earlier leaders are over. A restart is too short to show that renewals work."""
+        wait_for("the leader to outlast a lease", lambda: self.status().get("leading_ms", 0) > LEASE_MS, pause=0.5)
+
+    def must_be_upgraded(self) -> None:
+        """Fails unless every process runs the new release, and each executor has told the leader so."""
+        names = self.servers.keys() | self.executors.keys()
+        for name in names:
+            self.must_run(name, self.new)
+        version, programs = self.version(), self.status().get("programs", [])
+        # A library host reports its version without the hash.
+        current = [program for program in programs if program["version"] in (version, version.partition("+")[0])]
+        if sum(len(program["executors"]) for program in current) != len(self.executors):
+            raise Failed(f"not every executor reports version {version}: {programs}")
+        say(f"all {len(names)} processes ran the old release and now run {version}")
+
+
+class AgentCluster(Upgradable, HaCluster):
+    """Managers on etcd, executors and gateways."""
+
+
+class LibraryCluster(Upgradable, Services):
+    """One manager, and library hosts on PostgreSQL."""
+
+    def executor(self, name: str) -> None:
+        self.program = self.bin / "examples/carts"
+        super().executor(name)
+
+
+class BalancedConnection(http.client.HTTPConnection):
+    """Goes round the gateways that pass `/readyz`, as a load balancer does. It never repeats a call."""
+
+    def __init__(self, cluster: AgentCluster, turn: int) -> None:
+        super().__init__("127.0.0.1", timeout=PATIENCE)
+        self.cluster, self.turn, self.calls = cluster, turn, 0
+
+    def connect(self) -> None:
+        for _ in GATEWAYS:
+            self.turn += 1
+            gateway = GATEWAYS[self.turn % len(GATEWAYS)]
+            if self.cluster.is_ready(gateway):
+                self.port, self.calls = int(self.cluster.http[gateway].rpartition(":")[2]), 0
+                super().connect()
+                return
+        raise Failed("no gateway is ready")
+
+    def request(self, method: str, url: str, headers: dict[str, str]) -> None:
+        # Without this, a restarted gateway would get no calls.
+        if self.calls == CALLS_PER_CONNECTION:
+            self.close()
+        super().request(method, url, headers=headers)
+        self.calls += 1
+
+
+class BalancedProbes(Probes):
+    """One caller for each shard, behind a load balancer."""
+
+    def connect(self, shard: int) -> BalancedConnection:
+        return BalancedConnection(self.cluster, shard)
+
+
+class AgentUpgrade(Story):
+    """Upgrades while words are counted over gRPC and each shard's counter is incremented over HTTP."""
+
+    def __init__(self, cluster: AgentCluster, options: argparse.Namespace) -> None:
+        super().__init__(cluster, options)
+        self.probes = BalancedProbes(cluster)
+
+    def start(self) -> None:
+        say(f"starting etcd, three managers, three executors and two gateways in {self.cluster.folder}")
+        for member in MEMBERS:
+            self.cluster.etcd(member)
+        wait_for("etcd to be healthy", lambda: all(map(self.cluster.etcd_is_healthy, MEMBERS)))
+        for name in MANAGERS:
+            self.cluster.manager(name)
+        wait_for("a leader", self.cluster.leader)
+        for name in EXECUTORS:
+            self.cluster.executor(name)
+        for name in GATEWAYS:
+            self.cluster.gateway(name)
+        wait_for("the gateways to be ready", lambda: all(map(self.cluster.is_ready, GATEWAYS)))
+
+    def tell(self) -> None:
+        self.during("old release", self.count_more, len(EXECUTORS), 0, None)
+        self.cluster.install()
+        for name in MANAGERS:
+            self.upgrade(name)
+        self.during("old executors renew", self.cluster.outlast_a_lease, len(EXECUTORS), 0, RESTARTED)
+        for name in AFTER_MANAGERS:
+            self.upgrade(name)
+        self.cluster.must_be_upgraded()
+
+    def upgrade(self, name: str) -> None:
+        def restart() -> None:
+            self.cluster.upgrade(name)
+            self.count_more()
+
+        # An executor's share leaves it, and as many shards come back.
+        moves = 2 * -(-self.cluster.shards // len(EXECUTORS)) if name in EXECUTORS else 0
+        self.during(f"upgrade {name}", restart, len(EXECUTORS), moves, RESTARTED)
+
+    def count_more(self) -> None:
+        """Waits for the load to advance, so that each mix of versions serves it."""
+        before = self.load.completed()
+        wait_for("the load to advance", lambda: self.load.must_run() or self.load.completed() > before)
+
+
+class LibraryUpgrade(Demo):
+    """Upgrades while callers write to every shard. They follow 421 and wait after 503; anything else is an error."""
+
+    def run(self, services: int) -> None:
+        self.settle(services)
+        began = time.monotonic()
+        self.cluster.install()
+        owners = self.owners()
+        self.step("upgrade manager", self.cluster.upgrade, "manager")
+        self.step("old hosts renew", self.cluster.outlast_a_lease)
+        if self.owners() != owners:
+            raise Failed("the manager's upgrade changed the owner or the epoch of a shard")
+        for name in self.cluster.executors:
+            self.step(f"upgrade {name}", self.cluster.upgrade, name)
+        self.cluster.must_be_upgraded()
+        for caller in self.callers:
+            caller.stopped.set()
+            caller.join(PATIENCE)
+        self.report()
+        # The report leaves out the time between its steps.
+        outcomes = {what for caller in self.callers for at, what in caller.others if at > began}
+        if errors := outcomes - {421, 503}:
+            raise Failed(f"callers saw {errors}")
+        self.check_database()
+
+    def owners(self) -> list[list[str]]:
+        """Each shard's epoch and writer, as the database has them."""
+        return self.cluster.rows("SELECT shard, epoch, writer FROM shard_epoch ORDER BY shard")
+
+    def step(self, what: str, action: Callable[..., None], *args: str) -> None:
+        """Runs an action, and notes what callers saw until every shard was written to again."""
+
+        def bounded() -> float:
+            action(*args)
+            return RESTARTED - SECOND - BUSY  # `during` adds these two
+
+        self.during(what, bounded, errors_allowed=False)
+
+
+def main() -> int:
+    """Upgrades each cluster in turn; the exit code."""
+    clusters = {"agents": (AgentUpgrade, AgentCluster), "library": (LibraryUpgrade, LibraryCluster)}
+    parser = arguments(__doc__)
+    parser.add_argument("--old", required=True, help="where the binaries of the earlier release stand")
+    parser.add_argument("--only", choices=clusters, help="upgrade one of the two clusters")
+    parser.add_argument("--shards", type=int, default=12, help="how many shards, each with one caller")
+    parser.set_defaults(text="/usr/share/common-licenses/GPL-3", concurrency=8, invocations=5000)
+    parser.set_defaults(service=None, short=False)
+    options = parser.parse_args()
+    for folder in (options.old, options.bin):
+        for program in ("shard-manager", "shard-executor", "examples/carts"):
+            if not Path(folder, program).is_file():
+                parser.error(f"{folder} lacks {program}; `make test-upgrade` builds it")
+    allow(WHOLE_S)
+    for name in [options.only] if options.only else clusters:
+        if code := perform(*clusters[name], options):
+            return code
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
