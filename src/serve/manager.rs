@@ -8,7 +8,7 @@ use crate::http::{self, Guarded, Operations};
 use crate::page::{self, Source};
 use leasehold_actors::clock::GranterClock;
 use leasehold_actors::manager::{
-    self, ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Surroundings,
+    self, ExecutorLinks, LeadershipEnd, ManagerContext, ManagerHandle, ManagerMetrics, Running,
 };
 use leasehold_config::{Loaded, ManagerConfig, StorageUrl};
 use leasehold_gateway::lookup;
@@ -143,7 +143,7 @@ impl ManagerProcess {
         let store = aside(async move { open_store(&of, &at).await }).await??;
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.store, None).certificate());
-        let with = Surroundings {
+        let with = ManagerContext {
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),

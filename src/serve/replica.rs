@@ -14,8 +14,8 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
-    StopElection, Surroundings, elect_on_own_thread,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
+    Stage, StopElection, elect_on_own_thread,
 };
 use leasehold_config::{EtcdAccess, Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_credentials::File;
@@ -133,7 +133,7 @@ impl ReplicaProcess {
             address: address.clone(),
             clock: Arc::new(HolderClock),
             manager,
-            with: Surroundings {
+            with: ManagerContext {
                 links: Arc::new(Dialed(Dialer::tcp().secured(security))),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut registry),

@@ -7,7 +7,9 @@ use async_trait::async_trait;
 use leasehold_actors::clock::GranterClock;
 use leasehold_actors::lease_key::fresh_life;
 use leasehold_actors::lease_key::key_hash;
-use leasehold_actors::manager::{self, ExecutorLinks, ManagerHandle, ManagerMetrics, Running, Settings, Surroundings};
+use leasehold_actors::manager::{
+    self, ExecutorLinks, ManagerContext, ManagerHandle, ManagerMetrics, Running, Settings,
+};
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, LeaseKey, Push, PushAnswer};
 use leasehold_model::plan::{Limits, plan};
@@ -115,7 +117,7 @@ pub async fn manage(
         store_patience: Duration::from_secs(60),
     };
     let metrics = ManagerMetrics::register(&mut prometheus_client::registry::Registry::default());
-    let with = Surroundings { links, clock: Arc::new(GranterClock), metrics };
+    let with = ManagerContext { links, clock: Arc::new(GranterClock), metrics };
     let Running { handle, .. } = manager::start(settings, store, with).await?;
     Ok(handle)
 }

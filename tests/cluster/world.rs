@@ -207,7 +207,7 @@ impl World {
             push_deadline: Duration::from_secs(10),
             store_patience: LEASE,
         };
-        let with = manager::Surroundings {
+        let with = manager::ManagerContext {
             links: Arc::new(self.network.clone()),
             clock: Arc::new(ManagersClock {
                 inner: VirtualClock::start().with_wall(self.wall.clone()),

@@ -12,7 +12,7 @@ use super::election_metrics::ElectionMetrics;
 use super::front::{LeaderStatus, Leadership};
 use super::gate::{Gate, GatedLinks};
 use super::handle::ManagerHandle;
-use super::{LeadershipEnd, Running, Settings, Stage, Surroundings};
+use super::{LeadershipEnd, ManagerContext, Running, Settings, Stage};
 use crate::clock::SharedClock;
 use actix::prelude::*;
 use leasehold_model::election::{self, CandidacyId, Effect, End, Event, Kept, Leading, Note};
@@ -53,7 +53,7 @@ pub struct ElectionParts {
     /// Of each leadership.
     pub manager: Settings,
     /// Of each leadership.
-    pub with: Surroundings,
+    pub with: ManagerContext,
     /// Where its actors run.
     pub stage: Stage,
     /// Counters.
@@ -61,7 +61,7 @@ pub struct ElectionParts {
 }
 
 /// A leadership, from the moment that it is won.
-struct Reign {
+struct LeadershipTerm {
     id: CandidacyId,
     gate: Gate,
     /// `None` while the state is being loaded.
@@ -76,7 +76,7 @@ struct Reign {
 pub struct Election {
     core: election::Election,
     parts: ElectionParts,
-    reign: Option<Reign>,
+    reign: Option<LeadershipTerm>,
     leader: Option<Address>,
     timer: Option<SpawnHandle>,
     failure: Option<StoreError>,
@@ -215,7 +215,7 @@ impl Election {
                 }
             }
         }));
-        self.reign = Some(Reign { id, gate, handle: None, starting, ending: false });
+        self.reign = Some(LeadershipTerm { id, gate, handle: None, starting, ending: false });
     }
 
     fn reigns(&mut self, Running { handle, mut ended }: Running, ctx: &mut Context<Self>) {

@@ -174,7 +174,7 @@ impl Leader {
         manager: ManagerId,
         state: Arc<ClusterState>,
         persistence: Addr<Persistence>,
-        with: super::Surroundings,
+        with: super::ManagerContext,
     ) -> NewLeader {
         let mut takeover = Vec::new();
         let (now, wall_ms) = (with.clock.now(), with.clock.wall_ms());

@@ -84,7 +84,7 @@ pub struct Running {
 
 /// What surrounds the actors.
 #[derive(Clone)]
-pub struct Surroundings {
+pub struct ManagerContext {
     /// How executors are reached.
     pub links: Arc<dyn ExecutorLinks>,
     /// The granter's clock.
@@ -97,7 +97,11 @@ pub struct Surroundings {
 ///
 /// # Errors
 /// What the store said: it belongs to somebody else, is corrupt, or was written with another shard count.
-pub async fn start(settings: Settings, store: Arc<dyn StateStore>, with: Surroundings) -> Result<Running, StoreError> {
+pub async fn start(
+    settings: Settings,
+    store: Arc<dyn StateStore>,
+    with: ManagerContext,
+) -> Result<Running, StoreError> {
     let state = Arc::new(store.load(&settings.cluster, settings.shard_count).await?);
     let manager = ManagerId(uuid::Uuid::new_v4());
     tracing::info!(

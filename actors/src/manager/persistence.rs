@@ -97,7 +97,7 @@ impl Persistence {
         store: Arc<dyn StateStore>,
         committed: Arc<ClusterState>,
         patience: Duration,
-        with: &super::Surroundings,
+        with: &super::ManagerContext,
     ) -> Self {
         let idle = tokio::sync::watch::Sender::new(true);
         let (metrics, clock) = (with.metrics.clone(), Arc::clone(&with.clock));

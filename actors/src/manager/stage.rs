@@ -1,6 +1,6 @@
 //! Where the actors of a leadership run: beside the election, or on a thread that the election is not to wait for (R45).
 
-use super::{Running, Settings, Surroundings, start};
+use super::{ManagerContext, Running, Settings, start};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Error as StoreError;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub struct Stage(Option<mpsc::Sender<Opening>>);
 struct Opening {
     settings: Settings,
     store: Arc<dyn StateStore>,
-    with: Surroundings,
+    with: ManagerContext,
     reply: oneshot::Sender<Result<Unclaimed, StoreError>>,
 }
 
@@ -54,7 +54,7 @@ impl Stage {
         self,
         settings: Settings,
         store: Arc<dyn StateStore>,
-        with: Surroundings,
+        with: ManagerContext,
     ) -> Result<Running, StoreError> {
         let Some(openings) = self.0 else { return start(settings, store, with).await };
         let gone = || StoreError::Unavailable("the thread of the manager's actors is gone".to_owned());

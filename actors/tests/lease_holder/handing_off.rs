@@ -8,7 +8,7 @@ use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Assign, CurrentLife};
 use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::quotas::Quotas;
-use leasehold_agents::agent::Surroundings;
+use leasehold_agents::agent::ManagerContext;
 use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
 use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
 use leasehold_agents::link::HostLink;
@@ -91,7 +91,7 @@ impl Executor {
         let holder = holder.launch();
         // A store that takes its time is not to end an invocation before the grace does.
         let limits = HostLimits { store_timeout: secs(1000), ..HostLimits::default() };
-        let around = Surroundings {
+        let around = ManagerContext {
             fence: fence.clone(),
             quotas: Reserver::detached(Arc::clone(&shared)),
             clock: shared,

@@ -4,8 +4,8 @@ use crate::world::{Network, Scripted, settings};
 use actix::{Actor, Addr};
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerFront, ManagerMetrics, Stage,
-    StopElection, Surroundings,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
+    Stage, StopElection,
 };
 use leasehold_model::election;
 use leasehold_model::lease::Allowance;
@@ -48,7 +48,7 @@ impl Manager {
             address: address.clone(),
             clock: Arc::new(clock.clone()),
             manager: settings(shards),
-            with: Surroundings {
+            with: ManagerContext {
                 links: Arc::clone(network) as _,
                 clock: Arc::new(VirtualClock::start()),
                 metrics: ManagerMetrics::register(&mut registry),

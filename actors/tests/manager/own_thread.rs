@@ -4,7 +4,7 @@ use crate::managers::TTL;
 use crate::world::{Network, settings};
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    ElectionMetrics, ElectionParts, LeaderStatus, ManagerMetrics, Stage, StopElection, Surroundings,
+    ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerMetrics, Stage, StopElection,
     elect_on_own_thread,
 };
 use leasehold_model::lease::Allowance;
@@ -44,7 +44,7 @@ async fn leading(
             address: Address::new("127.0.0.1:7001").unwrap(),
             clock: Arc::new(HolderClock),
             manager: settings(8),
-            with: Surroundings {
+            with: ManagerContext {
                 links: Arc::new(Network::default()),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut Registry::default()),

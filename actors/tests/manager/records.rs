@@ -3,7 +3,7 @@
 use crate::supervision::Panicking;
 use crate::world::{Network, World, local, settings};
 use leasehold_actors::clock::VirtualClock;
-use leasehold_actors::manager::{ManagerMetrics, Surroundings, start};
+use leasehold_actors::manager::{ManagerContext, ManagerMetrics, start};
 use leasehold_model::CallError;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, WhenExhausted};
 use leasehold_persistence::cluster::compat::adapt;
@@ -34,7 +34,7 @@ async fn a_write_of_records_alone_is_looked_up_when_its_outcome_is_unknown() {
 #[tokio::test(start_paused = true)]
 async fn a_custom_store_that_drops_records_refuses_quotas() {
     local(async {
-        let with = Surroundings {
+        let with = ManagerContext {
             links: Arc::new(Network::default()),
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut Registry::default()),

@@ -3,7 +3,7 @@
 use crate::world::{Pushes, Scripted, World, local, settings};
 use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
-use leasehold_actors::manager::{ExecutorLinks, LeadershipEnd, ManagerMetrics, Surroundings, start};
+use leasehold_actors::manager::{ExecutorLinks, LeadershipEnd, ManagerContext, ManagerMetrics, start};
 use leasehold_model::state::ClusterState;
 use leasehold_model::status::Detail;
 use leasehold_model::{Address, CallError, ClusterName, Revision, ShardCount};
@@ -84,7 +84,7 @@ async fn a_dead_persistence_ends_the_leadership() {
         let panics = Arc::new(AtomicBool::new(false));
         let store = Arc::new(Panicking { inner: MemoryClusterStore::new(), panics: Arc::clone(&panics) });
         let (a, b) = (Scripted::new(1), Scripted::new(2));
-        let with = Surroundings {
+        let with = ManagerContext {
             links: Arc::new(Nowhere(Arc::clone(&a) as _)),
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut Registry::default()),

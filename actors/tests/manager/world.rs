@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::manager::{
-    ExecutorLinks, LeadershipEnd, ManagerHandle, ManagerMetrics, Running, Settings, Surroundings, start,
+    ExecutorLinks, LeadershipEnd, ManagerContext, ManagerHandle, ManagerMetrics, Running, Settings, start,
 };
 use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::holder::Life;
@@ -265,7 +265,7 @@ impl World {
 
     async fn start(store: Arc<MemoryClusterStore>, network: Arc<Network>, settings: Settings) -> Self {
         let mut registry = Registry::default();
-        let with = Surroundings {
+        let with = ManagerContext {
             links: Arc::clone(&network) as _,
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut registry),

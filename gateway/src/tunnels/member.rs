@@ -60,7 +60,7 @@ pub(super) struct Membership {
     leaving: bool,
     /// The notices of the call under way.
     sent: Option<Vec<Notice>>,
-    /// The claim of each executor's newest open tunnel.
+    /// The opening of each executor's newest open tunnel.
     open: BTreeMap<ExecutorId, Notice>,
     /// Each executor's strongest notice that was not heeded yet.
     pending: BTreeMap<ExecutorId, Notice>,
@@ -72,7 +72,7 @@ pub(super) fn is_outdated(members: &Members, executor: ExecutorId, number: Tunne
     members.tunnels.get(&executor).map_or(!members.is_empty(), |record| record.number > number)
 }
 
-/// G11: the higher number wins, and a clean-up wins over the claim of its number.
+/// G11: the higher number wins, and a clean-up wins over the opening of its number.
 fn keep_stronger(notices: &mut BTreeMap<ExecutorId, Notice>, notice: Notice) {
     if notices.get(&notice.executor).is_none_or(|kept| (kept.number, kept.ended) < (notice.number, notice.ended)) {
         notices.insert(notice.executor, notice);
@@ -104,7 +104,7 @@ impl Membership {
         match event {
             Event::Due => {
                 (self.urgent, self.next_beat) = (true, now.plus(self.heartbeat));
-                self.claim_unrecorded();
+                self.report_unrecorded();
             }
             Event::Tunnel(notice) => self.note(notice),
             Event::Table(members) => {
@@ -138,20 +138,21 @@ impl Membership {
         }
     }
 
-    /// Claims the open tunnels that the table does not show, for example after the store was restored.
-    fn claim_unrecorded(&mut self) {
-        for claim in self.open.values() {
-            if self.members.tunnels.get(&claim.executor).is_some_and(|record| record.accepts_claim(claim.number)) {
-                keep_stronger(&mut self.pending, claim.clone());
+    /// Reports the open tunnels that the table does not show, for example after the store was restored.
+    fn report_unrecorded(&mut self) {
+        for opening in self.open.values() {
+            if self.members.tunnels.get(&opening.executor).is_some_and(|record| record.accepts_opening(opening.number))
+            {
+                keep_stronger(&mut self.pending, opening.clone());
             }
         }
     }
 
-    /// G2: claims follow the join, and leave out tunnels that have a successor.
+    /// G2: openings follow the join, and leave out tunnels that have a successor.
     fn joined(&mut self, now: Tick, Joined { membership, heartbeat }: Joined) {
         (self.status, self.current, self.sent) = (Status::Member, Some(membership), None);
         (self.heartbeat, self.next_beat) = (heartbeat, now.plus(heartbeat));
-        self.open.clone().into_values().for_each(|claim| self.queue(claim));
+        self.open.clone().into_values().for_each(|opening| self.queue(opening));
         self.urgent |= !self.pending.is_empty();
     }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! executor ─▶ listener ─▶ session ─▶ registry ◀── this gateway's router, and other routers through the listener
-//!                            └─ claim, clean-up ─▶ driver (member) ─▶ manager
+//!                            └─ opening, clean-up ─▶ driver (member) ─▶ manager
 //! ```
 //!
 //! The network and the random identity are arguments, and the only clock is tokio's, so a simulation can run all of it.

@@ -37,7 +37,7 @@ pub enum Change {
         leaving: bool,
         /// The liveness that it is given.
         liveness: Ttl,
-        /// Its claims and clean-ups.
+        /// Its openings and clean-ups.
         notices: Vec<Notice<SecretHash>>,
         /// The date of the departures, in Unix milliseconds.
         at_ms: i64,
@@ -165,7 +165,7 @@ impl Members {
         let number = notice.number;
         let record = match self.record_for(notice) {
             Some(record) if notice.ended && record.accepts_clean_up(number) => record.cleared(number, at_ms, true),
-            Some(record) if !notice.ended && record.accepts_claim(number) => TunnelRecord {
+            Some(record) if !notice.ended && record.accepts_opening(number) => TunnelRecord {
                 number,
                 state: TunnelState::Held(id),
                 address: Some(gateway.address.clone()),

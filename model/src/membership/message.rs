@@ -47,7 +47,7 @@ pub struct Member {
     pub key: Secret,
 }
 
-/// A claim ("I hold this tunnel") or a clean-up ("this tunnel has ended").
+/// An opening ("I hold this tunnel") or a clean-up ("this tunnel has ended").
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Notice<S = Secret> {
     /// Whose tunnel.
@@ -67,7 +67,7 @@ pub struct Beat {
     pub member: Member,
     /// The gateway is stopping and takes no new tunnels. A later beat cannot take that back.
     pub leaving: bool,
-    /// Claims and clean-ups that were not heeded yet; at most [`MAX_NOTICES`].
+    /// Openings and clean-ups that were not heeded yet; at most [`MAX_NOTICES`].
     pub notices: Vec<Notice>,
 }
 

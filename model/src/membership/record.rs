@@ -1,4 +1,4 @@
-//! The stored rows, and how claims and clean-ups change a tunnel record.
+//! The stored rows, and how openings and clean-ups change a tunnel record.
 
 use super::SecretHash;
 use crate::ids::{Address, ExecutorId, ExecutorName, GatewayId, Revision, TunnelNumber};
@@ -34,7 +34,7 @@ pub struct TunnelRecord {
     pub number: TunnelNumber,
     /// What became of that tunnel.
     pub state: TunnelState,
-    /// The address of the gateway that claimed last. A reaped gateway may still pass calls on, so routers keep trying it.
+    /// The address of the gateway that reported it last. A reaped gateway may still pass calls on, so routers keep trying it.
     pub address: Option<Address>,
 }
 
@@ -50,7 +50,7 @@ pub enum TunnelState {
     Departed {
         /// Since when, in Unix milliseconds.
         since_ms: i64,
-        /// True if the tunnel has ended for good. False if its gateway was removed, which may claim it again.
+        /// True if the tunnel has ended for good. False if its gateway was removed, which may report it again.
         ended: bool,
     },
 }
@@ -96,14 +96,14 @@ impl TunnelRecord {
         }
     }
 
-    /// G2, G11: whether a claim of tunnel `number` would change this record.
+    /// G2, G11: whether the opening of tunnel `number` would change this record.
     #[must_use]
-    pub fn accepts_claim(&self, number: TunnelNumber) -> bool {
+    pub fn accepts_opening(&self, number: TunnelNumber) -> bool {
         let orphaned = matches!(self.state, TunnelState::Departed { ended: false, .. });
         number > self.number || (number == self.number && orphaned)
     }
 
-    /// G11: whether a clean-up of tunnel `number` would change this record. It may overtake the tunnel's claim.
+    /// G11: whether a clean-up of tunnel `number` would change this record. It may overtake the tunnel's opening.
     #[must_use]
     pub fn accepts_clean_up(&self, number: TunnelNumber) -> bool {
         let ended = matches!(self.state, TunnelState::Departed { ended: true, .. });

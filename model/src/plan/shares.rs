@@ -42,9 +42,9 @@ pub(super) struct Load {
     one: i64,
 }
 
-/// How strong a taker's claim to one shard is, from the weakest up.
+/// How strong a taker's entitlement to one shard is, from the weakest up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Claim {
+enum Entitlement {
     /// It has its share without the shard, or the shares are not known.
     None,
     /// The shard rounds its share up.
@@ -61,33 +61,33 @@ impl Load {
         (u64::from(self.count.saturating_add_signed(change)) << 32) / u64::from(self.weight)
     }
 
-    /// Its claim to the last shard that it has after `change`.
-    fn claim_after(self, change: i32) -> Claim {
+    /// Its entitlement to the last shard that it has after `change`.
+    fn entitlement_after(self, change: i32) -> Entitlement {
         match self.surplus.map(|surplus| surplus + i64::from(change) * self.one) {
-            Some(..=0) => Claim::Due,
-            Some(part) if part < self.one && self.count.saturating_add_signed(change) == 1 => Claim::OnlyShard,
-            Some(part) if part < self.one => Claim::RoundsUp,
-            _ => Claim::None,
+            Some(..=0) => Entitlement::Due,
+            Some(part) if part < self.one && self.count.saturating_add_signed(change) == 1 => Entitlement::OnlyShard,
+            Some(part) if part < self.one => Entitlement::RoundsUp,
+            _ => Entitlement::None,
         }
     }
 
     /// Greatest for the taker that needs a shard most.
     fn need(self) -> impl Ord {
         let lacks = self.surplus.map(|surplus| -surplus).filter(|lacks| *lacks > 0);
-        (self.claim_after(1), lacks, Reverse(self.level_after(1)), Reverse(self.id))
+        (self.entitlement_after(1), lacks, Reverse(self.level_after(1)), Reverse(self.id))
     }
 
     /// Greatest for the taker that can best spare a shard.
     fn excess(self) -> impl Ord {
-        (Reverse(self.claim_after(0)), self.level_after(-1), self.id)
+        (Reverse(self.entitlement_after(0)), self.level_after(-1), self.id)
     }
 
-    /// L3: whether a shard should move from here `to` another. It moves to a stronger claim, or evens out two takers that have
-    /// none. So nothing moves back and forth. A taker that waits keeps all that it has a claim to.
+    /// L3: whether a shard should move from here `to` another. It moves to a stronger entitlement, or evens out two takers that have
+    /// none. So nothing moves back and forth. A taker that waits keeps all that it is entitled to.
     fn should_give(self, to: Self) -> bool {
-        match (self.claim_after(0), to.claim_after(1)) {
-            (Claim::None, Claim::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),
-            (Claim::None, _) => true,
+        match (self.entitlement_after(0), to.entitlement_after(1)) {
+            (Entitlement::None, Entitlement::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),
+            (Entitlement::None, _) => true,
             (here, there) => !self.waiting && here < there,
         }
     }

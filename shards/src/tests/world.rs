@@ -103,7 +103,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
             push_deadline: LEASE / 6,
             store_patience: LEASE,
         };
-        let with = manager::Surroundings {
+        let with = manager::ManagerContext {
             links: Arc::new(NeverDialled),
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut prometheus_client::registry::Registry::default()),

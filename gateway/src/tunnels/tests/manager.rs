@@ -132,7 +132,7 @@ impl leasehold_rpc::manager::Manager for Manager {
                 let record = state.members.tunnels.get_mut(&notice.executor).unwrap();
                 if notice.ended && record.accepts_clean_up(notice.number) {
                     (record.number, record.state) = (notice.number, TunnelState::Departed { since_ms: 0, ended: true });
-                } else if !notice.ended && record.accepts_claim(notice.number) {
+                } else if !notice.ended && record.accepts_opening(notice.number) {
                     (record.number, record.state) = (notice.number, TunnelState::Held(member.gateway));
                     record.address = Some(address(self.host));
                 }

@@ -1,7 +1,7 @@
 //! The pool of slots or of a capacity: what each executor reported and was told. [`super::turns`] decides who is served.
 
 use super::callers::Offer;
-use super::turns::{Claimant, Decision, Round};
+use super::turns::{Contender, Decision, Round};
 use super::{Context, Heard};
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::quota::{Allotment, Demand, HolderStatus, HoldingUpdate, QuotaCommand, Shortage, Supply, Usage, sum};
@@ -71,7 +71,7 @@ impl User {
         all.extend(ticket);
     }
 
-    fn claimant(&self, context: &Context<'_>, executor: ExecutorId) -> Claimant {
+    fn contender(&self, context: &Context<'_>, executor: ExecutorId) -> Contender {
         let row = context.holding(executor).with_totals(&self.usage);
         let usage = row.own(&self.usage);
         let (held, can_hear) = (row.unspent(), context.can_hear(executor));
@@ -83,7 +83,7 @@ impl User {
         let most = context.resource.limit().div_ceil(AHEAD_DIVISOR);
         let ahead = if context.has_slots() { usage.in_use } else { recent.max(usage.demand.total).min(most) };
         let keeps_idle = self.recall == Recall::Off;
-        Claimant {
+        Contender {
             out: row.out(),
             held,
             in_use: usage.in_use.min(held),
@@ -148,21 +148,21 @@ impl CountedPool {
     }
 
     /// Callers keep their place between two requests, for as long as the same one is the first to wait.
-    fn callers(&mut self, context: &Context<'_>, demand: Demand) -> Claimant {
+    fn callers(&mut self, context: &Context<'_>, demand: Demand) -> Contender {
         let (now, reserved) = (context.now, context.reserved());
         let arrived = now.minus(Duration::from_millis(demand.waited_ms));
         if demand.first > 0 && self.callers_ticket.is_none_or(|(_, since)| arrived > since.plus(SAME_ARRIVAL)) {
             self.callers_ticket = Some((self.last_in_line(), now));
         }
         let ticket = self.callers_ticket.filter(|_| demand.first > 0);
-        Claimant {
+        Contender {
             out: reserved,
             held: reserved,
             in_use: reserved,
             demand,
             ticket: ticket.map(|(ticket, _)| ticket),
             stalled: ticket.is_some_and(|(_, since)| now.since(since) >= context.lease / 4),
-            ..Claimant::default()
+            ..Contender::default()
         }
     }
 
@@ -222,18 +222,18 @@ impl CountedPool {
         commands: &mut Vec<QuotaCommand>,
     ) -> Offer {
         let callers = self.callers(context, callers);
-        let executors = self.users.iter().map(|(executor, user)| user.claimant(context, *executor));
-        let Round { mut claimants, free, .. } = Round::decide(context, executors.chain([callers]).collect());
-        let spent = sum(claimants.iter().map(|it| it.out - it.held).chain([context.resource.closed()]));
+        let executors = self.users.iter().map(|(executor, user)| user.contender(context, *executor));
+        let Round { mut contenders, free, .. } = Round::decide(context, executors.chain([callers]).collect());
+        let spent = sum(contenders.iter().map(|it| it.out - it.held).chain([context.resource.closed()]));
         (self.free, self.unspent) = (free, context.resource.limit().saturating_sub(spent));
-        let Decision { more: amount, exhausted, .. } = claimants.pop().expect("the callers are last").decision;
+        let Decision { more: amount, exhausted, .. } = contenders.pop().expect("the callers are last").decision;
         if amount > 0 {
             self.callers_ticket = None;
         }
         let shortage = exhausted.then(|| self.shortage(context, free));
         let offer = Offer { amount, shortage, ask_again: context.ask_again() };
         let mut updates = Vec::new();
-        for ((&executor, user), Claimant { held, decision, .. }) in self.users.iter_mut().zip(claimants) {
+        for ((&executor, user), Contender { held, decision, .. }) in self.users.iter_mut().zip(contenders) {
             let row = context.holding(executor);
             user.decision = decision;
             if decision.more > 0 {

@@ -21,7 +21,7 @@ pub(super) struct Decision {
 
 /// One executor, or all callers together, as a plan sees them.
 #[derive(Default)]
-pub(super) struct Claimant {
+pub(super) struct Contender {
     /// What counts against the limit.
     pub out: u64,
     /// Idle or in use.
@@ -40,7 +40,7 @@ pub(super) struct Claimant {
     pub decision: Decision,
 }
 
-impl Claimant {
+impl Contender {
     /// What it lacks to serve `amount`.
     fn lacks(&self, amount: u64) -> u64 {
         amount.saturating_sub(sum([self.idle, self.decision.more]))
@@ -54,9 +54,9 @@ impl Claimant {
 
 /// One plan.
 pub(super) struct Round {
-    pub claimants: Vec<Claimant>,
+    pub contenders: Vec<Contender>,
     pub free: u64,
-    /// Those that wait, in order, as indexes into `claimants`.
+    /// Those that wait, in order, as indexes into `contenders`.
     line: Vec<usize>,
     /// The limit, less what former executors take of it.
     room: u64,
@@ -65,31 +65,30 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub fn decide(context: &Context<'_>, claimants: Vec<Claimant>) -> Self {
+    pub fn decide(context: &Context<'_>, contenders: Vec<Contender>) -> Self {
         let (limit, closed) = (context.resource.limit(), context.resource.closed());
-        let out = sum(claimants.iter().map(|it| it.out).chain([closed]));
-        let mut line: Vec<usize> = (0..claimants.len()).filter(|at| claimants[*at].ticket.is_some()).collect();
-        line.sort_by_key(|at| claimants[*at].ticket);
+        let out = sum(contenders.iter().map(|it| it.out).chain([closed]));
+        let mut line: Vec<usize> = (0..contenders.len()).filter(|at| contenders[*at].ticket.is_some()).collect();
+        line.sort_by_key(|at| contenders[*at].ticket);
         let (free, room) = (context.resource.free(out), limit.saturating_sub(closed));
         // A single executor that holds everything needs no help to use it.
-        let alone =
-            matches!(line[..], [only] if free == 0 && claimants[only].held == sum(claimants.iter().map(|it| it.held)));
-        let settled = alone || claimants.iter().all(|it| !it.may_return);
-        let mut round = Self { claimants, free, line, room, settled };
+        let alone = matches!(line[..], [only] if free == 0 && contenders[only].held == sum(contenders.iter().map(|it| it.held)));
+        let settled = alone || contenders.iter().all(|it| !it.may_return);
+        let mut round = Self { contenders, free, line, room, settled };
         let open = if context.has_slots() && !context.rejects() { round.take_turns() } else { round.serve_first() };
         if open {
             round.serve_rest();
         }
         let mut contended = false;
         for at in &round.line {
-            let it = &mut round.claimants[*at];
+            let it = &mut round.contenders[*at];
             it.decision.exhausted = settled && it.lacks(it.demand.first) > 0;
             contended |= it.lacks(it.demand.first) > 0;
         }
         if !contended {
             round.grant_ahead(context.state.executors().len() as u64);
         }
-        for it in &mut round.claimants {
+        for it in &mut round.contenders {
             it.decision.return_idle = contended && !alone;
             // A deficit is paid off before anything more is used.
             if out > limit {
@@ -99,12 +98,12 @@ impl Round {
         round
     }
 
-    /// Grants what a claimant lacks for `amount`, if that much is free.
+    /// Grants what a contender lacks for `amount`, if that much is free.
     fn serve(&mut self, at: usize, amount: u64) -> bool {
-        let more = self.claimants[at].lacks(amount);
+        let more = self.contenders[at].lacks(amount);
         let fits = more <= self.free;
         if fits {
-            self.claimants[at].decision.more += more;
+            self.contenders[at].decision.more += more;
             self.free -= more;
         }
         fits
@@ -113,7 +112,7 @@ impl Round {
     /// Serves one reservation of each executor. Returns `false` if what is free is being saved for one of them.
     fn serve_first(&mut self) -> bool {
         for at in self.line.clone() {
-            let Demand { first, smallest, .. } = self.claimants[at].demand;
+            let Demand { first, smallest, .. } = self.contenders[at].demand;
             if !self.serve(at, first) {
                 if !self.settled {
                     return false;
@@ -126,14 +125,14 @@ impl Round {
 
     /// The same for slots that are waited for. They come back, so a large reservation is not overtaken.
     fn take_turns(&mut self) -> bool {
-        let fair = fair_level(self.room, self.claimants.iter().map(|it| sum([it.in_use, it.demand.total])));
+        let fair = fair_level(self.room, self.contenders.iter().map(|it| sum([it.in_use, it.demand.total])));
         for at in self.line.clone() {
-            let it = &self.claimants[at];
+            let it = &self.contenders[at];
             let (first, starves) = (it.demand.first, it.starves());
             let entitled = first <= self.room && (starves || sum([it.in_use, first]) <= fair);
             if entitled && !self.serve(at, first) {
-                let missing = self.claimants[at].lacks(first) - self.free;
-                for (_, other) in self.claimants.iter_mut().enumerate().filter(|(other, _)| *other != at) {
+                let missing = self.contenders[at].lacks(first) - self.free;
+                for (_, other) in self.contenders.iter_mut().enumerate().filter(|(other, _)| *other != at) {
                     // Nobody knows whose work ends first, so each is asked for all that is missing.
                     let held = sum([other.held, other.decision.more]);
                     let keep = if starves { held.saturating_sub(missing).min(fair) } else { fair };
@@ -143,11 +142,11 @@ impl Round {
             }
         }
         for at in self.line.clone() {
-            let it = &self.claimants[at];
+            let it = &self.contenders[at];
             self.serve_up_to(at, fair.saturating_sub(it.in_use));
         }
         for at in self.line.clone() {
-            let Demand { first, smallest, .. } = self.claimants[at].demand;
+            let Demand { first, smallest, .. } = self.contenders[at].demand;
             self.serve(at, if first <= self.room { first } else { smallest });
         }
         true
@@ -155,24 +154,24 @@ impl Round {
 
     /// Serves as many whole reservations as are free and fit into `most`, taking each to be as large as the first.
     fn serve_up_to(&mut self, at: usize, most: u64) {
-        let it = &self.claimants[at];
+        let it = &self.contenders[at];
         let (most, Demand { total, first, .. }) = (most.min(sum([it.idle, it.decision.more, self.free])), it.demand);
         self.serve(at, if total <= most { total } else { most - most % first.max(1) });
     }
 
     /// Divides what is still free among the reservations behind the first ones.
     fn serve_rest(&mut self) {
-        let rest = self.line.iter().map(|at| &self.claimants[*at]).map(|it| it.lacks(it.demand.total));
+        let rest = self.line.iter().map(|at| &self.contenders[*at]).map(|it| it.lacks(it.demand.total));
         let level = fair_level(self.free, rest);
         for at in self.line.clone() {
-            let it = &self.claimants[at];
+            let it = &self.contenders[at];
             self.serve_up_to(at, sum([it.idle, it.decision.more, level]));
         }
     }
 
     /// Saves later calls and writes. It is kept small, because a crash writes it off.
     fn grant_ahead(&mut self, executors: u64) {
-        for it in self.claimants.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0) {
+        for it in self.contenders.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0) {
             let ahead = it.ahead.min(self.free / (2 * executors.max(1)));
             it.decision.more += ahead;
             self.free -= ahead;

@@ -8,8 +8,8 @@ use crate::storage::{Connection, SimElections};
 use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS};
 use actix::{Actor, Addr};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerFront, ManagerMetrics, Settings, Stage, StopElection,
-    Surroundings,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Settings,
+    Stage, StopElection,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::{ShardCount, Ttl, election, leader};
@@ -84,7 +84,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         address: address(&machine.host),
         clock: Arc::clone(&holder) as _,
         manager,
-        with: Surroundings {
+        with: ManagerContext {
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),
             metrics: ManagerMetrics::register(&mut registry),
