@@ -1,13 +1,16 @@
-//! The released ways to start a process. Each leaves out some of the settings that `from_loaded` applies.
+//! The released ways to start a process, each of which leaves out some of the settings that `from_loaded` applies, and the
+//! exit codes of the released errors.
 
 use crate::agents::AgentTypes;
-use crate::cli::Failure;
+use crate::cli::{Exit, Failure, exit_for};
 use crate::dev::{Cluster, Plan};
 use crate::serve::executor::ExecutorProcess;
 use crate::serve::gateway::GatewayProcess;
 use crate::serve::manager::ManagerProcess;
 use crate::serve::replica::ReplicaProcess;
 use leasehold_config::{ExecutorConfig, GatewayConfig, Leadership, Loaded, ManagerConfig, Tunnels, Uplink};
+use leasehold_model::compat::error::{CallError, Refusal};
+use leasehold_model::error;
 use leasehold_rpc::security::Security;
 
 impl ManagerProcess {
@@ -128,5 +131,17 @@ impl Cluster {
     /// As [`Self::start`].
     pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
         Self::launch(plan, security, &[]).await
+    }
+}
+
+/// The exit code of a refusal.
+#[must_use]
+pub fn exit_of(refusal: &Refusal) -> Exit {
+    exit_for(&refusal.clone().into())
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        error::CallError::from(error).into()
     }
 }

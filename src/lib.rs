@@ -35,7 +35,7 @@ pub mod testkit;
 #[doc(inline)]
 pub use leasehold_agents::{bridge, types as agents};
 #[doc(inline)]
-pub use leasehold_gateway::router;
+pub use leasehold_gateway::compat as router;
 
 /// The release, and the hash of the sources from `build.rs`.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("LEASEHOLD_BUILD"));

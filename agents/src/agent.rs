@@ -22,8 +22,9 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle, WrapFuture,
 };
 use leasehold_actors::clock::SharedClock;
+use leasehold_model::error::CallError;
 use leasehold_model::fence::{Admitted, Closed, Fence};
-use leasehold_model::{AgentId, CallError, ShardEpoch, ShardId};
+use leasehold_model::{AgentId, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::layers::Upto;
 use leasehold_persistence::oplog::{Append, EntryIndex, Error};

@@ -3,7 +3,8 @@
 //! A router brings one invocation as several jobs with the same idempotency key, so charges outlive jobs.
 
 use crate::agent_event::{Effect, Job, JobId, Work};
-use leasehold_model::{CallError, Refusal, Tick};
+use leasehold_model::Tick;
+use leasehold_model::error::{CallError, Refusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -55,10 +56,10 @@ impl Charged {
             Refusal::AppUnavailable { kind, why: format!("{charges}; {why}") }
         } else if let Refusal::StoreUnavailable { why } = refusal {
             Refusal::StoreUnavailable { why: format!("{charges}; {why}") }
-        } else if let Refusal::Overloaded { .. } = refusal {
+        } else if let Refusal::Overloaded { .. } | Refusal::QuotaExhausted(_) = refusal {
             // This refusal has no text for the charges, and alone it would mean that nothing was used.
             let (kind, why) = (kind.to_owned(), format!("{charges}; {}; then {refusal}", self.failure()));
-            let is_final = refusal.quota_exhausted().is_some_and(|exhausted| !exhausted.waited);
+            let is_final = matches!(&refusal, Refusal::QuotaExhausted(exhausted) if !exhausted.waited);
             if is_final { Refusal::AppFault { kind, why } } else { Refusal::AppUnavailable { kind, why } }
         } else {
             refusal

@@ -2,8 +2,9 @@
 
 use super::agent_type::{Decision, Question, Undecided};
 use super::quotas::Costs;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Closed;
-use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
+use leasehold_model::{AgentId, ExecutorName, ShardEpoch, ShardId, Tick};
 use leasehold_persistence::oplog::layers::{Moved, Upto};
 use leasehold_persistence::oplog::{Append, Claimed, Entry, EntryIndex, Error, Writer};
 use std::collections::BTreeMap;

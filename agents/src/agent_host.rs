@@ -21,9 +21,10 @@ use actix::{
     WrapFuture,
 };
 use leasehold_actors::holder::message::{CurrentLife, Fenced, Recover};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Admitted, Closed};
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, CallError, ExecutorName, Refusal, ShardEpoch, ShardId, Tick};
+use leasehold_model::{AgentId, ExecutorName, ShardEpoch, ShardId, Tick};
 use leasehold_persistence::oplog::Writer;
 use lifecycle::{Aging, MAX_LEAVING};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};

@@ -20,7 +20,7 @@ use leasehold_model::{ExecutorId, Revision, ShardCount};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::memory::{Call, Fault, MemoryOplogStore};
 use leasehold_persistence::oplog::{EntryIndex, Gate};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use serde_json::{Value, json};
 use std::future::Future;
 use std::sync::Mutex;

@@ -1,7 +1,8 @@
 //! What the outcomes of store calls mean to an agent.
 
 use leasehold_model::backoff::doubled;
-use leasehold_model::{InvalidValue, Refusal, ShardEpoch};
+use leasehold_model::error::Refusal;
+use leasehold_model::{InvalidValue, ShardEpoch};
 use leasehold_persistence::oplog::{Append, Entry, Error};
 use serde_json::Value;
 use std::time::Duration;

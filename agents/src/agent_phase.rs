@@ -54,7 +54,7 @@ pub(super) struct Consulting {
     /// Whether one is under way; between two it waits.
     pub(super) asked: bool,
     /// After an attempt that came to nothing: the refusal for callers who leave by this instant.
-    pub(super) unavailable: Option<(leasehold_model::Tick, leasehold_model::Refusal)>,
+    pub(super) unavailable: Option<(leasehold_model::Tick, leasehold_model::error::Refusal)>,
 }
 
 #[derive(Debug, Clone, PartialEq)]

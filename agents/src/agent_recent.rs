@@ -4,7 +4,7 @@ use super::agent_event::{AgentLimits, Reply, Work};
 use crate::agent_outcome::parse;
 use crate::oplog_entry::payload_hash;
 use crate::payload::PayloadHash;
-use leasehold_model::{CallError, Refusal};
+use leasehold_model::error::{CallError, Refusal};
 use std::collections::{HashMap, VecDeque};
 
 /// The call that a key was used for, and its answer.

@@ -4,8 +4,9 @@ use super::agent::ReplyTo;
 use super::agent_core::{Job, Reply, Work};
 use super::agent_host::AgentHost;
 use actix::{Addr, Message};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Admitted;
-use leasehold_model::{AgentId, CallError, Refusal, Tick};
+use leasehold_model::{AgentId, Tick};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 

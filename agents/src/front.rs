@@ -1,4 +1,4 @@
-//! The executor as its callers see it: [`InvokeApi`] and [`ExecutorApi`] in front of the actors. It admits at the fence and
+//! The executor as its callers see it: [`Invoker`] and [`ExecutorApi`] in front of the actors. It admits at the fence and
 //! hands on; it decides nothing else.
 
 mod late;
@@ -16,11 +16,12 @@ use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::compat::reservation;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
 use leasehold_model::routing::shard_of;
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, InvalidValue, Refusal, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::{AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -168,7 +169,7 @@ fn lost(who: &str, error: &MailboxError, within: Duration) -> CallError {
 }
 
 #[async_trait]
-impl InvokeApi for ExecutorFront {
+impl Invoker for ExecutorFront {
     fn is(&self, executor: ExecutorId) -> bool {
         self.life.read() == executor
     }

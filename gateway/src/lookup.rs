@@ -8,10 +8,11 @@ use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::http::{Uri, header};
 use axum::routing::get;
+use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Route;
 use leasehold_model::routing::shard_of_key;
-use leasehold_model::{CallError, InvalidValue, ShardCount};
+use leasehold_model::{InvalidValue, ShardCount};
 use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
 

@@ -3,8 +3,9 @@
 use crate::router::{Attempts, RouterError, gateway_refused};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
-use leasehold_model::{CallError, InvalidValue, Refusal, ShardEpoch, ShardId};
+use leasehold_model::{InvalidValue, ShardEpoch, ShardId};
 use leasehold_rpc::status::{details, http_status, http_status_of, retry_after_secs};
 use leasehold_rpc::tunnel::headers;
 use serde_json::{Map, Value, json};
@@ -167,9 +168,9 @@ impl Problem {
     /// 504, unless the call has surely not run and the cause is overload (429) or the agent's application (503).
     fn late(error: &RouterError, attempts: &Attempts) -> Self {
         let cause = match &attempts.last_refusal {
-            Some(refusal @ (Refusal::Overloaded { .. } | Refusal::AppUnavailable { .. })) if !attempts.may_have_run => {
-                Some(refusal)
-            }
+            Some(
+                refusal @ (Refusal::Overloaded { .. } | Refusal::QuotaExhausted(_) | Refusal::AppUnavailable { .. }),
+            ) if !attempts.may_have_run => Some(refusal),
             Some(_) | None => None,
         };
         let mut problem = Self::new(StatusCode::GATEWAY_TIMEOUT, error.reason(), String::new());
@@ -177,7 +178,7 @@ impl Problem {
             problem = Self::refused(refusal);
         }
         // A quota says itself whether waiting helps.
-        if problem.retry_after.is_some() || cause.is_none_or(|refusal| refusal.quota_exhausted().is_none()) {
+        if problem.retry_after.is_some() || !matches!(cause, Some(Refusal::QuotaExhausted(_))) {
             problem.retry_after = problem.retry_after.max(Some(Duration::from_secs(1)));
         }
         let last = attempts.last_refusal.as_ref().map(Refusal::reason);

@@ -10,15 +10,15 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use futures::StreamExt;
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Invocation, InvocationAnswer, Owner, Route, RoutingTable};
 use leasehold_model::quota::{ReservationAction, ReservationRequest, ReservationState};
 use leasehold_model::routing::Pace;
 use leasehold_model::{
-    Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, ManagerId, Refusal, Revision, ShardEpoch,
-    ShardId,
+    Address, AgentId, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch, ShardId,
 };
-use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::routing::Updates;
 use prometheus_client::encoding::text::encode;
@@ -74,7 +74,7 @@ impl leasehold_rpc::manager::Manager for Manager {
         };
         if let (ReservationAction::Open { patience, .. }, Some(Err(CallError::Refused(refusal)))) =
             (request.action, &answer)
-            && refusal.quota_exhausted().is_some_and(|it| it.waited)
+            && matches!(refusal, Refusal::QuotaExhausted(it) if it.waited)
         {
             tokio::time::sleep(patience).await;
         }
@@ -93,7 +93,7 @@ struct Executor {
 }
 
 #[async_trait]
-impl InvokeApi for Executor {
+impl Invoker for Executor {
     async fn invoke(&self, invocation: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
         *self.last.lock().unwrap() = Some(invocation.clone());
         let takes = *self.takes.lock().unwrap();
@@ -154,7 +154,7 @@ impl Scene {
     async fn new() -> Self {
         let executor = Arc::new(Executor::default());
         let dialled = Arc::clone(&executor);
-        let dial = move |_: &Address| Ok(Arc::clone(&dialled) as Arc<dyn InvokeApi>);
+        let dial = move |_: &Address| Ok(Arc::clone(&dialled) as Arc<dyn Invoker>);
         let manager = Arc::new(Manager { answers: true, ..Manager::default() });
         let router = Router::new(only(Arc::clone(&manager)), Arc::new(dial), RouterSettings::default());
         router.subscribe().wait_for(Option::is_some).await.unwrap();

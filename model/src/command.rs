@@ -1,13 +1,14 @@
 //! The only ways to change a [`ClusterState`]. A command yields its outcome, or a refusal that leaves no trace.
 
 use crate::departures::LifeDrain;
+use crate::error::Refusal;
 use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreMark};
 use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::Plan;
 use crate::quota::QuotaCommand;
 use crate::records::Records;
-use crate::refusal::{Credential, Refusal};
+use crate::refusal::Credential;
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
 use crate::time::Ttl;
 use std::collections::{BTreeMap, BTreeSet};

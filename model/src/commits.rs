@@ -6,11 +6,11 @@
 //! turns out to be somebody else's, or an outcome cannot be learnt, everything is lost from then on.
 
 use crate::command::{Changes, Command, Draft, Outcome};
+use crate::error::Refusal;
 use crate::ids::Revision;
 use crate::leader::{BatchId, CommitFailure, Committed};
 use crate::oplog_store::OplogStoreRef;
 use crate::records::RecordChanges;
-use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use std::sync::Arc;
 

@@ -3,9 +3,9 @@
 //! Both are records, so they survive a change of leader. An older manager ignores them.
 
 use crate::command::Outcome;
+use crate::error::Refusal;
 use crate::ids::{ExecutorId, ExecutorName, InvalidValue, Revision};
 use crate::records::{Record, RecordKey};
-use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@
 //! | [`set`] | shard sets and claims |
 //! | [`protocol`], [`message`], [`agents`] | what the two sides say to each other, as plain values |
 //! | [`status`], [`report`] | what operators are shown |
-//! | [`refusal`] | the error contract: every refusal with its evidence |
+//! | [`error`], [`refusal`] | the error contract: every refusal with its evidence |
 //! | [`state`], [`command`] | the stored cluster state and the only ways to change it |
 //! | [`records`] | keyed records that are stored beside shards and executors |
 //! | [`rows`] | what a write changes, row by row, for stores that cannot take it whole |
@@ -47,6 +47,7 @@ pub mod compat;
 mod deadlines;
 mod departures;
 pub mod election;
+pub mod error;
 pub mod fence;
 pub mod follow;
 pub mod history;
@@ -81,11 +82,11 @@ pub mod extras {
     pub use crate::compat::protocol::RegistrationExtras;
 }
 
+pub use compat::error::{CallError, Refusal};
 pub use compat::protocol::Grant;
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
     ServiceName, ShardCount, ShardEpoch, ShardId, StoreMark, Version,
 };
-pub use refusal::{CallError, Refusal};
 pub use set::{Claim, ShardSet};
 pub use time::{Tick, Ttl};

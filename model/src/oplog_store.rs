@@ -3,8 +3,8 @@
 //! In another store every agent reads as new, and what it acknowledges there is lost when its shard moves. So a cluster remembers the
 //! store of the first executor that names one, and refuses executors that name another.
 
+use crate::error::Refusal;
 use crate::ids::{InvalidValue, StoreMark};
-use crate::refusal::Refusal;
 use serde::Serialize;
 use std::fmt;
 

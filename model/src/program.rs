@@ -3,8 +3,8 @@
 //! Any host can be given any shard, so two services in one cluster would each see only a part of their keys. Hosts name their
 //! service in every registration and renewal. Nothing is stored: a new leader hears it with the next renewals.
 
+use crate::error::Refusal;
 use crate::ids::{InvalidValue, ServiceName, Version};
-use crate::refusal::Refusal;
 use serde::Serialize;
 
 /// The service of every executor that runs agents.

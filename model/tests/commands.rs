@@ -1,13 +1,13 @@
 //! Commands on a draft: random histories, and the table of what each does.
 
 use leasehold_model::command::{Cause, Changes, Command, Draft, Move, Outcome};
+use leasehold_model::error::Refusal;
 use leasehold_model::message::Weight;
 use leasehold_model::plan::{Limits, Plan, plan};
 use leasehold_model::refusal::Credential;
 use leasehold_model::state::{CHUNK, ClusterState, Executor, Head, Shard, ShardState};
 use leasehold_model::{
-    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Refusal, Revision, ShardCount, ShardEpoch, ShardId,
-    Ttl,
+    Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardCount, ShardEpoch, ShardId, Ttl,
 };
 use quickcheck::{Arbitrary, Gen, quickcheck};
 use std::collections::BTreeMap;

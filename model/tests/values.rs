@@ -1,12 +1,13 @@
 //! Newtypes decode totally and never wrap; keys map to shards as docs/routing.md says.
 
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{LeaseKey, Owner, Route, RoutingTable, Weight};
 use leasehold_model::refusal::{Credential, Mismatch};
 use leasehold_model::routing::{HASH_SCHEME, shard_of};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
-    Address, AgentId, CallError, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash,
-    ManagerId, Refusal, Revision, ShardCount, ShardEpoch, ShardId, Tick, Ttl,
+    Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
+    ShardCount, ShardEpoch, ShardId, Tick, Ttl,
 };
 use quickcheck::quickcheck;
 use std::collections::BTreeMap;

@@ -8,6 +8,7 @@ mod support;
 
 use async_trait::async_trait;
 use leasehold_model::ClusterName;
+use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::*;
 use leasehold_model::protocol::{Grant, Registration, Renewal};

@@ -1,15 +1,14 @@
 //! An executor's services as traits over plain values. A client implements the trait by calling over the network; a server
 //! is given something that implements it. So an actor's neighbour in a test is a struct with a few methods.
 
-pub use crate::compat::ManagerApi;
-pub use crate::manager::Pushes;
-pub use crate::routing::Routings;
+pub use crate::compat::{InvokeApi, ManagerApi, Pushes, Routings};
 
 use crate::security::peer::PeerCredential;
 use async_trait::async_trait;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
-use leasehold_model::{AgentId, CallError, ExecutorId, Refusal};
+use leasehold_model::{AgentId, ExecutorId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +57,7 @@ pub trait ExecutorApi: Send + Sync + 'static {
 
 /// Something that runs invocations: an executor, or a gateway in front of all of them.
 #[async_trait]
-pub trait InvokeApi: Send + Sync + 'static {
+pub trait Invoker: Send + Sync + 'static {
     /// Whether this is the executor of this life. An address outlives who had it, and the next one there may be of another cluster: so
     /// whoever means one executor says which. A gateway is none.
     fn is(&self, _: ExecutorId) -> bool {
@@ -66,13 +65,13 @@ pub trait InvokeApi: Send + Sync + 'static {
     }
 
     /// Over a network: the same for the executor of this life alone, which shares the connection. `None`: it is nobody's address.
-    fn only(&self, _: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
+    fn only(&self, _: ExecutorId) -> Option<Arc<dyn Invoker>> {
         None
     }
 
-    /// As [`InvokeApi::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the caller
+    /// As [`Invoker::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the caller
     /// token, and the credential of the gateway that makes them.
-    fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+    fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
         self.only(executor)
     }
 

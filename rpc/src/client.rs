@@ -1,7 +1,7 @@
 //! Clients: [`Manager`] and the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
 //! unreachable (nothing left this process) or unknown.
 
-use crate::api::{ExecutorApi, InvokeApi};
+use crate::api::{ExecutorApi, Invoker};
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::manager::{self, Manager, Pushes};
@@ -17,6 +17,7 @@ use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
@@ -25,7 +26,7 @@ use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, InvalidValue, Refusal, ShardId, StoreMark};
+use leasehold_model::{AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
@@ -348,12 +349,12 @@ impl ExecutorApi for ExecutorClient {
 }
 
 #[async_trait]
-impl InvokeApi for ExecutorClient {
-    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
+impl Invoker for ExecutorClient {
+    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn Invoker>> {
         self.agents.only(executor)
     }
 
-    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
         self.agents.relayed(executor, peer)
     }
 
@@ -401,12 +402,12 @@ impl AgentClient {
 }
 
 #[async_trait]
-impl InvokeApi for AgentClient {
-    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
+impl Invoker for AgentClient {
+    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn Invoker>> {
         Some(Arc::new(self.clone().of(executor)))
     }
 
-    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn InvokeApi>> {
+    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
         Some(Arc::new(Self { relayed: Some(Relayed(peer.cloned())), ..self.clone().of(executor) }))
     }
 

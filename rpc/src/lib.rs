@@ -22,7 +22,7 @@ pub mod baseline;
 pub mod bounds;
 pub mod channel;
 pub mod client;
-mod compat;
+pub mod compat;
 mod decode;
 mod encode;
 #[cfg(any(test, feature = "fuzzing"))]

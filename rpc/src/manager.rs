@@ -3,6 +3,7 @@
 use crate::routing::Updates;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
@@ -11,7 +12,7 @@ use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
+use leasehold_model::{ExecutorId, ExecutorName, ShardId, StoreMark};
 
 /// The sets that `FollowShards` brings.
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;

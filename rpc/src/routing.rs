@@ -4,9 +4,10 @@ use crate::client::unusable;
 use crate::{encode, wire};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, future};
+use leasehold_model::InvalidValue;
+use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::{Difference, Update};
-use leasehold_model::{CallError, InvalidValue};
 use std::sync::{Arc, OnceLock};
 
 /// The most updates that are applied in one step. Only those that have arrived already are taken.

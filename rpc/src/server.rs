@@ -25,7 +25,7 @@ pub use health::Health;
 pub use manager::ManagerServer;
 pub use relay::RelayedCall;
 
-use crate::api::{ExecutorApi, InvokeApi};
+use crate::api::{ExecutorApi, Invoker};
 use crate::manager::Manager;
 use std::future::Future;
 use std::io;
@@ -126,7 +126,7 @@ where
 /// When the transport gives up.
 pub async fn serve_executor(
     listener: TcpListener,
-    apis: (Arc<dyn ExecutorApi>, Arc<dyn InvokeApi>),
+    apis: (Arc<dyn ExecutorApi>, Arc<dyn Invoker>),
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error> {
@@ -139,7 +139,7 @@ pub async fn serve_executor(
 /// When the transport gives up.
 pub async fn serve_executor_with_incoming<T>(
     incoming: impl Stream<Item = io::Result<T>> + Send,
-    apis: (Arc<dyn ExecutorApi>, Arc<dyn InvokeApi>),
+    apis: (Arc<dyn ExecutorApi>, Arc<dyn Invoker>),
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error>
@@ -155,7 +155,7 @@ where
 /// When the transport gives up.
 pub async fn serve_gateway(
     listener: TcpListener,
-    api: Arc<dyn InvokeApi>,
+    api: Arc<dyn Invoker>,
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error> {
@@ -168,7 +168,7 @@ pub async fn serve_gateway(
 /// When the transport gives up.
 pub async fn serve_gateway_with_incoming<T>(
     incoming: impl Stream<Item = io::Result<T>> + Send,
-    api: Arc<dyn InvokeApi>,
+    api: Arc<dyn Invoker>,
     limits: Limits,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), Error>

@@ -12,9 +12,10 @@ pub use http::{http_status, http_status_of, retry_after_secs};
 use crate::security::Denied;
 use crate::security::client::CertificateRefused;
 use crate::tunnel::Rejection;
+use leasehold_model::InvalidValue;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
 pub use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
-use leasehold_model::{CallError, InvalidValue, Refusal};
 use std::error::Error;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -49,7 +50,7 @@ pub const fn code(refusal: &Refusal) -> Code {
         | Refusal::InvocationRejected { .. } => Code::FailedPrecondition,
         Refusal::EpochFenced { .. } => Code::Aborted,
         Refusal::UnknownExecutor | Refusal::Superseded | Refusal::Unheard => Code::NotFound,
-        Refusal::Overloaded { .. } => Code::ResourceExhausted,
+        Refusal::QuotaExhausted(_) | Refusal::Overloaded { .. } => Code::ResourceExhausted,
         Refusal::InvalidField(_) => Code::InvalidArgument,
         // Not NOT_FOUND, which tells an executor that it is unknown: a method this build lacks is UNIMPLEMENTED, as
         // gRPC itself answers for a service it lacks.

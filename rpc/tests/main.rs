@@ -3,6 +3,7 @@
 
 mod loopback;
 mod managers;
+mod released;
 mod support;
 mod tunnels;
 mod wire_stability;

@@ -1,6 +1,7 @@
 //! Several managers as one, over real connections.
 
 use crate::support::*;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::Detail;
 #[allow(dead_code, reason = "shared with other test crates")]
 use leasehold_model::*;

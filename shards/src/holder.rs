@@ -13,12 +13,13 @@ use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Shutdown}
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Sweep};
 use leasehold_actors::lease_key::fresh_follower;
+use leasehold_model::error::CallError;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{HostEvent, Loss, Settings};
 use leasehold_model::message::Condition;
 use leasehold_model::protocol::Deregistration;
 use leasehold_model::refusal::Class;
-use leasehold_model::{Address, CallError, ShardEpoch, ShardId, Tick};
+use leasehold_model::{Address, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;

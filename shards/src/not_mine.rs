@@ -2,10 +2,11 @@
 
 use crate::member::Member;
 use http::{Response, StatusCode, header};
+use leasehold_model::error::Refusal;
 use leasehold_model::fence::Closed;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Route;
-use leasehold_model::{Refusal, ShardCount, ShardId};
+use leasehold_model::{ShardCount, ShardId};
 use leasehold_rpc::status::{details, http_status, retry_after_secs};
 use serde_json::json;
 use std::fmt;

@@ -2,7 +2,7 @@
 
 use crate::member::Member;
 use futures::StreamExt;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use leasehold_model::routing::Pace;
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::manager::Manager;

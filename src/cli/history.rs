@@ -3,10 +3,11 @@
 use super::status::when;
 use super::{Exit, Failure, say, table};
 use chrono::Utc;
+use leasehold_model::error::CallError;
 use leasehold_model::history::{Entry, Query, Run, Transfer};
 use leasehold_model::report::span;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{CallError, ExecutorName, ShardId};
+use leasehold_model::{ExecutorName, ShardId};
 use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;

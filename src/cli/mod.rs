@@ -26,14 +26,17 @@ pub mod target;
 pub mod words;
 mod wrong_port;
 
+pub use crate::compat::exit_of;
+
 use output::patiently;
 pub use output::{say, show, table};
 pub use process::{LogFormat, LogOptions, QUIET, abort_on_panic, init_logging, keep_private};
 pub use signals::{Signal, Signals};
 
 use crate::log_queue;
+use leasehold_model::InvalidValue;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Class;
-use leasehold_model::{CallError, InvalidValue, Refusal};
 use std::fmt::Display;
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -114,7 +117,7 @@ impl Failure {
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let exit = match &error {
-            CallError::Refused(refusal) => exit_of(refusal),
+            CallError::Refused(refusal) => exit_for(refusal),
             CallError::Unreachable(_) if error.is_certificate_refused() => Exit::NotPermitted,
             CallError::Unreachable(_) => Exit::NobodyAnswers,
             CallError::Unknown(_) => Exit::TryAgain,
@@ -143,8 +146,7 @@ impl From<leasehold_rpc::security::Error> for Failure {
 }
 
 /// The exit code of a refusal.
-#[must_use]
-pub fn exit_of(refusal: &Refusal) -> Exit {
+pub(crate) fn exit_for(refusal: &Refusal) -> Exit {
     match (refusal, refusal.class()) {
         (Refusal::BadCredential(_), _) => Exit::NotPermitted,
         (Refusal::InvalidField(_), _) => Exit::Usage,

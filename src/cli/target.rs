@@ -3,14 +3,15 @@
 use super::config::ConfigOptions;
 use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, Signals};
-use crate::router::policy::{self, Facts, Next, Outcome};
-use crate::router::{Doubt, ExecutorDialer, Request, Router, RouterError, RouterSettings, deleted};
 use async_trait::async_trait;
 use leasehold_config::{Configuration as _, ExecutorConfig};
+use leasehold_gateway::router::policy::{self, Facts, Next, Outcome};
+use leasehold_gateway::router::{ExecutorDialer, MayHaveRun, Request, Router, RouterError, RouterSettings, deleted};
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{Address, AgentId, CallError, Refusal};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_model::{Address, AgentId};
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::AgentClient;
 use leasehold_rpc::managers::Managers;
@@ -123,7 +124,7 @@ pub(crate) fn router(dialer: Dialer, managers: &[Address], settings: RouterSetti
 struct TcpExecutors(Dialer);
 
 impl ExecutorDialer for TcpExecutors {
-    fn dial(&self, address: &Address) -> Result<Arc<dyn InvokeApi>, CallError> {
+    fn dial(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         Ok(Arc::new(AgentClient::new(self.0.dial(address))))
     }
 }
@@ -146,7 +147,7 @@ impl Target {
     /// # Errors
     /// With the reason, the text and the exit code.
     pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallFailure> {
-        self.call_in_doubt(invocation, within, &Doubt::default()).await
+        self.call_in_doubt(invocation, within, &MayHaveRun::default()).await
     }
 
     /// As [`Target::call`], for a caller that may stop waiting: `doubt` then says whether the call may have run.
@@ -157,7 +158,7 @@ impl Target {
         &self,
         invocation: Invocation,
         within: Duration,
-        doubt: &Doubt,
+        doubt: &MayHaveRun,
     ) -> Result<InvocationAnswer, CallFailure> {
         self.send(Request::invoke(invocation), within, doubt).await
     }
@@ -166,11 +167,21 @@ impl Target {
     ///
     /// # Errors
     /// As [`Target::call`].
-    pub async fn delete(&self, agent: AgentId, within: Duration, doubt: &Doubt) -> Result<DeletionAnswer, CallFailure> {
+    pub async fn delete(
+        &self,
+        agent: AgentId,
+        within: Duration,
+        doubt: &MayHaveRun,
+    ) -> Result<DeletionAnswer, CallFailure> {
         self.send(Request::Delete(agent), within, doubt).await.map(deleted)
     }
 
-    async fn send(&self, request: Request, within: Duration, doubt: &Doubt) -> Result<InvocationAnswer, CallFailure> {
+    async fn send(
+        &self,
+        request: Request,
+        within: Duration,
+        doubt: &MayHaveRun,
+    ) -> Result<InvocationAnswer, CallFailure> {
         let (router, managers) = match self {
             Self::Direct(router, managers) => (router, managers),
             Self::Gateway(gateway) => return gateway.send(request, within, doubt).await,
@@ -210,7 +221,7 @@ impl Target {
 pub(super) async fn until_signal<T>(
     call: impl Future<Output = Result<T, CallFailure>>,
     signals: &mut Signals,
-    doubt: &Doubt,
+    doubt: &MayHaveRun,
     told: (&str, &str),
 ) -> Result<T, Failure> {
     let mut call = pin!(call);
@@ -248,7 +259,7 @@ fn routed(error: RouterError) -> CallFailure {
     let certificate_refused = last.is_some_and(|(_, why)| CallError::Unreachable(why).is_certificate_refused());
     let exit = match &error {
         _ if error.attempts().may_have_run => Exit::TryAgain,
-        RouterError::Refused { refusal, .. } => super::exit_of(refusal),
+        RouterError::Refused { refusal, .. } => super::exit_for(refusal),
         RouterError::DeadlineExceeded { .. } if certificate_refused => Exit::NotPermitted,
         RouterError::DeadlineExceeded { .. } if answered => Exit::TryAgain,
         RouterError::DeadlineExceeded { .. } => Exit::NobodyAnswers,
@@ -294,19 +305,24 @@ impl Look for At {
 
 /// Calls through one gateway. The gateway finds the owners; here the way to the gateway is retried, under one idempotency key.
 pub struct Through {
-    gateway: Arc<dyn InvokeApi>,
+    gateway: Arc<dyn Invoker>,
     address: Box<dyn Look>,
     settings: RouterSettings,
     retries: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 impl Through {
-    fn new(gateway: impl InvokeApi, address: impl Look + 'static) -> Self {
+    fn new(gateway: impl Invoker, address: impl Look + 'static) -> Self {
         let (gateway, address) = (Arc::new(gateway), Box::new(address));
         Self { gateway, address, settings: RouterSettings::default(), retries: Mutex::default() }
     }
 
-    async fn send(&self, request: Request, within: Duration, doubt: &Doubt) -> Result<InvocationAnswer, CallFailure> {
+    async fn send(
+        &self,
+        request: Request,
+        within: Duration,
+        doubt: &MayHaveRun,
+    ) -> Result<InvocationAnswer, CallFailure> {
         let began = Instant::now();
         let deadline = began + within;
         let mut tries = 0_u32;
@@ -376,13 +392,14 @@ impl Through {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::router::Attempts;
-    use leasehold_model::{AgentId, ExecutorName, Refusal, ShardEpoch, ShardId};
+    use leasehold_gateway::router::Attempts;
+    use leasehold_model::error::Refusal;
+    use leasehold_model::{AgentId, ExecutorName, ShardEpoch, ShardId};
 
     struct Script(Mutex<Vec<CallError>>, Arc<Mutex<Vec<String>>>);
 
     #[async_trait]
-    impl InvokeApi for Script {
+    impl Invoker for Script {
         async fn invoke(&self, invocation: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
             self.1.lock().unwrap().push(invocation.idempotency_key.unwrap());
             match self.0.lock().unwrap().pop() {
@@ -434,7 +451,7 @@ mod tests {
     async fn a_gateway_that_restarts_is_retried_under_one_key() {
         let errors = vec![CallError::Unknown("reset".into()), CallError::Unreachable("refused".into())];
         let (through, keys) = through(errors, None);
-        through.send(Request::invoke(call()), WITHIN, &Doubt::default()).await.unwrap();
+        through.send(Request::invoke(call()), WITHIN, &MayHaveRun::default()).await.unwrap();
         let keys = keys.lock().unwrap();
         assert_eq!((keys.len(), keys.iter().all(|key| *key == keys[0])), (3, true));
         assert_eq!(*through.retries.lock().unwrap(), BTreeMap::from([("OUTCOME_UNKNOWN", 1), ("UNREACHABLE", 1)]));
@@ -444,7 +461,7 @@ mod tests {
     async fn a_refusal_after_an_attempt_that_may_have_run_is_no_refusal() {
         let unknown = CallError::from(Refusal::UnknownMethod { what: "counter/jump".into() });
         let (through, _) = through(vec![unknown, CallError::Unknown("reset".into())], None);
-        let failed = through.send(Request::invoke(call()), WITHIN, &Doubt::default()).await.unwrap_err();
+        let failed = through.send(Request::invoke(call()), WITHIN, &MayHaveRun::default()).await.unwrap_err();
         assert_eq!((failed.reason, failed.failure.exit), ("OUTCOME_UNKNOWN", Exit::TryAgain));
         assert!(failed.failure.message.contains("may have run"), "{}", failed.failure);
     }
@@ -453,7 +470,7 @@ mod tests {
     async fn what_the_gateway_refuses_for_good_is_not_repeated() {
         let refusal = Refusal::InvocationRejected { why: "no".into() };
         let (through, keys) = through(vec![refusal.clone().into()], Some("never looked at"));
-        let failed = through.send(Request::invoke(call()), WITHIN, &Doubt::default()).await.unwrap_err();
+        let failed = through.send(Request::invoke(call()), WITHIN, &MayHaveRun::default()).await.unwrap_err();
         assert_eq!((failed.reason, failed.failure), (refusal.reason(), CallError::from(refusal).into()));
         assert_eq!(keys.lock().unwrap().len(), 1);
     }
@@ -465,7 +482,7 @@ mod tests {
         let (through, _) = through(vec![odd.clone(); 1_000], Some("x:1 is not a gateway's gRPC port"));
         let began = Instant::now();
         let failed = through
-            .send(Request::invoke(call()), Duration::from_secs(30), &Doubt::default())
+            .send(Request::invoke(call()), Duration::from_secs(30), &MayHaveRun::default())
             .await
             .unwrap_err()
             .failure;
@@ -480,7 +497,7 @@ mod tests {
         let odd = CallError::Unknown("the other end does not know this call".into());
         let errors = [vec![odd; 1_000], vec![CallError::Unknown("reset".into())]].concat();
         let (through, _) = through(errors, Some("x:1 is not a gateway's gRPC port"));
-        let failed = through.send(Request::invoke(call()), WITHIN, &Doubt::default()).await.unwrap_err().failure;
+        let failed = through.send(Request::invoke(call()), WITHIN, &MayHaveRun::default()).await.unwrap_err().failure;
         assert_eq!(failed.exit, Exit::TryAgain, "{failed}");
         assert!(failed.message.contains("may have run") && failed.message.contains("x:1 is not"), "{failed}");
     }
@@ -492,7 +509,7 @@ mod tests {
             (vec![down(); 1_000], false),
             ([vec![down(); 1_000], vec![CallError::Unknown("reset".into())]].concat(), true),
         ] {
-            let ((through, _), doubt) = (through(errors, None), Doubt::default());
+            let ((through, _), doubt) = (through(errors, None), MayHaveRun::default());
             let waited = timeout(Duration::from_secs(1), through.send(Request::invoke(call()), WITHIN, &doubt)).await;
             assert!(waited.is_err());
             assert_eq!(doubt.may_have_run(), may_have_run);

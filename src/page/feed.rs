@@ -9,7 +9,7 @@ use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use leasehold_gateway::problem::Problem;
-use leasehold_model::{CallError, Refusal};
+use leasehold_model::error::{CallError, Refusal};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

@@ -1,8 +1,9 @@
 //! Where the page's answers come from: the leader in this process, or nowhere.
 
 use leasehold_actors::manager::{ManagerFront, ManagerHandle};
+use leasehold_model::Address;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, CallError, Refusal};
 use leasehold_persistence::election::EtcdRoster;
 use leasehold_rpc::manager::Manager;
 use serde::Serialize;

@@ -1,10 +1,9 @@
-//! The gateway (`shard-executor route`): a [`crate::router::Router`] served over gRPC and HTTP/JSON. Stateless, any number of replicas.
+//! The gateway (`shard-executor route`): a [`leasehold_gateway::router::Router`] served over gRPC and HTTP/JSON. Stateless, any number of replicas.
 
 use super::load_security;
 use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
 use crate::http::{Closing, Guarded, Operations};
-use crate::router::{Router, RouterSettings};
 use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
@@ -13,6 +12,7 @@ use leasehold_config::Loaded;
 use leasehold_gateway::forward::Forwarder;
 use leasehold_gateway::http;
 use leasehold_gateway::reservations::ReservationClient;
+use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;

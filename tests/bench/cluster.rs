@@ -11,17 +11,16 @@ use leasehold_actors::manager::{
     self, ExecutorLinks, ManagerContext, ManagerHandle, ManagerMetrics, Running, Settings,
 };
 use leasehold_model::command::{Command, Draft};
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, LeaseKey, Push, PushAnswer};
 use leasehold_model::plan::{Limits, plan};
 use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::status::Detail;
-use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ShardCount, Ttl, leader,
-};
+use leasehold_model::{Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ShardCount, Ttl, leader};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::{Counters, SqliteClusterStore, Transaction};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::manager::Manager as _;
 use leasehold_rpc::server::{Limits as ServerLimits, serve_manager};
 use std::path::Path;
@@ -71,7 +70,7 @@ pub fn applied(push: Push) -> PushAnswer {
 pub struct Idle;
 
 #[async_trait]
-impl InvokeApi for Idle {
+impl Invoker for Idle {
     async fn invoke(&self, _: Invocation, _: Duration) -> std::result::Result<InvocationAnswer, CallError> {
         Err(CallError::Unreachable("executors of the benchmark run nothing".to_owned()))
     }

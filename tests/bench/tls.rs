@@ -9,7 +9,7 @@ use leasehold::certificates::{Authority, valid_for};
 use leasehold::dev::{Cluster, Plan};
 use leasehold_model::message::Invocation;
 use leasehold_model::{Address, AgentId};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::{AgentClient, ManagerClient};
 use leasehold_rpc::manager::Manager as _;

@@ -2,17 +2,17 @@
 
 use async_trait::async_trait;
 use futures::StreamExt;
-use leasehold::router::ExecutorDialer;
 use leasehold_actors::manager::{ExecutorLinks, ManagerHandle};
 use leasehold_agents::front::ExecutorFront;
-use leasehold_model::Refusal;
+use leasehold_gateway::router::ExecutorDialer;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardEpoch, ShardId, ShardSet};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::{Address, ExecutorId, ExecutorName, ShardEpoch, ShardId, ShardSet};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::routing::Updates;
@@ -314,7 +314,7 @@ impl ExecutorApi for ToExecutor {
 }
 
 #[async_trait]
-impl InvokeApi for ToExecutor {
+impl Invoker for ToExecutor {
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
         self.ask("invoke", move |front| async move { front.invoke(invocation, within).await }).await
     }
@@ -327,7 +327,7 @@ impl ExecutorLinks for Network {
 }
 
 impl ExecutorDialer for Network {
-    fn dial(&self, address: &Address) -> Result<Arc<dyn InvokeApi>, CallError> {
+    fn dial(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         Ok(Arc::new(ToExecutor { network: self.clone(), from: CALLER, address: address.clone() }))
     }
 }

@@ -26,13 +26,14 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, ActorStreamExt, Addr, AsyncContext, Context, Handler, Message, MessageResult,
     SpawnHandle, WrapFuture, WrapStream,
 };
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, HostEvent, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::protocol::Grant;
-use leasehold_model::{CallError, LeaseKeyHash, Refusal, Tick};
+use leasehold_model::{LeaseKeyHash, Tick};
 use leasehold_rpc::manager::Manager;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;

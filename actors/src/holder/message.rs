@@ -2,9 +2,10 @@
 
 use super::tunnel::TunnelLives;
 use actix::{Message, Recipient};
+use leasehold_model::error::CallError;
 use leasehold_model::holder::{HostEvent, WorkId};
 use leasehold_model::message::{Inspection, Push, PushAnswer};
-use leasehold_model::{CallError, ExecutorId, ShardEpoch, ShardId};
+use leasehold_model::{ExecutorId, ShardEpoch, ShardId};
 use leasehold_rpc::tunnel::TunnelLife;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;

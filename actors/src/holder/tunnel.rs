@@ -1,7 +1,7 @@
 //! What the lease has to do with a tunnel: each life's secret, and the tunnel's metrics beside the lease's.
 
 use crate::lease_key::key_hash;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use leasehold_model::holder::Life;
 use leasehold_model::membership::{Secret, SecretHash};
 use leasehold_model::message::LeaseKey;

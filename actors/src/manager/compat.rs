@@ -10,6 +10,6 @@ impl ManagerHandle {
     /// # Errors
     /// `NOT_LEADER` or `OVERLOADED`.
     pub async fn overview(&self) -> Result<Overview, CallError> {
-        self.cluster_overview().await.map(Into::into)
+        Ok(self.cluster_overview().await?.into())
     }
 }

@@ -7,8 +7,9 @@
 
 use super::metrics::ManagerMetrics;
 use actix::prelude::*;
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Push, PushAnswer};
-use leasehold_model::{CallError, Claim, ExecutorId, Revision};
+use leasehold_model::{Claim, ExecutorId, Revision};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::backoff::Backoff;
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use super::handle::ManagerHandle;
 use super::older_managers::OlderManagers;
 use async_trait::async_trait;
 use futures::StreamExt;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
@@ -16,7 +17,7 @@ use leasehold_model::quota::{
 };
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId, StoreMark};
+use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;

@@ -2,8 +2,9 @@
 
 use crate::clock::SharedClock;
 use async_trait::async_trait;
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Push, PushAnswer};
-use leasehold_model::{Address, CallError, Tick};
+use leasehold_model::{Address, Tick};
 use leasehold_rpc::api::ExecutorApi;
 use std::fmt;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Reads the history that `Persistence` records and publishes.
 
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::history::{Entry, History};
 use std::sync::Arc;
 use std::time::Duration;

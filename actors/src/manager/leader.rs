@@ -23,15 +23,14 @@ use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::command::Changes;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, View};
 use leasehold_model::membership::{BeatAnswer, Calendar, Joined};
 use leasehold_model::message::{Push, ShardExplanation};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::state::ClusterState;
-use leasehold_model::{
-    Address, CallError, ExecutorId, ExecutorName, InvalidValue, ManagerId, Refusal, ShardId, StoreMark, Tick,
-};
+use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, ManagerId, ShardId, StoreMark, Tick};
 use leasehold_rpc::manager::Pushes;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

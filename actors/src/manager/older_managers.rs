@@ -1,6 +1,6 @@
 //! Keeps reservations out of the store while a standby could not take it over with them (Q14).
 
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_persistence::election::Roster;
 use std::time::Duration;
 use tokio::sync::Mutex;

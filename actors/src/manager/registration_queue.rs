@@ -3,7 +3,7 @@
 //! A burst is admitted, because one commit stores many registrations. A queue that stays long is not made longer: its last
 //! callers would time out, and the work done for them would be wasted.
 
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;

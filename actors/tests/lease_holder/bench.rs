@@ -10,6 +10,7 @@ use leasehold_actors::lease_key::{fresh, key_hash};
 use leasehold_actors::quotas::Quotas;
 use leasehold_agents::link::HostLink;
 use leasehold_agents::message::Pulse;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Closed, Fence, FenceKeeper};
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_model::lease::Allowance;
@@ -17,8 +18,8 @@ use leasehold_model::message::{Push, PushAnswer, Weight};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
-    Address, CallError, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal, Revision,
-    ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
+    Address, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount,
+    ShardEpoch, ShardId, ShardSet, Tick, Ttl,
 };
 use leasehold_rpc::manager::Manager;
 use std::future::pending;

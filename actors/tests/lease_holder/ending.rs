@@ -2,7 +2,7 @@
 
 use crate::bench::*;
 use leasehold_actors::holder::lease_holder::Shutdown;
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::fence::Closed;
 use leasehold_model::message::Push;
 use std::time::Duration;

@@ -8,17 +8,18 @@ use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Assign, CurrentLife};
 use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::quotas::Quotas;
-use leasehold_agents::agent::ManagerContext;
+use leasehold_agents::agent::Surroundings;
 use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
 use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
 use leasehold_agents::link::HostLink;
 use leasehold_agents::message::Pulse;
 use leasehold_agents::metrics::ExecutorMetrics;
 use leasehold_agents::quotas::Reserver;
+use leasehold_model::error::CallError;
 use leasehold_model::fence::{Fence, FenceKeeper};
 use leasehold_model::holder::Life;
 use leasehold_model::message::{Invocation, InvocationAnswer, LeaseKey, Push};
-use leasehold_model::{AgentId, CallError, ExecutorId, ExecutorName, ShardId, Tick};
+use leasehold_model::{AgentId, ExecutorId, ExecutorName, ShardId, Tick};
 use leasehold_persistence::oplog::Gate;
 use leasehold_persistence::oplog::memory::{Call, Fault, MemoryOplogStore};
 use serde_json::{Value, json};
@@ -91,7 +92,7 @@ impl Executor {
         let holder = holder.launch();
         // A store that takes its time is not to end an invocation before the grace does.
         let limits = HostLimits { store_timeout: secs(1000), ..HostLimits::default() };
-        let around = ManagerContext {
+        let around = Surroundings {
             fence: fence.clone(),
             quotas: Reserver::detached(Arc::clone(&shared)),
             clock: shared,

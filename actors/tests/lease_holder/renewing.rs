@@ -2,10 +2,11 @@
 
 use crate::bench::*;
 use leasehold_actors::holder::message::{Assign, Fenced, Inspect};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Closed;
 use leasehold_model::message::Push;
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, ExecutorId, GrantSeq, LeaseKeyHash, Refusal, Revision, ShardEpoch, ShardId, Ttl};
+use leasehold_model::{ExecutorId, GrantSeq, LeaseKeyHash, Revision, ShardEpoch, ShardId, Ttl};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

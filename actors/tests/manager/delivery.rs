@@ -1,5 +1,5 @@
 use crate::world::{LEASE, Pushes, Scripted, World, local, refused, settings};
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::status::Detail;
 use leasehold_rpc::manager::Manager;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use crate::managers::{CALL, Manager, Managers, TTL, until};
 use crate::world::{Pushes, Scripted, local, refused};
 use leasehold_actors::manager::ElectionEnd;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::Detail;
-use leasehold_model::{CallError, Refusal};
 use leasehold_persistence::cluster::Error as StoreError;
 use leasehold_persistence::cluster::memory::{Fault as StoreFault, Op};
 use leasehold_persistence::election::memory::Network;

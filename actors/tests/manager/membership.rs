@@ -4,6 +4,7 @@ use crate::store::refuse_writes;
 use crate::world::{Scripted, World, local, settings};
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::lease_key::key_hash;
+use leasehold_model::error::CallError;
 use leasehold_model::membership::{
     Beat, BeatAnswer, GatewayId, Join, MAX_GATEWAYS, Member, Notice, Presence, Settings, TunnelNumber, TunnelRecord,
     TunnelState,
@@ -12,7 +13,7 @@ use leasehold_model::message::LeaseKey;
 use leasehold_model::protocol::Registration;
 use leasehold_model::routing::Pace;
 use leasehold_model::status::Detail;
-use leasehold_model::{Address, CallError, ShardId};
+use leasehold_model::{Address, ShardId};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::routing::tables;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::supervision::Panicking;
 use crate::world::{Network, World, local, settings};
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{ManagerContext, ManagerMetrics, start};
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, WhenExhausted};
 use leasehold_persistence::cluster::compat::adapt;
 use leasehold_persistence::cluster::memory::{Fault, Op};

@@ -1,7 +1,7 @@
 use crate::world::{LEASE, Scripted, World, local, refused, settings};
 use leasehold_actors::manager::LeadershipEnd;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::Detail;
-use leasehold_model::{CallError, Refusal};
 use leasehold_persistence::cluster::memory::{Fault, Op};
 use std::io::{Read, Seek};
 use std::sync::Arc;

@@ -7,6 +7,7 @@ use leasehold_actors::manager::{
     ExecutorLinks, LeadershipEnd, ManagerContext, ManagerHandle, ManagerMetrics, Running, Settings, start,
 };
 use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::Life;
 use leasehold_model::leader;
 use leasehold_model::message::{Condition, Inspection, LeaseKey, Push, PushAnswer};
@@ -14,8 +15,7 @@ use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ManagerId, Refusal, Revision,
-    ShardCount, Ttl,
+    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, ManagerId, Revision, ShardCount, Ttl,
 };
 use leasehold_persistence::cluster::MemoryClusterStore;
 use leasehold_rpc::api::ExecutorApi;

@@ -5,7 +5,7 @@
 use super::super::agent_outcome::given_up;
 use super::super::agent_phase::{Deletion, Phase};
 use super::{APPEND_ATTEMPTS, AgentCore, Effect, Job, Reply, Work};
-use leasehold_model::{CallError, Refusal};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_persistence::oplog::{EntryIndex, Error};
 
 impl AgentCore {

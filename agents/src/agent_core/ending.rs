@@ -3,7 +3,8 @@
 use super::super::agent_outcome::{given_up, retryable};
 use super::super::agent_phase::{Closing, Phase, Running};
 use super::{APPEND_ATTEMPTS, AgentCore, Effect, JobId, OPEN_ATTEMPTS, Work};
-use leasehold_model::{CallError, Refusal, ShardEpoch};
+use leasehold_model::ShardEpoch;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_persistence::oplog::{Error, Writer};
 
 impl AgentCore {

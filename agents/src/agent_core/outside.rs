@@ -5,8 +5,8 @@ use super::super::agent_outcome::backoff;
 use super::super::agent_phase::{Closing, Consulting, Phase};
 use super::super::agent_type::{Decision, Question, Undecided};
 use super::{AgentCore, Effect, Job, Reply, Work};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Closed;
-use leasehold_model::{CallError, Refusal};
 use serde_json::Value;
 use std::time::Duration;
 

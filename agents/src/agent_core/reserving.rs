@@ -5,7 +5,9 @@ use super::{AgentCore, Effect, Job, JobId, TIME_TO_ANSWER, Work};
 use crate::agent_phase::{Closing, Consulting, Phase, Prepared};
 use crate::agent_type::Decision;
 use crate::quotas::{Costs, MethodCosts};
-use leasehold_model::{Refusal, Tick};
+use leasehold_model::Tick;
+use leasehold_model::error::Refusal;
+use leasehold_model::refusal::QuotaExhausted;
 use std::sync::Arc;
 
 /// How often a call that waits for a quota lets the agent's free calls pass. Each time it risks its place.
@@ -71,7 +73,7 @@ impl AgentCore {
     pub(super) fn reserved(&mut self, call: Prepared, reserved: Result<(), Refusal>, out: &mut Vec<Effect>) {
         match reserved.and_then(|()| self.may_begin(&call.job)) {
             Ok(()) => self.run(call, out),
-            Err(refusal) if refusal.quota_exhausted().is_some_and(|exhausted| exhausted.waited) => {
+            Err(refusal @ Refusal::QuotaExhausted(QuotaExhausted { waited: true, .. })) => {
                 self.interrupt_wait(call.job, &refusal, out);
             }
             Err(refusal) => self.refuse(&call.job, refusal, out),

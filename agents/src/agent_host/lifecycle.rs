@@ -8,8 +8,9 @@ use super::super::oplog_health::StoreCall;
 use super::{AgentHost, SlotState, overloaded};
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseActFuture, ResponseFuture, WrapFuture};
 use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Admitted;
-use leasehold_model::{AgentId, CallError, Refusal, Tick};
+use leasehold_model::{AgentId, Tick};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 

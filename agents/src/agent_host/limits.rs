@@ -2,7 +2,7 @@
 
 use super::super::agent_core::AgentLimits;
 use super::overloaded;
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

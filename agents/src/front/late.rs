@@ -4,7 +4,7 @@
 //! executor admits nothing, and may have no successor to ask. So it answers the repeat from here, and waits for it.
 
 use futures::FutureExt;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::refusal::Class;
 use std::collections::BTreeMap;

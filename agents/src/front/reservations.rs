@@ -3,10 +3,11 @@
 use super::{ExecutorFront, MAX_WAIT};
 use crate::quotas::Opening;
 use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
+use leasehold_model::error::Refusal;
 use leasehold_model::fence::Admitted;
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::uses::Cost;
-use leasehold_model::{InvalidValue, Refusal, ShardEpoch};
+use leasehold_model::{InvalidValue, ShardEpoch};
 use std::time::Duration;
 
 impl ExecutorFront {

@@ -4,9 +4,10 @@
 use super::reserver::lock;
 use super::{Held, Reserver};
 use leasehold_model::compat::reservation::{ReservationId, ReservationState};
+use leasehold_model::error::Refusal;
 use leasehold_model::quota::MAX_TTL;
 use leasehold_model::uses::Cost;
-use leasehold_model::{ExecutorId, ExecutorName, InvalidValue, Refusal, Tick};
+use leasehold_model::{ExecutorId, ExecutorName, InvalidValue, Tick};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{MAX_PATIENCE, ReservationAction, ReservationRequest, ReservationState};
 use leasehold_model::refusal::Class;
-use leasehold_model::{CallError, Refusal};
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -77,7 +77,7 @@ impl ReservationClient {
             };
             let pause = match &error {
                 // The leader has looked for the key, so no earlier attempt has reserved anything.
-                CallError::Refused(refusal) if let Some(exhausted) = refusal.quota_exhausted() => {
+                CallError::Refused(Refusal::QuotaExhausted(exhausted)) => {
                     may_have_run = false;
                     (exhausted.waited && left > MAX_PATIENCE).then_some(Duration::ZERO)
                 }

@@ -4,11 +4,12 @@
 use super::Outcome;
 use crate::http::{Gateway, failed};
 use crate::problem::Problem;
-use crate::router::{Doubt, Request};
+use crate::router::{MayHaveRun, Request};
+use leasehold_model::AgentId;
 use leasehold_model::compat::reservation::{AGENT_TYPE, ReservationRequest, ReservationState};
+use leasehold_model::error::CallError;
 use leasehold_model::message::Invocation;
 use leasehold_model::quota::ResourceName;
-use leasehold_model::{AgentId, CallError};
 use std::time::Duration;
 
 pub(super) async fn send(
@@ -28,7 +29,7 @@ pub(super) async fn send(
         ReservationRequest::Open { amount, .. } => (Request::Invoke(invocation), amount),
         ReservationRequest::Close { id, .. } => (Request::InvokeAt(id.executor, invocation), 0),
     };
-    let answer = gateway.router.send(routed, within, &Doubt::default()).await;
+    let answer = gateway.router.send(routed, within, &MayHaveRun::default()).await;
     let answer = answer.map_err(|error| failed(gateway, &agent, &error).with_next_step(&error, Some(key)))?;
     let state = serde_json::from_slice(&answer.payload).map_err(|error| {
         CallError::Unknown(format!("the answer of executor {} cannot be read: {error}", answer.executor))

@@ -17,12 +17,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use client::Failure;
 use fields::Fields;
+use leasehold_model::InvalidValue;
 use leasehold_model::compat::reservation as at_executor;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{
     NewReservation, ReservationAction, ReservationKey, ReservationRequest, ReservationState, ResourceName,
 };
 use leasehold_model::refusal::Class;
-use leasehold_model::{CallError, InvalidValue, Refusal};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -99,7 +100,7 @@ impl Call {
 fn ended_as(answer: &Result<ReservationState, Failure>) -> &'static str {
     match answer.as_ref().map_err(|failure| &failure.error) {
         Ok(_) => "answered",
-        Err(CallError::Refused(refusal)) if refusal.quota_exhausted().is_some() => "quota_exhausted",
+        Err(CallError::Refused(Refusal::QuotaExhausted(_))) => "quota_exhausted",
         Err(CallError::Refused(refusal)) if refusal.class() == Class::Rejected => "rejected",
         Err(CallError::Refused(_)) => "refused",
         Err(CallError::Unreachable(_) | CallError::Unknown(_)) => "deadline",

@@ -6,8 +6,9 @@ use super::request::Request;
 use super::table::{Hold, Located};
 use super::{RouterSettings, Shared};
 use futures::FutureExt;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{InvocationAnswer, Owner};
-use leasehold_model::{CallError, ExecutorId, Refusal, ShardId};
+use leasehold_model::{ExecutorId, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,9 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Whether a call may have run, for who stops waiting for it: an attempt is under way, or one ended without an answer that says no.
 #[derive(Debug, Default)]
-pub struct Doubt(AtomicBool);
+pub struct MayHaveRun(AtomicBool);
 
-impl Doubt {
+impl MayHaveRun {
     /// Whether the call may have run.
     #[must_use]
     pub fn may_have_run(&self) -> bool {
@@ -37,7 +38,7 @@ pub(super) struct Call<'r> {
     request: Request,
     within: Duration,
     deadline: Instant,
-    doubt: &'r Doubt,
+    doubt: &'r MayHaveRun,
     attempts: Attempts,
     shard: Option<ShardId>,
     /// Whom the last refusal named.
@@ -61,7 +62,7 @@ struct Target {
 }
 
 impl<'r> Call<'r> {
-    pub(super) fn new(router: &'r Shared, request: Request, within: Duration, doubt: &'r Doubt) -> Self {
+    pub(super) fn new(router: &'r Shared, request: Request, within: Duration, doubt: &'r MayHaveRun) -> Self {
         let deadline = Instant::now() + within;
         let attempts = Attempts::default();
         let (hint, hints, tries, slow, waits) = (None, 0, 0, None, None);

@@ -2,9 +2,10 @@
 
 use super::request::Request;
 use crate::tunnels::registry::Registry;
+use leasehold_model::Address;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{InvocationAnswer, Owner};
-use leasehold_model::{Address, CallError, Refusal};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::client::AgentClient;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -18,20 +19,20 @@ pub trait ExecutorDialer: Send + Sync + 'static {
     ///
     /// # Errors
     /// When no connection to such an address can ever be made.
-    fn dial(&self, address: &Address) -> Result<Arc<dyn InvokeApi>, CallError>;
+    fn dial(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError>;
 }
 
 impl<F> ExecutorDialer for F
 where
-    F: Fn(&Address) -> Result<Arc<dyn InvokeApi>, CallError> + Send + Sync + 'static,
+    F: Fn(&Address) -> Result<Arc<dyn Invoker>, CallError> + Send + Sync + 'static,
 {
-    fn dial(&self, address: &Address) -> Result<Arc<dyn InvokeApi>, CallError> {
+    fn dial(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         self(address)
     }
 }
 
 struct Cached {
-    executor: Arc<dyn InvokeApi>,
+    executor: Arc<dyn Invoker>,
     used: u64,
     /// Whether the last attempt there to end was given no answer.
     silent: bool,
@@ -117,7 +118,7 @@ impl Connections {
         Arc::clone(&cache.by_address.get(&owner.address)?.apart).try_acquire_owned().ok()
     }
 
-    fn executor(&self, address: &Address) -> Result<Arc<dyn InvokeApi>, CallError> {
+    fn executor(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         cache.uses += 1;
         let used = cache.uses;
@@ -151,7 +152,7 @@ mod tests {
     struct Nobody;
 
     #[async_trait]
-    impl InvokeApi for Nobody {
+    impl Invoker for Nobody {
         async fn invoke(&self, _: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
             Err(CallError::Unreachable("nobody".into()))
         }
@@ -163,7 +164,7 @@ mod tests {
         let counted = Arc::clone(&dialled);
         let dialer = move |_: &Address| {
             counted.fetch_add(1, Ordering::SeqCst);
-            Ok(Arc::new(Nobody) as Arc<dyn InvokeApi>)
+            Ok(Arc::new(Nobody) as Arc<dyn Invoker>)
         };
         let connections = Connections::new(Arc::new(dialer), 2);
         let dial = |port: u16| {

@@ -1,9 +1,10 @@
 //! Why a routed call did not end well, and what was tried.
 
 use super::policy::Outcome;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN};
-use leasehold_model::{Address, AgentId, CallError, Refusal, ShardId};
+use leasehold_model::{Address, AgentId, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +30,7 @@ pub struct Tried {
 }
 
 /// The reason in [`Attempts::last_heard`] of a call that ended early because its outcome behind a tunnel is unknown.
-pub(super) const TUNNEL_FAILED: &str = "TUNNEL_FAILED";
+pub(crate) const TUNNEL_FAILED: &str = "TUNNEL_FAILED";
 
 /// Every attempt of one call, in the order in which the owners were first asked.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -176,7 +177,7 @@ impl RouterError {
                 attempts.last_refusal.as_ref().filter(|_| !attempts.may_have_run)
             }
         };
-        refusal.is_some_and(|refusal| refusal.quota_exhausted().is_some())
+        matches!(refusal, Some(Refusal::QuotaExhausted(_)))
     }
 
     /// What was tried.

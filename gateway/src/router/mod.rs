@@ -20,10 +20,10 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use call::Doubt;
+pub use call::MayHaveRun;
 pub use connections::ExecutorDialer;
-pub(crate) use error::gateway_refused;
 pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
+pub(crate) use error::{TUNNEL_FAILED, gateway_refused};
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
 #[doc(hidden)]
@@ -35,11 +35,12 @@ use async_trait::async_trait;
 use call::Call;
 use connections::Connections;
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
 use leasehold_model::refusal::Class;
-use leasehold_model::{AgentId, CallError, ClusterName, Refusal};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_model::{AgentId, ClusterName};
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;
@@ -232,7 +233,7 @@ impl Router {
     /// [`RouterError::Refused`] as soon as an executor refuses for good, [`RouterError::DeadlineExceeded`] when the time is up;
     /// both say who was tried, how often, and what each answered.
     pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, RouterError> {
-        self.call_in_doubt(invocation, within, &Doubt::default()).await
+        self.call_in_doubt(invocation, within, &MayHaveRun::default()).await
     }
 
     /// As [`Router::call`], for a caller that may stop waiting: `doubt` then says whether the call may have run.
@@ -243,7 +244,7 @@ impl Router {
         &self,
         invocation: Invocation,
         within: Duration,
-        doubt: &Doubt,
+        doubt: &MayHaveRun,
     ) -> Result<InvocationAnswer, RouterError> {
         self.send(Request::invoke(invocation), within, doubt).await
     }
@@ -254,7 +255,7 @@ impl Router {
     /// # Errors
     /// As [`Router::call`].
     pub async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, RouterError> {
-        self.send(Request::Delete(agent), within, &Doubt::default()).await.map(deleted)
+        self.send(Request::Delete(agent), within, &MayHaveRun::default()).await.map(deleted)
     }
 
     /// Routes a request of either kind. For the command line.
@@ -263,7 +264,7 @@ impl Router {
         &self,
         request: Request,
         within: Duration,
-        doubt: &Doubt,
+        doubt: &MayHaveRun,
     ) -> Result<InvocationAnswer, RouterError> {
         let mut counted = Counted { metrics: &self.0.metrics, began: Instant::now(), outcome: "abandoned" };
         let ended = match self.0.admitted.try_acquire() {
@@ -309,7 +310,7 @@ fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
 
 /// A router stands in for all executors: that is what a gateway serves.
 #[async_trait]
-impl InvokeApi for Router {
+impl Invoker for Router {
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
         self.call(invocation, within).await.map_err(error::for_caller)
     }

@@ -1,8 +1,9 @@
 //! What to do after an attempt: a table, and the arithmetic of waiting. Pure; the randomness comes in as an argument.
 
+use leasehold_model::ExecutorId;
 use leasehold_model::backoff::{doubled, jittered};
+use leasehold_model::error::Refusal;
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
-use leasehold_model::{ExecutorId, Refusal};
 use std::time::Duration;
 
 /// How many hints in a row one call follows before it trusts the table again: two executors that each believe the other
@@ -70,7 +71,7 @@ impl Outcome {
 
     /// Whether the attempt ended while the call waited for a quota.
     pub(super) fn waits_for_quota(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.quota_exhausted().is_some_and(|exhausted| exhausted.waited))
+        matches!(self, Self::Refused(Refusal::QuotaExhausted(exhausted)) if exhausted.waited)
     }
 
     /// Whether this outcome says that no earlier attempt under the same idempotency key has run, or ever will: an agent looks its keys up
@@ -125,7 +126,7 @@ pub fn decide(outcome: &Outcome, facts: Facts) -> Step {
 }
 
 fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
-    if let Some(exhausted) = refusal.quota_exhausted() {
+    if let Refusal::QuotaExhausted(exhausted) = refusal {
         return Step { refresh: false, next: if exhausted.waited { Next::Wait(Duration::ZERO) } else { Next::GiveUp } };
     }
     let wait = Next::Wait(refusal.retry_after().unwrap_or(Duration::ZERO));
@@ -148,8 +149,7 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
 /// Whether `outcome` is the last word although `remaining` is left. An attempt too short to ask an application would time out,
 /// and turn a sure refusal into an unknown outcome. So would a late place in a full tunnel.
 pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: bool) -> bool {
-    let full =
-        tunnelled && !outcome.waits_for_quota() && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
+    let full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
     (full || matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }))) && remaining < APP_RETRY_LEAST
 }
 

@@ -1,9 +1,10 @@
 //! What is routed: all kinds go the same way and are repeated alike.
 
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, CallError, ExecutorId};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_model::{AgentId, ExecutorId};
+use leasehold_rpc::api::Invoker;
 use std::time::Duration;
 use uuid::Uuid;
 
@@ -34,7 +35,7 @@ impl Request {
     }
 
     /// Asks `api`. A deletion's answer has no payload.
-    pub async fn send(self, api: &dyn InvokeApi, within: Duration) -> Result<InvocationAnswer, CallError> {
+    pub async fn send(self, api: &dyn Invoker, within: Duration) -> Result<InvocationAnswer, CallError> {
         match self {
             Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => api.invoke(invocation, within).await,
             Self::Delete(agent) => api.delete(agent, within).await.map(|DeletionAnswer { shard, epoch, executor }| {

@@ -2,16 +2,13 @@
 
 use super::*;
 use futures::StreamExt;
-use futures::stream::BoxStream;
 use leasehold_model::agents::DeletionAnswer;
-use leasehold_model::message::{
-    ClusterStatus, Deregistration, Owner, Registration, Renewal, Route, RoutingTable, ShardExplanation,
-};
+use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::refusal::QuotaExhausted;
-use leasehold_model::{
-    Address, ClusterName, ExecutorId, ExecutorName, Grant, ManagerId, Revision, ShardEpoch, ShardId,
-};
+use leasehold_model::routing::{Pace, Update};
+use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch, ShardId};
 use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::routing::Updates;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -65,7 +62,7 @@ impl Executor {
 }
 
 #[async_trait]
-impl InvokeApi for Executor {
+impl Invoker for Executor {
     async fn invoke(&self, invocation: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
         self.act(invocation.idempotency_key.expect("the router attaches a key")).await?;
         Ok(InvocationAnswer {
@@ -107,17 +104,8 @@ impl Manager {
 }
 
 #[async_trait]
-impl ManagerApi for Manager {
-    async fn register(&self, _: Registration) -> Result<Grant, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn renew(&self, _: Renewal) -> Result<Grant, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn deregister(&self, _: Deregistration) -> Result<(), CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
+impl leasehold_rpc::manager::Manager for Manager {
+    async fn routing(&self) -> Result<Routing, CallError> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         let at_once = self.at_once.fetch_add(1, Ordering::SeqCst) + 1;
         self.most_at_once.fetch_max(at_once, Ordering::SeqCst);
@@ -127,23 +115,14 @@ impl ManagerApi for Manager {
             return Err(CallError::Unreachable("no manager".into()));
         }
         self.leads()?;
-        Ok(self.table.borrow().clone())
+        Ok(self.table.borrow().clone().into())
     }
-    async fn watch_routing_table(&self) -> Result<BoxStream<'static, Result<Arc<RoutingTable>, CallError>>, CallError> {
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         if !self.streams || self.away.load(Ordering::SeqCst) {
             return Err(CallError::Unreachable("no stream".into()));
         }
         self.leads()?;
-        Ok(WatchStream::new(self.table.subscribe()).map(Ok).boxed())
-    }
-    async fn status(&self) -> Result<ClusterStatus, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn explain(&self, _: ShardId) -> Result<ShardExplanation, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
-    }
-    async fn set_draining(&self, _: ExecutorName, _: bool) -> Result<(), CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
+        Ok(WatchStream::new(self.table.subscribe()).map(|table| Ok(Update::Table(table.into()).into())).boxed())
     }
 }
 
@@ -207,7 +186,7 @@ impl Scene {
         let by_address: BTreeMap<Address, Arc<Executor>> =
             self.executors.iter().map(|executor| (executor.owner.address.clone(), Arc::clone(executor))).collect();
         let dial = move |address: &Address| match by_address.get(address) {
-            Some(executor) => Ok(Arc::clone(executor) as Arc<dyn InvokeApi>),
+            Some(executor) => Ok(Arc::clone(executor) as Arc<dyn Invoker>),
             None => Err(CallError::Unreachable("no such address".into())),
         };
         Router::new(list(std::slice::from_ref(&self.manager)), Arc::new(dial), settings)
@@ -236,7 +215,9 @@ fn list(managers: &[Arc<Manager>]) -> Managers {
     let by_address: BTreeMap<_, _> =
         managers.iter().enumerate().map(|(at, manager)| (address(at), Arc::clone(manager))).collect();
     let addresses: Vec<_> = by_address.keys().cloned().collect();
-    Managers::with(&addresses, move |address| Arc::clone(&by_address[address]) as Arc<dyn ManagerApi>)
+    Managers::over(&addresses, move |address| {
+        Arc::clone(&by_address[address]) as Arc<dyn leasehold_rpc::manager::Manager>
+    })
 }
 
 fn call() -> Invocation {
@@ -525,7 +506,7 @@ async fn a_watch_that_ended_is_begun_again_and_an_absent_manager_is_not_hammered
 async fn a_second_manager_is_asked_when_the_first_is_silent() {
     let (frozen, other) = (Scene::new(false, 3_600_000), Scene::new(false, 1));
     let executors = other.executors.clone();
-    let dial = move |_: &Address| Ok(Arc::clone(&executors[0]) as Arc<dyn InvokeApi>);
+    let dial = move |_: &Address| Ok(Arc::clone(&executors[0]) as Arc<dyn Invoker>);
     let router = Router::new(list(&[frozen.manager, other.manager]), Arc::new(dial), RouterSettings::default());
     router.call(call(), secs(5)).await.unwrap();
 }
@@ -544,9 +525,9 @@ async fn a_router_follows_a_standby_to_a_leader_it_was_not_told_of() {
     *standby.names.lock().unwrap() = Some(Address::new("leader:1").unwrap());
     leader.table.send_replace(table(7, 3, owned(1, 2)));
     let found = Arc::clone(&leader);
-    let managers = Managers::with(&[Address::new("standby:1").unwrap()], move |address| {
+    let managers = Managers::over(&[Address::new("standby:1").unwrap()], move |address| {
         let manager = if address.as_str() == "leader:1" { &found } else { &standby };
-        Arc::clone(manager) as Arc<dyn ManagerApi>
+        Arc::clone(manager) as Arc<dyn leasehold_rpc::manager::Manager>
     });
     let router = Router::new(managers, nobody(), RouterSettings::default());
     sleep(secs(1)).await;
@@ -629,7 +610,7 @@ async fn calls_beyond_the_bound_are_refused_as_overload() {
     scene.executors[0].replies(&[Reply::Silence]);
     let dial = {
         let executor = Arc::clone(&scene.executors[0]);
-        move |_: &Address| Ok(Arc::clone(&executor) as Arc<dyn InvokeApi>)
+        move |_: &Address| Ok(Arc::clone(&executor) as Arc<dyn Invoker>)
     };
     let settings = RouterSettings::with_calls(2);
     let router = Router::new(list(&[scene.manager]), Arc::new(dial), settings);

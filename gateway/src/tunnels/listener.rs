@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Accepted, Peer, RelayedCall};

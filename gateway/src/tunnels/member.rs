@@ -2,8 +2,9 @@
 //!
 //! At most one call is under way. A notice is sent at once, and again with each beat until one is answered.
 
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::{BeatAnswer, Joined, MAX_NOTICES, Members, Notice, TunnelNumber};
-use leasehold_model::{CallError, ExecutorId, Refusal, Revision, Tick};
+use leasehold_model::{ExecutorId, Revision, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

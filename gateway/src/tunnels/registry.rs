@@ -1,7 +1,8 @@
 //! The tunnels that new calls may use: at most one for each executor life.
 
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::TunnelNumber;
-use leasehold_model::{Address, CallError, ExecutorId, Refusal};
+use leasehold_model::{Address, ExecutorId};
 use leasehold_rpc::security::peer::PeerCredential;
 use leasehold_rpc::tunnel::{Serves, Tunnel};
 use std::collections::BTreeMap;

@@ -3,13 +3,13 @@
 use super::event::{Attempt, Effect, Exit, Identity, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
 use super::{Following, Holder, Phase};
+use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{GrantSeq, ManagerId, Revision};
 use crate::lease::{attempt_deadline, holder_deadline, retry_pause};
 use crate::program::is_wrong_service;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::account::Receipt;
-use crate::refusal::{CallError, Refusal};
 use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;
@@ -54,6 +54,7 @@ const fn verdict(refusal: &Refusal, registering: bool) -> Verdict {
         | Refusal::EpochFenced { .. }
         | Refusal::PlanStale { .. }
         | Refusal::Overloaded { .. }
+        | Refusal::QuotaExhausted(_)
         | Refusal::InvocationRejected { .. }
         | Refusal::AppUnavailable { .. }
         | Refusal::NameTaken { .. }

@@ -1,6 +1,7 @@
 //! What happens to a holder, and what it wants done.
 
 use super::host::HostEvent;
+use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{
     Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, ShardEpoch, ShardId,
@@ -9,7 +10,6 @@ use crate::message::{LeaseKey, Push, PushAnswer, Weight};
 use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
 use crate::protocol::{Deregistration, Grant, Registration, Renewal};
-use crate::refusal::{CallError, Refusal};
 use crate::time::Tick;
 use std::time::Duration;
 

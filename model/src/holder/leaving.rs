@@ -2,9 +2,10 @@
 
 use super::event::{Attempt, Effect, Exit, Loss, Note, Purpose, Request};
 use super::{Holder, Phase};
+use crate::error::{CallError, Refusal};
 use crate::lease::retry_pause;
 use crate::protocol::Deregistration;
-use crate::refusal::{CallError, Class, Refusal};
+use crate::refusal::Class;
 use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;

@@ -3,11 +3,12 @@
 use super::event::{Effect, Exit, Ignored, Loss, Note, Purpose, WorkId};
 use super::leaving::Manner;
 use super::{Holder, Phase};
+use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{ShardCount, ShardEpoch, ShardId};
 use crate::lease::{HolderLease, holder_deadline};
 use crate::message::{Push, PushAnswer};
-use crate::refusal::{CallError, Credential, Mismatch, Refusal};
+use crate::refusal::{Credential, Mismatch};
 use crate::set::ShardSet;
 use crate::time::Tick;
 use std::time::Duration;

@@ -2,12 +2,12 @@
 
 use super::{GatewayCall, Note};
 use crate::command::{Changes, Command, Outcome};
+use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, StoreMark};
 use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
-use crate::refusal::Refusal;
 use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::time::Tick;

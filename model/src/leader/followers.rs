@@ -1,11 +1,11 @@
 //! Followers: their streams, and how one takes over a name without being dialled.
 
 use super::Leader;
+use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, InvalidValue, LeaseKeyHash};
 use crate::message::Push;
 use crate::protocol::Registration;
-use crate::refusal::Refusal;
 
 impl Leader {
     /// How a registered executor gets its sets.

@@ -3,11 +3,12 @@
 use super::standstill::Pause;
 use super::{Effect, Leader, Note, Purpose, Reply, RequestId, millis};
 use crate::command::Command;
+use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, GatewayId};
 use crate::membership::{
     BeatAnswer, Calendar, Change, Gateway, Join, Joined, Members, MembershipId, Notice, Presence, SecretHash, check_key,
 };
-use crate::refusal::{Mismatch, Refusal};
+use crate::refusal::Mismatch;
 use crate::time::{Tick, Ttl};
 use imbl::OrdSet;
 use std::collections::BTreeMap;

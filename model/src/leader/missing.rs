@@ -2,8 +2,8 @@
 
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::{Changes, Command};
+use crate::error::Refusal;
 use crate::ids::{Address, ExecutorName, InvalidValue, Revision};
-use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use crate::time::Tick;
 use std::collections::{BTreeSet, VecDeque};

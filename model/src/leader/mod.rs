@@ -31,6 +31,7 @@ pub use views::{ClusterOverview, Published, View, routing_table};
 
 use crate::command::{Command, Outcome};
 use crate::compat::follower_mark::kind_of;
+use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
 use crate::membership::{self, Calendar};
@@ -39,7 +40,6 @@ use crate::program::Program;
 use crate::protocol::Registration;
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ReservationId, ResourceName};
-use crate::refusal::Refusal;
 use crate::state::{ClusterState, Executor};
 use crate::time::{Tick, Ttl};
 use records::Records;

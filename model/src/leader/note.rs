@@ -1,8 +1,8 @@
 //! What the leader has to say to logs and metrics.
 
+use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, ShardEpoch, ShardId};
 use crate::quota::ResourceName;
-use crate::refusal::Refusal;
 use std::time::Duration;
 
 /// A fact for logs and metrics.

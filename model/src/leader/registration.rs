@@ -2,11 +2,12 @@
 
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::Command;
+use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash};
 use crate::membership::Change;
 use crate::protocol::Registration;
-use crate::refusal::{Mismatch, Refusal};
+use crate::refusal::Mismatch;
 use crate::routing::HASH_SCHEME;
 use crate::state::Executor;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

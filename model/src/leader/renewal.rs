@@ -2,11 +2,11 @@
 
 use super::records::Phase;
 use super::{Confirmation, Effect, Leader, Note, Reply, RequestId, Waiting};
+use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
 use crate::lease::granter_deadline;
 use crate::protocol::{Grant, Renewal};
-use crate::refusal::Refusal;
 use crate::set::Claim;
 use crate::state::Executor;
 use crate::time::{Tick, Ttl};

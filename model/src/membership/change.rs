@@ -2,9 +2,10 @@
 
 use super::{Gateway, Members, Notice, SecretHash, TunnelRecord, TunnelState};
 use crate::command::Outcome;
+use crate::error::Refusal;
 use crate::ids::{ExecutorId, GatewayId, Revision, TunnelNumber};
 use crate::records::{DamagedRecord, Table};
-use crate::refusal::{Credential, Refusal};
+use crate::refusal::Credential;
 use crate::state::ClusterState;
 use crate::time::Ttl;
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
 //! One holder with a clock that tests turn, and short ways to write sets, grants and pushes.
 
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, Identity, Life, Loss, Purpose, Request, Settings, Token, WorkId,
 };
@@ -8,8 +9,8 @@ use leasehold_model::message::{LeaseKey, Push, PushAnswer, Weight};
 use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
-    Address, CallError, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal,
-    Revision, ShardCount, ShardEpoch, ShardId, ShardSet, Tick, Ttl,
+    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount,
+    ShardEpoch, ShardId, ShardSet, Tick, Ttl,
 };
 use std::time::Duration;
 

@@ -3,10 +3,11 @@
 use super::bench::{
     Bench, GRACE, M1, M2, admission, calls, claim, grant, identity, life, ms, set, settings, shards, sweeps,
 };
+use leasehold_model::error::Refusal;
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::{Effect, Event, Holder, HostEvent, Life, Loss, Purpose, Request, Settings};
 use leasehold_model::host_report::HostReport;
-use leasehold_model::{Refusal, ShardEpoch, ShardId};
+use leasehold_model::{ShardEpoch, ShardId};
 
 const SHARD: ShardId = ShardId(3);
 

@@ -1,9 +1,10 @@
 //! The ways out.
 
 use super::bench::*;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{DEREGISTER_LIMIT, Effect, Event, Purpose, Request, SWEEP_SLACK};
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, Refusal, ShardId, Tick};
+use leasehold_model::{ShardId, Tick};
 
 /// R37: admission closes, running invocations get their grace, then everything is given back, then exit 0.
 #[test]

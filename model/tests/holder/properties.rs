@@ -1,11 +1,12 @@
 //! What holds whatever happens, in whatever order.
 
 use super::bench::*;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Purpose, Request, Token, WorkId};
 use leasehold_model::message::Push;
 use leasehold_model::protocol::Grant;
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, LeaseKeyHash, Refusal, ShardEpoch, ShardId, Tick, Ttl};
+use leasehold_model::{LeaseKeyHash, ShardEpoch, ShardId, Tick, Ttl};
 use quickcheck::{Arbitrary, Gen, QuickCheck};
 use std::collections::{BTreeMap, BTreeSet};
 

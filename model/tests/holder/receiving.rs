@@ -1,11 +1,12 @@
 //! The one path of a set, whichever envelope it came in, and the end of a lease.
 
 use super::bench::*;
+use leasehold_model::error::Refusal;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Effect, Event, Ignored, Loss, Purpose};
 use leasehold_model::message::Push;
 use leasehold_model::refusal::{Credential, Mismatch};
-use leasehold_model::{LeaseKeyHash, Refusal, ShardCount, ShardEpoch, ShardId};
+use leasehold_model::{LeaseKeyHash, ShardCount, ShardEpoch, ShardId};
 use std::time::Duration;
 
 fn epoch(epoch: u64) -> ShardEpoch {
@@ -265,7 +266,7 @@ fn a_lapsed_lease_sweeps_everything_and_the_reviving_grant_recovers_it() {
     assert!(effects.is_empty(), "nothing is recovered without a lease: {effects:?}");
     assert_eq!(bench.holder.claim(), Some(claim(M1, 10, &[(1, 7), (2, 7)])), "nobody took them away");
 
-    bench.answer(Err(leasehold_model::CallError::Unknown("deadline".to_owned())));
+    bench.answer(Err(leasehold_model::error::CallError::Unknown("deadline".to_owned())));
     bench.fire(Purpose::Call);
     let effects = bench.answer(Ok(grant(2, set(M1, 10, &[(1, 7), (2, 7)]))));
     let opened: Vec<_> = shards(&[(1, 7), (2, 7)]).into_iter().map(|(s, e)| Effect::OpenShard(s, e)).collect();
@@ -279,7 +280,7 @@ fn a_lease_revived_during_the_sweep_recovers_each_shard_when_its_sweep_ends() {
     let mut bench = Bench::holding(&[(1, 7)]);
     bench.fire(Purpose::Call);
     bench.fire(Purpose::Lapse);
-    bench.answer(Err(leasehold_model::CallError::Unknown("deadline".to_owned())));
+    bench.answer(Err(leasehold_model::error::CallError::Unknown("deadline".to_owned())));
     bench.fire(Purpose::Call);
     let effects = bench.answer(Ok(grant(2, set(M1, 10, &[(1, 7)]))));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::OpenShard(..))), "{effects:?}");

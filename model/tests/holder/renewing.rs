@@ -1,9 +1,10 @@
 //! Registering, renewing, and what ends a life.
 
 use super::bench::*;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{Effect, Event, Purpose};
 use leasehold_model::refusal::{Credential, Mismatch};
-use leasehold_model::{CallError, ExecutorId, GrantSeq, Refusal, ShardCount, ShardEpoch, ShardId, Tick, Ttl};
+use leasehold_model::{ExecutorId, GrantSeq, ShardCount, ShardEpoch, ShardId, Tick, Ttl};
 
 fn timeout() -> Result<leasehold_model::protocol::Grant, CallError> {
     Err(CallError::Unknown("deadline".to_owned()))

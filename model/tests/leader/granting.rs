@@ -1,7 +1,8 @@
 use super::world::{LEASE, World, executor, key_hash, nothing, settings};
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Confirmation, Event, Note, Reply, Settings};
 use leasehold_model::set::Holdings;
-use leasehold_model::{Claim, GrantSeq, ManagerId, Refusal, Revision, ShardEpoch, ShardId, Tick, Ttl};
+use leasehold_model::{Claim, GrantSeq, ManagerId, Revision, ShardEpoch, ShardId, Tick, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
 

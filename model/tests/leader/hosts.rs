@@ -1,11 +1,12 @@
 //! Followers, and hosts that are unfit or refuse shards (E4, E9).
 
 use super::world::{LEASE, World, executor, key_hash, settings};
+use leasehold_model::error::Refusal;
 use leasehold_model::host_report::{HostReport, ShardRefusal};
 use leasehold_model::leader::{Effect, Note, RequestId};
 use leasehold_model::message::Weight;
 use leasehold_model::protocol::{Registration, Renewal};
-use leasehold_model::{ExecutorId, ManagerId, Refusal, ShardId};
+use leasehold_model::{ExecutorId, ManagerId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

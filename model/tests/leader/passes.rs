@@ -1,7 +1,8 @@
 use super::world::{LEASE, World, executor, nothing, settings};
 use leasehold_model::command::Command;
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Reply, Settings};
-use leasehold_model::{ManagerId, Refusal, Revision, Tick};
+use leasehold_model::{ManagerId, Revision, Tick};
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

@@ -1,6 +1,7 @@
 use super::world::{LEASE, World, executor, key_hash, settings};
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Effect, Event, Note, Reply, Settings};
-use leasehold_model::{Address, ClusterName, ManagerId, Refusal, ShardCount};
+use leasehold_model::{Address, ClusterName, ManagerId, ShardCount};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Executors that vanish, and processes that come back after they lost their registration.
 
 use super::world::{LEASE, World, executor};
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{Event, RequestId};
 use leasehold_model::protocol::Registration;
 use leasehold_model::report::MISSING_REPORTED_FOR;

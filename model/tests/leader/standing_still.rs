@@ -2,8 +2,9 @@
 
 use super::world::{LEASE, World, executor, settings};
 use leasehold_model::command::Command;
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{BatchId, CommitFailure, Confirmation, Effect, Event, Note, RequestId, Settings};
-use leasehold_model::{ManagerId, Refusal, Ttl};
+use leasehold_model::{ManagerId, Ttl};
 use std::time::Duration;
 
 const NANO: Duration = Duration::from_nanos(1);

@@ -2,6 +2,7 @@
 
 use leasehold_model::command::{Command, Draft};
 use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::error::Refusal;
 use leasehold_model::history::Recorder;
 use leasehold_model::holder::Life;
 use leasehold_model::leader::{
@@ -13,8 +14,8 @@ use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::status::ClusterStatus;
 use leasehold_model::{
-    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Refusal, Revision,
-    ShardCount, ShardEpoch, ShardId, Tick, Ttl,
+    Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount,
+    ShardEpoch, ShardId, Tick, Ttl,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

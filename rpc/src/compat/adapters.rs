@@ -1,9 +1,9 @@
 //! A [`Manager`] as a [`ManagerApi`], and the other way round.
 
-use super::ManagerApi;
-use crate::manager::{Manager, Pushes};
+use super::{ManagerApi, Pushes, Routings};
+use crate::manager::{self, Manager};
 use crate::managers::Managers;
-use crate::routing::{self, Routings, Updates};
+use crate::routing::{self, Updates};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -18,7 +18,7 @@ use leasehold_model::message::{RoutingTable, ShardExplanation};
 use leasehold_model::quota::{QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::status::{self, Detail};
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardId, StoreMark, protocol};
+use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardId, StoreMark, error, protocol};
 use std::sync::Arc;
 
 #[async_trait]
@@ -33,7 +33,7 @@ impl<M: Manager + ?Sized> ManagerApi for M {
         registration: Registration,
         extras: RegistrationExtras,
     ) -> Result<Granted, CallError> {
-        Manager::register(self, (registration, extras).into()).await.map(Into::into)
+        Ok(Manager::register(self, (registration, extras).into()).await?.into())
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
@@ -41,7 +41,7 @@ impl<M: Manager + ?Sized> ManagerApi for M {
     }
 
     async fn renew_with(&self, renewal: Renewal, extras: RenewalExtras) -> Result<Granted, CallError> {
-        Manager::renew(self, (renewal, extras).into()).await.map(Into::into)
+        Ok(Manager::renew(self, (renewal, extras).into()).await?.into())
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
@@ -50,7 +50,7 @@ impl<M: Manager + ?Sized> ManagerApi for M {
 
     async fn deregister_with(&self, leaver: Deregistration, quotas: Option<QuotaReport>) -> Result<(), CallError> {
         let Deregistration { executor, lease_key } = leaver;
-        Manager::deregister(self, protocol::Deregistration { executor, lease_key, quotas }).await
+        Ok(Manager::deregister(self, protocol::Deregistration { executor, lease_key, quotas }).await?)
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -62,7 +62,7 @@ impl<M: Manager + ?Sized> ManagerApi for M {
     }
 
     async fn watch_routing(&self) -> Result<Routings, CallError> {
-        Manager::watch_routing(self, Pace::AtOnce).await.map(routing::tables)
+        Ok(routing::tables(Manager::watch_routing(self, Pace::AtOnce).await?).err_into().boxed())
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
@@ -70,67 +70,67 @@ impl<M: Manager + ?Sized> ManagerApi for M {
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {
-        Manager::status(self, Detail::Full).await.map(Into::into)
+        Ok(Manager::status(self, Detail::Full).await?.into())
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool) -> Result<(), CallError> {
-        Manager::set_draining(self, name, draining, None).await
+        Ok(Manager::set_draining(self, name, draining, None).await?)
     }
 
     async fn set_draining_by(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
-        Manager::set_draining(self, name, draining, by).await
+        Ok(Manager::set_draining(self, name, draining, by).await?)
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        Manager::follow_shards(self, subscription).await
+        Ok(Manager::follow_shards(self, subscription).await?.err_into().boxed())
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
-        Manager::routing(self).await
+        Ok(Manager::routing(self).await?)
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
-        Manager::join_gateway(self, join).await
+        Ok(Manager::join_gateway(self, join).await?)
     }
 
     async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
-        Manager::beat_gateway(self, beat).await
+        Ok(Manager::beat_gateway(self, beat).await?)
     }
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
-        Manager::leave_gateway(self, member).await
+        Ok(Manager::leave_gateway(self, member).await?)
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
-        Manager::presence(self, name).await
+        Ok(Manager::presence(self, name).await?)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
-        Manager::explain(self, shard).await
+        Ok(Manager::explain(self, shard).await?)
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
-        Manager::history(self, query).await
+        Ok(Manager::history(self, query).await?)
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
-        Manager::drain_life(self, id, by).await
+        Ok(Manager::drain_life(self, id, by).await?)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
-        Manager::forget_executor(self, name).await
+        Ok(Manager::forget_executor(self, name).await?)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
-        Manager::set_oplog_store(self, mark).await
+        Ok(Manager::set_oplog_store(self, mark).await?)
     }
 
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        Manager::quotas(self, name).await
+        Ok(Manager::quotas(self, name).await?)
     }
 
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
-        Manager::change_quota(self, change).await
+        Ok(Manager::change_quota(self, change).await?)
     }
 }
 
@@ -150,85 +150,90 @@ struct Released(Arc<dyn ManagerApi>);
 
 #[async_trait]
 impl Manager for Released {
-    async fn register(&self, registration: protocol::Registration) -> Result<protocol::Grant, CallError> {
+    async fn register(&self, registration: protocol::Registration) -> Result<protocol::Grant, error::CallError> {
         let (registration, extras) = registration.into();
-        self.0.register_with(registration, extras).await.map(Into::into)
+        Ok(self.0.register_with(registration, extras).await?.into())
     }
 
-    async fn renew(&self, renewal: protocol::Renewal) -> Result<protocol::Grant, CallError> {
+    async fn renew(&self, renewal: protocol::Renewal) -> Result<protocol::Grant, error::CallError> {
         let (renewal, extras) = renewal.into();
-        self.0.renew_with(renewal, extras).await.map(Into::into)
+        Ok(self.0.renew_with(renewal, extras).await?.into())
     }
 
-    async fn deregister(&self, leaver: protocol::Deregistration) -> Result<(), CallError> {
+    async fn deregister(&self, leaver: protocol::Deregistration) -> Result<(), error::CallError> {
         let protocol::Deregistration { executor, lease_key, quotas } = leaver;
-        self.0.deregister_with(Deregistration { executor, lease_key }, quotas).await
+        Ok(self.0.deregister_with(Deregistration { executor, lease_key }, quotas).await?)
     }
 
-    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
-        Ok(self.0.watch_routing().await?.map_ok(|table| Update::Table(table).into()).boxed())
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, error::CallError> {
+        Ok(self.0.watch_routing().await?.map_ok(|table| Update::Table(table).into()).err_into().boxed())
     }
 
-    async fn status(&self, detail: Detail) -> Result<status::ClusterStatus, CallError> {
+    async fn status(&self, detail: Detail) -> Result<status::ClusterStatus, error::CallError> {
         match detail {
-            Detail::Brief => self.0.status().await.map(Into::into),
-            Detail::Full => self.0.report().await.map(Into::into),
+            Detail::Brief => Ok(self.0.status().await?.into()),
+            Detail::Full => Ok(self.0.report().await?.into()),
         }
     }
 
-    async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
-        self.0.set_draining_by(name, draining, by).await
+    async fn set_draining(
+        &self,
+        name: ExecutorName,
+        draining: bool,
+        by: Option<String>,
+    ) -> Result<(), error::CallError> {
+        Ok(self.0.set_draining_by(name, draining, by).await?)
     }
 
-    async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        self.0.follow_shards(subscription).await
+    async fn follow_shards(&self, subscription: Subscription) -> Result<manager::Pushes, error::CallError> {
+        Ok(self.0.follow_shards(subscription).await?.err_into().boxed())
     }
 
-    async fn routing(&self) -> Result<Routing, CallError> {
-        self.0.routing().await
+    async fn routing(&self) -> Result<Routing, error::CallError> {
+        Ok(self.0.routing().await?)
     }
 
-    async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
-        self.0.join_gateway(join).await
+    async fn join_gateway(&self, join: Join) -> Result<Joined, error::CallError> {
+        Ok(self.0.join_gateway(join).await?)
     }
 
-    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
-        self.0.beat_gateway(beat).await
+    async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, error::CallError> {
+        Ok(self.0.beat_gateway(beat).await?)
     }
 
-    async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
-        self.0.leave_gateway(member).await
+    async fn leave_gateway(&self, member: Member) -> Result<(), error::CallError> {
+        Ok(self.0.leave_gateway(member).await?)
     }
 
-    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
-        self.0.presence(name).await
+    async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, error::CallError> {
+        Ok(self.0.presence(name).await?)
     }
 
-    async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
-        self.0.explain(shard).await
+    async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, error::CallError> {
+        Ok(self.0.explain(shard).await?)
     }
 
-    async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
-        self.0.history(query).await
+    async fn history(&self, query: Query) -> Result<Vec<Entry>, error::CallError> {
+        Ok(self.0.history(query).await?)
     }
 
-    async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
-        self.0.drain_life(id, by).await
+    async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), error::CallError> {
+        Ok(self.0.drain_life(id, by).await?)
     }
 
-    async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
-        self.0.forget_executor(name).await
+    async fn forget_executor(&self, name: ExecutorName) -> Result<(), error::CallError> {
+        Ok(self.0.forget_executor(name).await?)
     }
 
-    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
-        self.0.set_oplog_store(mark).await
+    async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), error::CallError> {
+        Ok(self.0.set_oplog_store(mark).await?)
     }
 
-    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        self.0.quotas(name).await
+    async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, error::CallError> {
+        Ok(self.0.quotas(name).await?)
     }
 
-    async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
-        self.0.change_quota(change).await
+    async fn change_quota(&self, change: QuotaChange) -> Result<(), error::CallError> {
+        Ok(self.0.change_quota(change).await?)
     }
 }

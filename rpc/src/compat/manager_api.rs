@@ -1,7 +1,6 @@
 //! The released trait of the manager. Its methods and defaults are fixed.
 
-use crate::manager::{Pushes, no_departures, no_membership, no_quotas, unknown_method};
-use crate::routing::Routings;
+use crate::manager::{no_departures, no_membership, no_quotas, unknown_method};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -12,10 +11,16 @@ use leasehold_model::compat::status::{ClusterReport, ClusterStatus};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
-use leasehold_model::message::{RoutingTable, ShardExplanation};
+use leasehold_model::message::{Push, RoutingTable, ShardExplanation};
 use leasehold_model::quota::{QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::{CallError, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::sync::Arc;
+
+/// The sets that `FollowShards` brings.
+pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
+
+/// The tables that `WatchRoutingTable` brings, each with its members.
+pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
 
 /// The manager, as programs outside this workspace call or implement it. Every [`Manager`](crate::manager::Manager) is one.
 #[async_trait]
@@ -54,7 +59,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
     async fn follow_shards(&self, _: Subscription) -> Result<Pushes, CallError> {
-        Err(unknown_method("following shards"))
+        Err(unknown_method("following shards").into())
     }
 
     /// `Deregister`.
@@ -105,7 +110,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome; `UNKNOWN_METHOD` from a manager that knows no tunnels.
     async fn join_gateway(&self, _: Join) -> Result<Joined, CallError> {
-        Err(no_membership())
+        Err(no_membership().into())
     }
 
     /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat.
@@ -113,7 +118,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `UNKNOWN_EXECUTOR` if that membership has ended: join again, then claim again. Otherwise as [`ManagerApi::join_gateway`].
     async fn beat_gateway(&self, _: Beat) -> Result<BeatAnswer, CallError> {
-        Err(no_membership())
+        Err(no_membership().into())
     }
 
     /// `LeaveGateway`: ends a membership and clears its tunnel records. Succeeds if it has ended already.
@@ -121,7 +126,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// As [`ManagerApi::join_gateway`].
     async fn leave_gateway(&self, _: Member) -> Result<(), CallError> {
-        Err(no_membership())
+        Err(no_membership().into())
     }
 
     /// `GetPresence`.
@@ -129,7 +134,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason; `UNKNOWN_METHOD` from a manager that knows no tunnels.
     async fn presence(&self, _: ExecutorName) -> Result<PresenceReport, CallError> {
-        Err(no_membership())
+        Err(no_membership().into())
     }
 
     /// `GetClusterStatus`.
@@ -152,7 +157,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `UNKNOWN_EXECUTOR`, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn drain_life(&self, _: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
-        Err(no_departures())
+        Err(no_departures().into())
     }
 
     /// `ForgetExecutor`: this name left on purpose, so it is no trouble and blocks no restart.
@@ -160,7 +165,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `INVALID_FIELD` for a name that is registered or unknown, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn forget_executor(&self, _: ExecutorName) -> Result<(), CallError> {
-        Err(no_departures())
+        Err(no_departures().into())
     }
 
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark.
@@ -168,7 +173,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `INVALID_FIELD` while an executor is registered, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn set_oplog_store(&self, _: StoreMark) -> Result<(), CallError> {
-        Err(unknown_method("setting the oplog store"))
+        Err(unknown_method("setting the oplog store").into())
     }
 
     /// `GetQuotas`: the named resource with its holders, or all resources without them.
@@ -176,7 +181,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// `INVALID_FIELD` for an unknown name; unless it is implemented, `UNKNOWN_METHOD`.
     async fn quotas(&self, _: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        Err(no_quotas())
+        Err(no_quotas().into())
     }
 
     /// `ChangeQuota`: committed before it is answered, and safe to repeat.
@@ -184,7 +189,7 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
     async fn change_quota(&self, _: QuotaChange) -> Result<(), CallError> {
-        Err(no_quotas())
+        Err(no_quotas().into())
     }
 
     /// `ExplainShard`.
@@ -212,6 +217,6 @@ pub trait ManagerApi: Send + Sync + 'static {
     /// # Errors
     /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
     async fn history(&self, _: Query) -> Result<Vec<Entry>, CallError> {
-        Err(unknown_method("the history"))
+        Err(unknown_method("the history").into())
     }
 }

@@ -1,8 +1,8 @@
 //! Why a listener refuses a call before any handler sees it.
 
 use super::TokenKind;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, Refusal};
 
 /// What a caller lacks. Each is gRPC `UNAUTHENTICATED` and HTTP 401.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -4,7 +4,7 @@ use crate::channel::Channel;
 use crate::client::send;
 use crate::wire;
 use crate::wire::security_service_client::SecurityServiceClient;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use serde::Serialize;
 
 /// The answer to `GetSecurityStatus`. The default means that there is nothing to report.

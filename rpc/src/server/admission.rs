@@ -1,6 +1,6 @@
 //! How many calls are handled at once.
 
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -3,12 +3,13 @@
 use super::Limits;
 use super::admission::Bound;
 use super::run::{Common, answered, common, sized};
-use crate::api::InvokeApi;
+use crate::api::Invoker;
 use crate::bounds::MEANT;
 use crate::status::{invalid, refused};
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{decode, encode, wire};
-use leasehold_model::{ExecutorId, InvalidValue, Refusal};
+use leasehold_model::error::Refusal;
+use leasehold_model::{ExecutorId, InvalidValue};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
@@ -18,7 +19,7 @@ use tonic::{Request, Response, Status};
 /// A gateway behind gRPC.
 pub struct AgentServer {
     common: Common,
-    api: Arc<dyn InvokeApi>,
+    api: Arc<dyn Invoker>,
 }
 
 common!(AgentServer);
@@ -26,7 +27,7 @@ common!(AgentServer);
 impl AgentServer {
     /// Serves `api`.
     #[must_use]
-    pub fn new(api: Arc<dyn InvokeApi>) -> Self {
+    pub fn new(api: Arc<dyn Invoker>) -> Self {
         Self { common: Common::new(&["leasehold.v1.AgentService"]), api }
     }
 
@@ -36,13 +37,13 @@ impl AgentServer {
 }
 
 /// The service, for an executor or a gateway.
-pub(super) fn service(api: Arc<dyn InvokeApi>, limits: &Limits) -> AgentServiceServer<impl AgentService + use<>> {
+pub(super) fn service(api: Arc<dyn Invoker>, limits: &Limits) -> AgentServiceServer<impl AgentService + use<>> {
     let calls = Bound::new("invocations at once", limits.calls);
     sized!(AgentServiceServer::new(Handlers { api, calls, at_most: limits.invocation }))
 }
 
 struct Handlers {
-    api: Arc<dyn InvokeApi>,
+    api: Arc<dyn Invoker>,
     calls: Arc<Bound>,
     at_most: Duration,
 }

@@ -4,7 +4,7 @@ use super::admission::Bound;
 use super::agent;
 use super::run::{Common, answered, common, sized};
 use super::undecodable::Undecodable;
-use crate::api::{ExecutorApi, InvokeApi};
+use crate::api::{ExecutorApi, Invoker};
 use crate::status::{invalid, refused};
 use crate::tunnel::TunnelService;
 use crate::wire::executor_service_server::{ExecutorService, ExecutorServiceServer};
@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 pub struct ExecutorServer {
     common: Common,
     api: Arc<dyn ExecutorApi>,
-    agents: Arc<dyn InvokeApi>,
+    agents: Arc<dyn Invoker>,
     takes_sets: bool,
 }
 
@@ -26,7 +26,7 @@ common!(ExecutorServer);
 impl ExecutorServer {
     /// Serves `api` and `agents`.
     #[must_use]
-    pub fn new(api: Arc<dyn ExecutorApi>, agents: Arc<dyn InvokeApi>) -> Self {
+    pub fn new(api: Arc<dyn ExecutorApi>, agents: Arc<dyn Invoker>) -> Self {
         Self {
             common: Common::new(&["leasehold.v1.ExecutorService", "leasehold.v1.AgentService"]),
             api,

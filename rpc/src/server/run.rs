@@ -8,7 +8,7 @@ use crate::bounds::MAX_MESSAGE;
 use crate::status;
 use crate::wire::security_service_server::SecurityServiceServer;
 use futures::StreamExt;
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use std::any::Any;
 use std::future::Future;
 use std::io;

@@ -1,9 +1,10 @@
 //! A refusal's evidence as text, and the refusal back from it.
 
 use crate::bounds::MAX_DETAIL;
+use leasehold_model::InvalidValue;
+use leasehold_model::error::Refusal;
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
-use leasehold_model::{InvalidValue, Refusal};
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
 
@@ -12,15 +13,6 @@ use std::str::FromStr;
 #[must_use]
 pub fn details(refusal: &Refusal) -> BTreeMap<&'static str, String> {
     let text = |value: &str| cut(value, MAX_DETAIL).to_owned();
-    if let Some(QuotaExhausted { resource, used, limit, retry_after_ms, waited }) = refusal.quota_exhausted() {
-        return BTreeMap::from([
-            ("resource", text(&resource)),
-            ("used", used.to_string()),
-            ("limit", limit.to_string()),
-            ("retry_after_ms", retry_after_ms.to_string()),
-            ("waited", waited.to_string()),
-        ]);
-    }
     match refusal {
         Refusal::ShardingNotReady { executor } | Refusal::Draining { executor } => {
             BTreeMap::from([("executor", text(executor))])
@@ -55,6 +47,13 @@ pub fn details(refusal: &Refusal) -> BTreeMap<&'static str, String> {
         Refusal::Mismatch { what: _, expected, actual } => {
             BTreeMap::from([("expected", text(expected)), ("actual", text(actual))])
         }
+        Refusal::QuotaExhausted(QuotaExhausted { resource, used, limit, retry_after_ms, waited }) => BTreeMap::from([
+            ("resource", text(resource)),
+            ("used", used.to_string()),
+            ("limit", limit.to_string()),
+            ("retry_after_ms", retry_after_ms.to_string()),
+            ("waited", waited.to_string()),
+        ]),
         Refusal::Overloaded { resource, used, limit } => {
             BTreeMap::from([("resource", text(resource)), ("used", used.to_string()), ("limit", limit.to_string())])
         }

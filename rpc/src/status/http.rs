@@ -1,7 +1,7 @@
 //! The same contract over HTTP, for the gateway.
 
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
-use leasehold_model::{CallError, Refusal};
 use std::time::Duration;
 
 /// The HTTP status of a refusal: 421 for a wrong owner, 503 and 429 (with `Retry-After`, [`retry_after_secs`]) where
@@ -21,7 +21,7 @@ pub const fn http_status(refusal: &Refusal) -> u16 {
         | Refusal::StoreUnavailable { .. } => 503,
         Refusal::AppFault { .. } => 502,
         Refusal::OplogDamaged { .. } => 500,
-        Refusal::Overloaded { .. } => 429,
+        Refusal::QuotaExhausted(_) | Refusal::Overloaded { .. } => 429,
         Refusal::EpochFenced { .. } | Refusal::PlanStale { .. } | Refusal::Mismatch { .. } => 409,
         Refusal::UnknownExecutor | Refusal::Superseded | Refusal::Unheard | Refusal::UnknownMethod { .. } => 404,
         Refusal::InvalidField(_) => 400,

@@ -1,14 +1,15 @@
 //! What clients in other languages rely on: reflection and compression.
 
 use super::samples;
-use crate::api::InvokeApi;
+use crate::api::Invoker;
 use crate::bounds::MAX_MESSAGE;
 use crate::server::AgentServer;
 use crate::wire::agent_service_client::AgentServiceClient;
 use crate::{encode, wire};
+use leasehold_model::AgentId;
 use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, CallError};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 struct Echo;
 
 #[tonic::async_trait]
-impl InvokeApi for Echo {
+impl Invoker for Echo {
     async fn invoke(&self, invocation: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
         Ok(InvocationAnswer { payload: invocation.payload, ..samples::answer() })
     }

@@ -1,14 +1,15 @@
 //! Peers that answer nonsense.
 
 use super::samples;
-use crate::api::InvokeApi;
+use crate::api::Invoker;
 use crate::channel::Dialer;
 use crate::client::{AgentClient, ManagerClient};
 use crate::manager::Manager;
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{encode, wire};
+use leasehold_model::Address;
+use leasehold_model::error::CallError;
 use leasehold_model::status::Detail;
-use leasehold_model::{Address, CallError};
 use std::time::Duration;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status};

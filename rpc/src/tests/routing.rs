@@ -8,9 +8,11 @@ use crate::routing::{SharedUpdate, Updates, tables};
 use crate::server::{Limits, serve_manager};
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::{decode, encode, wire};
+use futures::FutureExt;
 use futures::stream::{self};
 use futures::{StreamExt, TryStreamExt};
 use leasehold_model::command::{Command, Draft};
+use leasehold_model::error::CallError;
 use leasehold_model::leader::routing_table;
 use leasehold_model::membership::{Change, Gateway, GatewayId, Notice, Routing, TunnelNumber};
 use leasehold_model::message::*;
@@ -209,7 +211,9 @@ fn before_and_after() -> [Routing; 2] {
 impl Manager for OneChange {
     async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         let [before, after] = before_and_after().map(Update::Table);
-        Ok(updates([before, if self.differences { Update::Difference(difference()) } else { after }]))
+        let both = updates([before, if self.differences { Update::Difference(difference()) } else { after }]);
+        // Updates that are ready together would be sent as one table.
+        Ok(both.then(|update| tokio::task::yield_now().map(|()| update)).boxed())
     }
 }
 

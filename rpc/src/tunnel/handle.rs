@@ -9,7 +9,7 @@ use futures::future::{Either, select};
 use h2::Reason;
 use h2::client::SendRequest;
 use http_body::Body as _;
-use leasehold_model::{CallError, Refusal};
+use leasehold_model::error::{CallError, Refusal};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

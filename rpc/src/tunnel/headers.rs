@@ -1,6 +1,7 @@
 //! Limits on headers. The sender checks them, because a receiver ends the whole connection over very large ones.
 
-use leasehold_model::{InvalidValue, Refusal};
+use leasehold_model::InvalidValue;
+use leasehold_model::error::Refusal;
 use tonic::codegen::http::{HeaderMap, Request};
 
 /// The field that a refusal names.

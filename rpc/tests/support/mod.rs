@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use leasehold_model::ClusterName;
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::error::CallError;
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::Life;
 use leasehold_model::membership::Routing;
@@ -14,7 +15,7 @@ use leasehold_model::set::Holdings;
 use leasehold_model::status::ClusterStatus;
 use leasehold_model::status::Detail;
 use leasehold_model::*;
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::channel::{Channel, Dialer};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::routing::Updates;
@@ -282,7 +283,7 @@ impl ExecutorApi for Fake {
 }
 
 #[async_trait]
-impl InvokeApi for Fake {
+impl Invoker for Fake {
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
         self.answer(Some(Asked::Invoke(invocation, within)), answer()).await
     }

@@ -2,7 +2,7 @@
 
 use super::network::{MIB, Network, Opened, SECOND, post, read, within};
 use futures::future::join_all;
-use leasehold_model::{CallError, Refusal};
+use leasehold_model::error::{CallError, Refusal};
 use tokio::time::{sleep, timeout};
 
 #[tokio::test(start_paused = true)]

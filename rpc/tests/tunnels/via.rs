@@ -3,8 +3,8 @@
 use super::network::{Network, SECOND, addresses, within};
 use crate::support::{Fake, answer, grant, invocation, push, renewal};
 use futures::StreamExt;
-use leasehold_model::{CallError, Refusal};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::error::{CallError, Refusal};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;

@@ -2,8 +2,9 @@
 
 use futures::future::try_join_all;
 use leasehold_model::agents::{ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery};
+use leasehold_model::error::CallError;
 use leasehold_model::message::RoutingTable;
-use leasehold_model::{Address, CallError, ExecutorId, ShardId};
+use leasehold_model::{Address, ExecutorId, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -2,8 +2,9 @@
 
 use super::Asked;
 use crate::cli::{Exit, Failure, show};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::{ClusterStatus, Detail, ExecutorStatus, NOBODY_TAKES};
-use leasehold_model::{CallError, ExecutorId, ExecutorName, Refusal};
+use leasehold_model::{ExecutorId, ExecutorName};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::future::ready;

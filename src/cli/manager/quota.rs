@@ -5,10 +5,11 @@ mod render;
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, show};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{
     CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, ResourceStatus, WhenExhausted,
 };
-use leasehold_model::{CallError, ExecutorName, InvalidValue, Refusal};
+use leasehold_model::{ExecutorName, InvalidValue};
 use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;

@@ -6,15 +6,14 @@ use crate::protocol::Protocol;
 use crate::state::{FenceImage, Message, Part, Process, State, UNIT, instant, key_of};
 use crate::truth::{Breach, Rule};
 use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, Identity, Ignored, Life, Loss, Note, Request, Settings, Token, WorkId,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::{LeaseKey, Push, Weight};
-use leasehold_model::{
-    Address, CallError, ClusterName, ExecutorId, ExecutorName, Refusal, Revision, ShardId, ShardSet, Tick,
-};
+use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, Revision, ShardId, ShardSet, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

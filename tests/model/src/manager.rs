@@ -10,6 +10,7 @@ use crate::step::Stepped;
 use crate::truth::{Breach, Rule};
 use leasehold_model::command::{Cause, Changes, Command};
 use leasehold_model::commits::{Begun, Commits, Due, Ended, Said, WriteEnd, looked_up};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::{Attempt, Request};
 use leasehold_model::leader::{
     CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
@@ -17,7 +18,7 @@ use leasehold_model::leader::{
 use leasehold_model::message::Push;
 use leasehold_model::protocol::Renewal;
 use leasehold_model::state::{ClusterState, Executor, Head};
-use leasehold_model::{CallError, Claim, ExecutorId, ExecutorName, GrantSeq, ManagerId, Refusal, ShardId, Ttl};
+use leasehold_model::{Claim, ExecutorId, ExecutorName, GrantSeq, ManagerId, ShardId, Ttl};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,7 @@ use crate::mark::Marks;
 use crate::scenario::Budget;
 use crate::truth::{Breach, Truth};
 use leasehold_model::commits::{Commits, Due, Said};
+use leasehold_model::error::CallError;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Attempt, Holder, Purpose, Request, WorkId};
 use leasehold_model::leader::{Leader, RequestId};
@@ -13,7 +14,7 @@ use leasehold_model::oplog::Writer;
 use leasehold_model::protocol::Grant;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{
-    CallError, Claim, ExecutorId, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount, ShardEpoch, ShardId, Tick,
+    Claim, ExecutorId, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount, ShardEpoch, ShardId, Tick,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};

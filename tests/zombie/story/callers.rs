@@ -3,8 +3,8 @@
 use super::{Error, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold::cli::target::Target;
-use leasehold::router::Doubt;
 use leasehold::testkit::history::{Append, Contents, Ended, History, Read};
+use leasehold_gateway::router::MayHaveRun;
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, AgentId};
 use rand::Rng;
@@ -102,7 +102,7 @@ impl Callers {
                 }
                 let token = format!("{}.{who}.{serial}", register.agent.key());
                 let call = invocation(&register.agent, "add_many", &json!({ "words": [token] }), Some(token.clone()));
-                let (at, doubt) = (Instant::now(), Doubt::default());
+                let (at, doubt) = (Instant::now(), MayHaveRun::default());
                 let answer = target.call_in_doubt(call, within, &doubt).await;
                 let position = answer.as_ref().ok().and_then(number_of);
                 let ended = match (&answer, position) {

@@ -5,10 +5,11 @@
 use super::{LeaseHolder, timed};
 use actix::{ActorFutureExt, ActorStreamExt, AsyncContext, Context, SpawnHandle, WrapStream};
 use futures::TryFutureExt;
+use leasehold_model::ManagerId;
+use leasehold_model::error::CallError;
 use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::holder::{Event, Life};
 use leasehold_model::protocol::Grant;
-use leasehold_model::{CallError, ManagerId};
 use std::sync::Arc;
 use std::time::Duration;
 

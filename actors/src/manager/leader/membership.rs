@@ -3,9 +3,10 @@
 use super::{DoneReply, Leader, ReplyTo};
 use crate::lease_key::key_hash;
 use actix::prelude::*;
+use leasehold_model::Address;
+use leasehold_model::error::CallError;
 use leasehold_model::leader::{Event, GatewayCall};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Members, Notice};
-use leasehold_model::{Address, CallError};
 use tokio::sync::oneshot;
 
 pub(super) type Answer<T> = oneshot::Sender<Result<T, CallError>>;

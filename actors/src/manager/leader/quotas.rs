@@ -3,10 +3,10 @@
 use super::{DoneReply, Leader, ReplyTo};
 use crate::manager::executor_session::Hint;
 use actix::prelude::*;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::leader::{Event, Reply, RequestId};
 use leasehold_model::message::Push;
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
-use leasehold_model::{CallError, Refusal};
 use std::time::Duration;
 use tokio::sync::oneshot;
 

@@ -3,7 +3,7 @@
 use super::manager::{HEARTBEAT, address};
 use super::world::{Fault, SECOND, World, call, invocation, settle};
 use futures::future::{join_all, try_join_all};
-use leasehold_model::CallError;
+use leasehold_model::error::CallError;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 

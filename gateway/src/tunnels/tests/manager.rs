@@ -2,12 +2,13 @@
 
 use async_trait::async_trait;
 use futures::{StreamExt, future};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::{
     Beat, BeatAnswer, Gateway, Join, Joined, Member, Members, Routing, TunnelRecord, TunnelState,
 };
 use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::routing::{Pace, Update};
-use leasehold_model::{Address, CallError, ManagerId, Refusal, Revision, ShardEpoch, Ttl};
+use leasehold_model::{Address, ManagerId, Revision, ShardEpoch, Ttl};
 use leasehold_rpc::routing::Updates;
 use std::collections::BTreeSet;
 use std::sync::Arc;

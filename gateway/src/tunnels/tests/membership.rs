@@ -3,8 +3,9 @@
 use super::manager::{HEARTBEAT, address};
 use super::world::{Fault, SECOND, World, call, life, record, settle};
 use crate::tunnels::member::{Effect, Event, Membership};
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::{BeatAnswer, Joined, MAX_NOTICES, Members, Notice, TunnelNumber, TunnelRecord};
-use leasehold_model::{CallError, ExecutorId, Refusal, Revision, Tick};
+use leasehold_model::{ExecutorId, Revision, Tick};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 

@@ -2,8 +2,8 @@
 
 use super::manager::address;
 use super::world::{Fault, SECOND, World, call, invocation, life, settle};
-use leasehold_model::CallError;
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::error::CallError;
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::client::ExecutorClient;
 use tokio::time::{Instant, sleep};
 

@@ -4,10 +4,11 @@ use super::manager::{Manager, address};
 use crate::router::{Router, RouterError, RouterSettings};
 use crate::tunnels::{Identity, Parts, Settings, Tunnels};
 use async_trait::async_trait;
+use leasehold_model::error::CallError;
 use leasehold_model::membership::{TunnelNumber, TunnelRecord, TunnelState};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, LeaseKey, Push, PushAnswer};
-use leasehold_model::{Address, AgentId, CallError, ExecutorId, ShardEpoch, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::{Address, AgentId, ExecutorId, ShardEpoch, ShardId};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::AgentClient;
 use leasehold_rpc::managers::Managers;
@@ -94,7 +95,7 @@ impl World {
 
     pub async fn router(&self, host: &'static str) -> Router {
         let dialer = self.dialer(host);
-        let dial = move |to: &Address| Ok(Arc::new(AgentClient::new(dialer.dial(to))) as Arc<dyn InvokeApi>);
+        let dial = move |to: &Address| Ok(Arc::new(AgentClient::new(dialer.dial(to))) as Arc<dyn Invoker>);
         let router = Router::new(self.managers(host), Arc::new(dial), RouterSettings::default());
         settle().await;
         router
@@ -178,7 +179,7 @@ impl Executor {
 }
 
 #[async_trait]
-impl InvokeApi for Executor {
+impl Invoker for Executor {
     fn is(&self, executor: ExecutorId) -> bool {
         executor == life(self.number).executor
     }

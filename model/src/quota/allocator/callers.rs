@@ -6,6 +6,7 @@ mod line;
 
 use super::{Actions, Context};
 use crate::deadlines::Deadlines;
+use crate::error::Refusal;
 use crate::ids::InvalidValue;
 use crate::leader::{Reply, RequestId, millis};
 use crate::quota::account::{MAX_WAITING, QuotaError};
@@ -14,7 +15,7 @@ use crate::quota::{
     Demand, MAX_LISTED_RESERVATIONS, MAX_PATIENCE, NewReservation, ReservationCommand, ReservationId, ReservationKey,
     ReservationState, ReservationStatus, Shortage,
 };
-use crate::refusal::{QuotaExhausted, Refusal};
+use crate::refusal::QuotaExhausted;
 use crate::time::Tick;
 use line::{Line, Waiter};
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Takes the requests of callers about their reservations, and answers them (Q14).
 
 use super::{Allocator, Pool};
+use crate::error::Refusal;
 use crate::ids::InvalidValue;
 use crate::leader::{Reply, RequestId};
 use crate::quota::account::QuotaError;
@@ -9,7 +10,6 @@ use crate::quota::{
     QuotaCommand, ReservationAction, ReservationCommand, ReservationId, ReservationRequest, ReservationState,
     ResourceName,
 };
-use crate::refusal::Refusal;
 use crate::state::ClusterState;
 use crate::time::Tick;
 

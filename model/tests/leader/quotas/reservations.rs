@@ -3,7 +3,7 @@
 use super::fleet::Fleet;
 use super::*;
 use crate::leader::world::LEASE;
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, RequestId};
 use leasehold_model::quota::{
     MAX_PATIENCE, NewReservation, Renews, ReservationAction, ReservationId, ReservationKey, ReservationRequest,
@@ -32,7 +32,8 @@ pub fn id(reply: &Reply) -> ReservationId {
 
 pub fn exhausted(reply: &Reply) -> QuotaExhausted {
     let Reply::Refused(refusal) = reply else { panic!("{reply:?}") };
-    refusal.quota_exhausted().unwrap()
+    let leasehold_model::error::Refusal::QuotaExhausted(exhausted) = refusal else { panic!("{refusal}") };
+    exhausted.clone()
 }
 
 impl World {

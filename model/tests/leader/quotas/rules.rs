@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::leader::world::{LEASE, executor, key_hash};
-use leasehold_model::Refusal;
+use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Effect, Note, RequestId};
 use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::{

@@ -3,7 +3,8 @@
 use super::Peer;
 use crate::manager::Manager;
 use crate::security::client::{REASON, USER};
-use leasehold_model::{CallError, ExecutorName};
+use leasehold_model::ExecutorName;
+use leasehold_model::error::CallError;
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

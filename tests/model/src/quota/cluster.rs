@@ -8,11 +8,12 @@ use super::observer::Observer;
 use crate::mark::Marks;
 use crate::state::instant;
 use crate::truth::Breach;
+use leasehold_model::error::CallError;
 use leasehold_model::holder::{self, Attempt, Request};
 use leasehold_model::protocol::Grant;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, QuotaReport, Rate, Resource, ResourceName};
 use leasehold_model::state::ClusterState;
-use leasehold_model::{CallError, ClusterName, ShardCount, Tick, leader};
+use leasehold_model::{ClusterName, ShardCount, Tick, leader};
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 

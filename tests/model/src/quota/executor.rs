@@ -4,11 +4,12 @@ use super::action::Delivery;
 use super::cluster::{Cluster, Message, NAME};
 use super::observer::Spender;
 use crate::executor::{life, new_holder};
+use leasehold_model::error::CallError;
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Request};
 use leasehold_model::protocol::Grant;
 use leasehold_model::quota::Kind;
 use leasehold_model::quota::account::{Account, Accounts, Reserved, Ticket};
-use leasehold_model::{CallError, ExecutorId, Tick};
+use leasehold_model::{ExecutorId, Tick};
 use std::collections::VecDeque;
 
 /// No more is reserved while this much waits at a process.

@@ -4,11 +4,12 @@ use super::Site;
 use super::observed::HeardExecutor;
 use crate::net::{address, dialer, host};
 use crate::world::{Event, World};
-use leasehold::router::{Router, RouterSettings};
+use leasehold_gateway::router::{Router, RouterSettings};
+use leasehold_model::error::CallError;
 use leasehold_model::message::Invocation;
 use leasehold_model::protocol::Registration;
-use leasehold_model::{Address, CallError, ExecutorName};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_model::{Address, ExecutorName};
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -95,7 +96,7 @@ pub async fn run(site: Site, load: Load, seed: u64, Inbox { mut drains, late }: 
     let dial = move |address: &Address| {
         let inner = Arc::new(ExecutorClient::new(dialer.dial(address)));
         let (host, world) = (host(address), Arc::clone(&world));
-        Ok(Arc::new(HeardExecutor { inner, host, world }) as Arc<dyn InvokeApi>)
+        Ok(Arc::new(HeardExecutor { inner, host, world }) as Arc<dyn Invoker>)
     };
     let router = Router::new(managers(&site), Arc::new(dial), settings());
     for caller in 0..CALLERS {

@@ -21,7 +21,7 @@ use leasehold_model::holder;
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::Weight;
 use leasehold_model::{ExecutorName, ShardCount};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::server::serve_executor_with_incoming;
 use prometheus_client::registry::Registry;
@@ -54,7 +54,7 @@ pub async fn run(site: Site, machine: Arc<Machine>) {
 async fn serve(front: Arc<ExecutorFront>, orders: tokio::sync::watch::Receiver<Orders>) {
     loop {
         told(orders.clone(), |orders| !orders.deaf).await;
-        let apis = (Arc::clone(&front) as Arc<dyn ExecutorApi>, Arc::clone(&front) as Arc<dyn InvokeApi>);
+        let apis = (Arc::clone(&front) as Arc<dyn ExecutorApi>, Arc::clone(&front) as Arc<dyn Invoker>);
         let Ok(incoming) = net::listen().await else { return };
         let deaf = told(orders.clone(), |orders| orders.deaf);
         let served = serve_executor_with_incoming(Box::pin(incoming), apis, net::limits(), deaf).await;

@@ -5,11 +5,11 @@ use crate::cluster::GATEWAYS;
 use crate::net::{self, address, dialer};
 use crate::world::lock;
 use futures::StreamExt;
-use leasehold::router::Router;
 use leasehold_agents::front::ExecutorFront;
+use leasehold_gateway::router::Router;
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_model::{Address, membership};
-use leasehold_rpc::api::InvokeApi;
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
@@ -39,7 +39,7 @@ const TIMING: Timing = Timing {
 
 /// Serves until it is told to stop; then it waits for its machine to take it away.
 pub async fn run(site: Site, machine: Arc<Machine>) {
-    let dial = |address: &Address| Ok(Arc::new(ExecutorClient::new(dialer().dial(address))) as Arc<dyn InvokeApi>);
+    let dial = |address: &Address| Ok(Arc::new(ExecutorClient::new(dialer().dial(address))) as Arc<dyn Invoker>);
     let parts = Parts {
         identity: Identity::random(address(&machine.host)),
         settings: Settings { timing: TIMING, stop_deadline: 4 * HALF, grace: HALF, ..Settings::default() },

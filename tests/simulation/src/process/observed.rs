@@ -6,6 +6,7 @@ use crate::world::{Event, LEASE, World, lock};
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use leasehold_actors::manager::ExecutorLinks;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
@@ -13,8 +14,8 @@ use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Refusal, ShardId};
-use leasehold_rpc::api::{ExecutorApi, InvokeApi};
+use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId};
+use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::manager::{Manager, Pushes};
@@ -202,14 +203,14 @@ impl ExecutorApi for HeardLink {
 
 /// A caller's way to an executor, heard.
 pub struct HeardExecutor {
-    pub inner: Arc<dyn InvokeApi>,
+    pub inner: Arc<dyn Invoker>,
     pub host: String,
     pub world: Arc<World>,
 }
 
 #[async_trait]
-impl InvokeApi for HeardExecutor {
-    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn InvokeApi>> {
+impl Invoker for HeardExecutor {
+    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn Invoker>> {
         // Behind a gateway, only the executor that is named may run the call (G10).
         let behind = self.world.host_of(executor).filter(|_| crate::cluster::GATEWAYS.contains(&self.host.as_str()));
         let (host, world) = (behind.unwrap_or_else(|| self.host.clone()), Arc::clone(&self.world));
