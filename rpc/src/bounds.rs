@@ -5,7 +5,7 @@ pub(crate) const MEANT: &str = "leasehold-executor";
 
 /// Bytes of one message, on both sides: 4 MiB. A larger one is refused before it is read.
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// Bytes of a routing table with its tunnel records, which may exceed [`MAX_MESSAGE`]: 32 MiB.
+/// Bytes of a routing table with its tunnel records, or of a status, which may exceed [`MAX_MESSAGE`]: 32 MiB.
 pub const MAX_TABLE: usize = 32 * 1024 * 1024;
 /// Bytes of an invocation's payload: 1 MiB.
 pub const MAX_PAYLOAD: usize = 1024 * 1024;

@@ -237,7 +237,7 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
-        let mut client = self.client.clone();
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let message = wire::GetClusterStatusRequest { details: false };
         let answer =
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
@@ -246,7 +246,7 @@ impl ManagerApi for ManagerClient {
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {
-        let mut client = self.client.clone();
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let message = wire::GetClusterStatusRequest { details: true };
         let answer =
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
