@@ -19,6 +19,7 @@
 pub mod api;
 #[cfg(feature = "baseline")]
 pub mod baseline;
+pub mod blocking;
 pub mod bounds;
 pub mod channel;
 pub mod client;

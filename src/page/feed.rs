@@ -2,14 +2,17 @@
 //! Each viewer is sent the parts that changed since its last message, so a slow one queues nothing.
 
 use super::Page;
-use super::parts::{Frame, Parts};
+use super::parts::{Frame, HEARTBEAT, Parts};
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
+use leasehold_actors::manager::ManagerHandle;
 use leasehold_gateway::problem::Problem;
+use leasehold_model::leader::Overview;
 use leasehold_model::{CallError, Refusal};
+use leasehold_rpc::blocking;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -17,10 +20,12 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The pause between two questions to the leader.
 const TICK: Duration = Duration::from_millis(250);
+/// In a large cluster the pause is this many times as long as the update took, up to [`HEARTBEAT`].
+const PAUSE_PER_UPDATE: u32 = 9;
 /// The pause between two questions to etcd about its members and the managers.
 const ROSTER_TICK: Duration = Duration::from_secs(2);
 const MAX_VIEWERS: usize = 1024;
@@ -93,6 +98,13 @@ pub(super) async fn events(State(page): State<Arc<Page>>) -> Result<Response, Pr
     Ok((headers, Body::from_stream(messages.flat_map(stream::iter).map(Ok::<_, Infallible>))).into_response())
 }
 
+/// `None` if no leader in this process answers. The next full report says why.
+async fn overview(page: &Page) -> Option<(ManagerHandle, Overview)> {
+    let leader = page.source.leader().ok()?;
+    let overview = leader.overview().await.ok()?;
+    Some((leader, overview))
+}
+
 async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
     let (roster, mut known) = watch::channel(None);
     // In a loop of its own, so that a member of etcd that hangs delays nothing else.
@@ -106,10 +118,14 @@ async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
         let mut parts = Parts::default();
         while let Some(roster) = known.wait_for(Option::is_some).await.ok().and_then(|roster| roster.clone()) {
             page.feed.updates.inc();
-            if let Some(frame) = parts.update(&page, &roster).await {
+            let (began, answer, page) = (Instant::now(), overview(&page).await, Arc::clone(&page));
+            let executors = answer.as_ref().map_or(0, |(_, overview)| overview.state.executors().len());
+            let frame;
+            (frame, parts) = blocking::if_large(executors, move || (parts.update(&page, &roster, answer), parts)).await;
+            if let Some(frame) = frame {
                 frames.send_replace(frame);
             }
-            sleep(TICK).await;
+            sleep((began.elapsed() * PAUSE_PER_UPDATE).clamp(TICK, HEARTBEAT)).await;
         }
     };
     let mut stopping = page.feed.stopping.clone();

@@ -21,6 +21,7 @@ use leasehold_gateway::problem::Problem;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorName, InvalidValue, ShardId, history};
 use leasehold_rpc::api::ManagerApi;
+use leasehold_rpc::blocking;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
@@ -76,7 +77,9 @@ async fn root(page: State<Arc<Page>>, query: Parameters<Format>, request: Reques
     Ok(match parameters(query, "format=text or format=json")?.format.as_deref() {
         None if wants_document(&request) => document(),
         None | Some("text") => match page.source.report().await {
-            Ok(report) => (render_status(&report) + "\n").into_response(),
+            Ok(report) => blocking::if_large(report.status.executors.len(), move || render_status(&report) + "\n")
+                .await
+                .into_response(),
             Err(absent) => (StatusCode::SERVICE_UNAVAILABLE, format!("{absent}\n")).into_response(),
         },
         Some("json") => status(page).await,
@@ -87,9 +90,13 @@ async fn root(page: State<Arc<Page>>, query: Parameters<Format>, request: Reques
 async fn status(page: State<Arc<Page>>) -> Response {
     match page.source.report().await {
         Ok(report) => {
-            let mut status = json!(report);
-            status["reason"] = json!(report.summary.map(|summary| summary.sentence));
-            Json(status).into_response()
+            let executors = report.status.executors.len();
+            let render = move || {
+                let mut status = json!(report);
+                status["reason"] = json!(report.summary.map(|summary| summary.sentence));
+                Json(status).into_response()
+            };
+            blocking::if_large(executors, render).await
         }
         Err(absent) => (StatusCode::SERVICE_UNAVAILABLE, Json(absent)).into_response(),
     }

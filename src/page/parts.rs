@@ -3,6 +3,7 @@
 use super::Page;
 use super::source::NoReport;
 use axum::body::Bytes;
+use leasehold_actors::manager::ManagerHandle;
 use leasehold_model::history::{Entry, not_served};
 use leasehold_model::leader::Overview;
 use leasehold_model::report::ClusterReport;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often leases are sent if nothing else changes. The page takes a longer silence for a lost connection.
-const HEARTBEAT: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How many of the last transfers are sent.
 const TRANSFERS: usize = 200;
 const MINUTE_MS: i64 = 60_000;
@@ -36,10 +37,16 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Asks the leader. Returns the frame if viewers should get it. `roster` is the last full report.
-    pub(super) async fn update(&mut self, page: &Page, roster: &Result<ClusterReport, NoReport>) -> Option<Frame> {
+    /// Takes in the leader's answer, if one in this process gave any. Returns the frame if viewers should get it. `roster` is
+    /// the last full report.
+    pub(super) fn update(
+        &mut self,
+        page: &Page,
+        roster: &Result<ClusterReport, NoReport>,
+        answer: Option<(ManagerHandle, Overview)>,
+    ) -> Option<Frame> {
         let now_ms = chrono::Utc::now().timestamp_millis();
-        let overview = self.ask_leader(page, roster, now_ms).await;
+        let overview = answer.map(|answer| self.set_cluster(page, roster, answer, now_ms));
         if overview.is_none() {
             self.set("head", &json!({ "absent": roster.as_ref().err() }));
         }
@@ -53,15 +60,14 @@ impl Parts {
         Some(self.frame.clone())
     }
 
-    /// `None` if no leader in this process answers. The next full report says why.
-    async fn ask_leader(
+    /// Sets every part but `leases`.
+    fn set_cluster(
         &mut self,
         page: &Page,
         roster: &Result<ClusterReport, NoReport>,
+        (leader, mut overview): (ManagerHandle, Overview),
         now_ms: i64,
-    ) -> Option<Overview> {
-        let leader = page.source.leader().ok()?;
-        let mut overview = leader.overview().await.ok()?;
+    ) -> Overview {
         let report = &mut overview.report;
         if let Ok(roster) = roster {
             report.add_managers(roster.managers.clone());
@@ -82,7 +88,7 @@ impl Parts {
             self.moves_of = moves_of.filter(|_| entries.is_some());
             self.set("moves", &entries.map(|entries| moves(&entries, now_ms)));
         }
-        Some(overview)
+        overview
     }
 
     fn set(&mut self, name: &'static str, part: &impl Serialize) {

@@ -28,6 +28,7 @@ use leasehold_model::report::ClusterReport;
 use leasehold_model::routing::Pace;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, Grant, Refusal, ShardId, StoreMark};
 use leasehold_rpc::api::{ExecutorApi, ManagerApi, Pushes, Routings};
+use leasehold_rpc::blocking;
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,8 +99,10 @@ impl ManagerHandle {
         let Snapshot { view, gateways, wall_ms } = self.leader.send(AskSnapshot).await.map_err(closed)?;
         // Read first: a history that is loaded while the overview is made may not be in it.
         let is_loaded = self.history.is_loaded();
-        let mut overview = view.overview(wall_ms, || self.history.lock());
-        gateways.report(view.now(), overview.state.members(), &mut overview.report);
+        let (now, history) = (view.now(), self.history.clone());
+        let mut overview =
+            blocking::if_large(self.executors(), move || view.overview(wall_ms, || history.lock())).await;
+        gateways.report(now, overview.state.members(), &mut overview.report);
         if !is_loaded {
             overview.report.block_restarts(LOADING);
         }
@@ -122,6 +125,10 @@ impl ManagerHandle {
     pub fn abandon(&self, why: String) {
         // Dropped silently only when the leader is gone, which is what is asked for.
         self.leader.do_send(Abandon(why));
+    }
+
+    fn executors(&self) -> usize {
+        self.published.borrow().state.executors().len()
     }
 
     fn room(&self) -> Result<SemaphorePermit<'_>, Refusal> {
@@ -247,7 +254,8 @@ impl ManagerApi for ManagerHandle {
 
     async fn status(&self) -> Result<ClusterStatus, CallError> {
         let _room = self.room()?;
-        Ok(self.leader.send(AskSnapshot).await.map_err(closed)?.view.status())
+        let view = self.leader.send(AskSnapshot).await.map_err(closed)?.view;
+        Ok(blocking::if_large(self.executors(), move || view.status()).await)
     }
 
     async fn report(&self) -> Result<ClusterReport, CallError> {

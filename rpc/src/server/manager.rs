@@ -9,7 +9,7 @@ use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::wire::quota_service_server::QuotaServiceServer;
-use crate::{decode, encode, wire};
+use crate::{blocking, decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::host_report::RenewalExtras;
@@ -177,9 +177,11 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::GetClusterStatusResponse>, Status> {
         let _slot = self.call()?;
         if request.get_ref().details {
-            answered(self.api.report().await, encode::report)
+            let report = self.api.report().await.map_err(|error| status(&error))?;
+            Ok(Response::new(blocking::if_large(report.status.executors.len(), || encode::report(report)).await))
         } else {
-            answered(self.api.status().await, encode::status)
+            let short = self.api.status().await.map_err(|error| status(&error))?;
+            Ok(Response::new(blocking::if_large(short.executors.len(), || encode::status(short)).await))
         }
     }
 
