@@ -4,7 +4,7 @@ use crate::assignment::Assignment;
 use crate::member::Member;
 use crate::slots::Slots;
 use crate::{Entry, Handler, Lease, Lost, Over, lock};
-use leasehold_model::{ShardCount, ShardEpoch, ShardId};
+use leasehold_model::{ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -83,7 +83,9 @@ impl<H: Handler> Host<H> {
 
     /// An entry of each loaded shard, one at a time.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<H::State>> {
-        self.member.fence.shard_count().into_iter().flat_map(ShardCount::shards).filter_map(|shard| self.enter(shard))
+        let assignments = lock(&self.assignments);
+        let held: Vec<_> = assignments.iter().filter(|(_, it)| it.lease.admits()).map(|(shard, _)| *shard).collect();
+        held.into_iter().filter_map(|shard| self.enter(shard))
     }
 
     /// Counts load and running calls for the next renewal. Runs the service's code.
