@@ -201,6 +201,10 @@ struct Link<H: Handler> {
 }
 
 impl<H: Handler> ShardHost for Link<H> {
+    fn lease_live(&self) {
+        self.host.member.joined.set(()).ok();
+    }
+
     fn recover(&self, Recover { shards }: Recover) -> HostWork {
         for (shard, epoch) in shards {
             self.host.assign(shard, epoch);

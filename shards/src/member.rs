@@ -35,6 +35,8 @@ pub(crate) struct Member {
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
+    /// Set when the first lease is live.
+    pub(crate) joined: SetOnce<()>,
     /// Set when the service asks to leave.
     pub(crate) leaving: SetOnce<()>,
     /// Set when the process has left and its callbacks have ended.
@@ -86,6 +88,7 @@ impl Member {
             tunnel: OnceLock::new(),
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
+            joined: SetOnce::new(),
             leaving: SetOnce::new(),
             left: SetOnce::new(),
             dropped: SetOnce::new(),

@@ -8,10 +8,7 @@ use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-
-/// How often `start` looks for the first lease.
-const JOIN_POLL: Duration = Duration::from_millis(2);
+use tokio::time::timeout;
 
 /// The shards of this process. Cheap to clone; use it as your web framework's state.
 ///
@@ -47,15 +44,12 @@ impl<H: Handler> Shards<H> {
     /// Waits for the first lease. The process leaves the cluster if this is cancelled.
     pub(crate) async fn joined(host: Arc<Host<H>>) -> Result<Self, Error> {
         let membership = Some(Arc::new(Membership(Arc::clone(&host.member))));
-        loop {
-            if let Some(Err(error)) = host.member.left.get() {
-                return Err(error.clone());
-            }
-            match host.member.fence.shard_count() {
-                Some(count) if !host.member.lease_left().is_zero() => return Ok(Self { host, count, membership }),
-                Some(_) | None => sleep(JOIN_POLL).await,
-            }
+        tokio::select! {
+            biased;
+            Err(error) = host.member.left.wait() => return Err(error.clone()),
+            _ = host.member.joined.wait() => {}
         }
+        Ok(Self { membership, ..Self::weak(host) })
     }
 
     /// Admits one call for `key`. It never waits and does no I/O.

@@ -22,6 +22,9 @@ pub type HostWork = LocalBoxFuture<'static, Result<(), HostGone>>;
 /// It refuses shards and reports its fitness by [`FromHost`](super::message::FromHost). A host that does so must be a follower:
 /// a new leader waits only for the reports of followers before it plans with them.
 pub trait ShardHost: Send + 'static {
+    /// A lease has begun: the first one, or one after a lapse. The fence has its size and deadline already.
+    fn lease_live(&self) {}
+
     /// Shards were assigned. The fence opens for them right after this call.
     fn recover(&self, gained: Recover) -> HostWork;
 

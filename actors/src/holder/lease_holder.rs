@@ -462,6 +462,7 @@ impl LeaseHolder {
             Note::ShardSwept { shard, epoch } => self.changes.add(executor, Change::LetGo, *shard, *epoch),
             Note::RecoveryDone { shards } => tracing::debug!(shards, %executor, "recovery done"),
             Note::LeaseLive { deadline } => {
+                self.host.lease_live();
                 let left_ms = self.left_ms(*deadline);
                 tracing::info!(%executor, left_ms, "lease live");
             }
