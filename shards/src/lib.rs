@@ -60,6 +60,7 @@ mod not_mine;
 mod routing;
 mod shards;
 mod slots;
+mod table_copy;
 mod tasks;
 pub mod testkit;
 mod tunnel;

@@ -1,5 +1,6 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
+use crate::table_copy::TableCopy;
 use crate::{Error, Quotas, Refusal, lock};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::CurrentLife;
@@ -7,7 +8,8 @@ use leasehold_model::fence::Fence;
 use leasehold_model::holder::Identity;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Condition;
-use leasehold_model::{ShardEpoch, ShardId, Tick};
+use leasehold_model::routing::Difference;
+use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -28,7 +30,7 @@ pub(crate) struct Member {
     pub(crate) life: CurrentLife,
     pub(crate) fence: Fence,
     pub(crate) clock: SharedClock,
-    pub(crate) routing: Mutex<Option<Routing>>,
+    pub(crate) routing: Mutex<Option<TableCopy>>,
     /// Set if calls arrive through a tunnel.
     pub(crate) tunnel: OnceLock<watch::Receiver<TunnelStatus>>,
     pub(crate) quotas: Quotas,
@@ -107,12 +109,20 @@ impl Member {
     }
 
     pub(crate) fn routing(&self) -> Option<Routing> {
-        lock(&self.routing).clone()
+        lock(&self.routing).as_mut().map(|copy| copy.read().clone())
     }
 
     pub(crate) fn set_routing(&self, routing: Routing) {
-        *lock(&self.routing) = Some(routing);
+        *lock(&self.routing) = Some(TableCopy::new(routing));
         self.changed.notify_waiters();
+    }
+
+    /// Fails if the difference does not follow the last update.
+    pub(crate) fn change_routing(&self, difference: &Difference) -> Result<(), InvalidValue> {
+        let no_table = || InvalidValue::new("base_revision", difference.base.0, "a table before the first difference");
+        lock(&self.routing).as_mut().ok_or_else(no_table)?.add(difference)?;
+        self.changed.notify_waiters();
+        Ok(())
     }
 
     /// Announces that a shard has loaded.

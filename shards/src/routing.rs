@@ -3,11 +3,10 @@
 use crate::member::Member;
 use futures::StreamExt;
 use leasehold_model::CallError;
-use leasehold_model::routing::Pace;
+use leasehold_model::routing::{Pace, Update};
 use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::routing;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -21,24 +20,37 @@ pub(crate) async fn follow(member: &Member, managers: Managers) -> Infallible {
     let mut warned = false;
     loop {
         let watch = async {
-            let mut tables = routing::tables(managers.routing_updates(Pace::Coalesced).await?);
-            while let Some(routing) = tables.next().await.transpose()? {
-                let table = &routing.table;
-                if table.cluster != member.identity.cluster {
-                    managers.pass_over();
-                    return Err(CallError::Unreachable(format!("a manager of cluster {} answered", table.cluster)));
-                }
-                member.set_routing(routing);
+            let mut updates = managers.routing_updates(Pace::Coalesced).await?;
+            while let Some(update) = updates.next().await.transpose()? {
+                take(member, &managers, update.update())?;
                 backoff.reset();
                 warned = false;
             }
-            Ok(())
+            Ok::<_, CallError>(())
         };
         if let Err(error) = watch.await
             && !std::mem::replace(&mut warned, true)
         {
             tracing::warn!(%error, "cannot watch the routing table; redirects use the last one");
         }
+        // A manager that is too busy to register this host is not asked for tables as well.
+        member.joined.wait().await;
         sleep(backoff.next(rand::random())).await;
+    }
+}
+
+fn take(member: &Member, managers: &Managers, update: &Update) -> Result<(), CallError> {
+    match update {
+        Update::Table(routing) if routing.table.cluster != member.identity.cluster => {
+            managers.pass_over();
+            Err(CallError::Unreachable(format!("a manager of cluster {} answered", routing.table.cluster)))
+        }
+        Update::Table(routing) => {
+            member.set_routing(routing.clone());
+            Ok(())
+        }
+        Update::Difference(difference) => member
+            .change_routing(difference)
+            .map_err(|invalid| CallError::Unknown(format!("the answer is not usable: {invalid}"))),
     }
 }

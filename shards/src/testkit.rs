@@ -248,7 +248,7 @@ impl<H: Handler> TestShards<H> {
 
     fn route(&self, shard: ShardId, route: Route) {
         let member = &self.shards.host.member;
-        if let Some(table) = lock(&member.routing).as_mut().map(|routing| &mut routing.table) {
+        if let Some(table) = lock(&member.routing).as_mut().map(|copy| &mut copy.read().table) {
             Arc::make_mut(table).routes[shard.index()] = route;
         }
         member.changed.notify_waiters();
