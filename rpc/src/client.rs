@@ -185,7 +185,7 @@ impl Manager for ManagerClient {
     }
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
-        let mut client = self.client.clone();
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let message = wire::GetClusterStatusRequest { details: detail == Detail::Full };
         let answer =
             send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })

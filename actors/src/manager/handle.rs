@@ -26,6 +26,7 @@ use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::manager::{Manager, Pushes};
+use leasehold_rpc::blocking;
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
@@ -89,7 +90,7 @@ impl ManagerHandle {
     pub async fn cluster_overview(&self) -> Result<ClusterOverview, CallError> {
         let Snapshot { view, wall_ms } = self.snapshot().await?;
         let Recorded { history, is_loaded } = self.history.snapshot();
-        let mut overview = view.overview(wall_ms, &history);
+        let mut overview = blocking::if_large(self.executors(), move || view.overview(wall_ms, &history)).await;
         if !is_loaded {
             overview.status.block_restarts(LOADING);
         }
@@ -117,6 +118,10 @@ impl ManagerHandle {
     pub fn abandon(&self, why: String) {
         // Dropped silently only when the leader is gone, which is what is asked for.
         self.leader.do_send(Abandon(why));
+    }
+
+    fn executors(&self) -> usize {
+        self.published.borrow().state.executors().len()
     }
 
     fn room(&self) -> Result<SemaphorePermit<'_>, Refusal> {
@@ -202,7 +207,10 @@ impl Manager for ManagerHandle {
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
         match detail {
-            Detail::Brief => Ok(self.snapshot().await?.view.status()),
+            Detail::Brief => {
+let view = self.snapshot().await?.view;
+Ok(blocking::if_large(self.executors(), move || view.status()).await)
+}
             Detail::Full => Ok(self.cluster_overview().await?.status),
         }
     }

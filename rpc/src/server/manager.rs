@@ -10,7 +10,7 @@ use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::wire::quota_service_server::QuotaServiceServer;
-use crate::{decode, encode, wire};
+use crate::{blocking, decode, encode, wire};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use leasehold_model::membership::Routing;
@@ -165,7 +165,8 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::GetClusterStatusResponse>, Status> {
         let _slot = self.call()?;
         let detail = if request.get_ref().details { Detail::Full } else { Detail::Brief };
-        answered(self.api.status(detail).await, encode::status)
+        let answer = self.api.status(detail).await.map_err(|error| status(&error))?;
+Ok(Response::new(blocking::if_large(answer.executors.len(), || encode::status(answer)).await))
     }
 
     async fn drain_life(
