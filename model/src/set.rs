@@ -1,5 +1,7 @@
 //! Shard sets and claims: what owner and manager tell each other about ownership.
 
+pub use crate::compat::protocol::Grant;
+
 use crate::ids::{InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -93,7 +93,7 @@ pub struct CallFailure {
 #[derive(Clone)]
 pub enum Target {
     /// Routing here, by the table of these managers.
-    Direct(Router, Vec<Address>),
+    Direct(crate::router::Router, Vec<Address>),
     /// Through a gateway.
     Gateway(Arc<Through>),
 }
@@ -139,7 +139,7 @@ impl Target {
     fn through(dialer: Dialer, managers: Vec<Address>) -> Self {
         let settings = RouterSettings::default();
         let settings = RouterSettings { waiting_most: settings.calls_most, ..settings };
-        Self::Direct(router(dialer, &managers, settings), managers)
+        Self::Direct(router(dialer, &managers, settings).into(), managers)
     }
 
     /// Runs `invocation` within `within`.

@@ -20,8 +20,8 @@ use axum::{Json, Router};
 use leasehold_gateway::problem::Problem;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorName, InvalidValue, ShardId, history};
-use leasehold_rpc::manager::Manager;
 use leasehold_rpc::blocking;
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
@@ -77,9 +77,9 @@ async fn root(page: State<Arc<Page>>, query: Parameters<Format>, request: Reques
     Ok(match parameters(query, "format=text or format=json")?.format.as_deref() {
         None if wants_document(&request) => document(),
         None | Some("text") => match page.source.report().await {
-            Ok(report) => blocking::if_large(report.executors.len(), move || render_status(&report) + "\n")
-                .await
-                .into_response(),
+            Ok(report) => {
+                blocking::if_large(report.executors.len(), move || render_status(&report) + "\n").await.into_response()
+            }
             Err(absent) => (StatusCode::SERVICE_UNAVAILABLE, format!("{absent}\n")).into_response(),
         },
         Some("json") => status(page).await,

@@ -86,6 +86,11 @@ async fn connect(config: &ManagerConfig, access: &EtcdAccess, driven_by: Handle)
     Ok(connection)
 }
 
+fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
+    let no_etcd = || format!("store.url = {}: a replica needs etcd", config.store);
+    config.leadership.as_ref().ok_or_else(|| Failure::new(Exit::BadConfiguration, no_etcd()))
+}
+
 impl ReplicaProcess {
     /// Binds, connects, and stands for leadership. The election runs on a thread of its own, a leadership's actors on the current
     /// `LocalSet`, servers on the runtime's workers.
@@ -98,9 +103,7 @@ impl ReplicaProcess {
 
     pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
         let (config, mut manager) = (&loaded.config, settings(loaded));
-        let no_etcd =
-            || Failure::new(Exit::BadConfiguration, format!("store.url = {}: a replica needs etcd", config.store));
-        let leadership = config.leadership.as_ref().ok_or_else(no_etcd)?;
+        let leadership = leadership(config)?;
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;

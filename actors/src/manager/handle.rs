@@ -25,8 +25,8 @@ use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_rpc::api::ExecutorApi;
-use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::blocking;
+use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
@@ -208,9 +208,9 @@ impl Manager for ManagerHandle {
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
         match detail {
             Detail::Brief => {
-let view = self.snapshot().await?.view;
-Ok(blocking::if_large(self.executors(), move || view.status()).await)
-}
+                let view = self.snapshot().await?.view;
+                Ok(blocking::if_large(self.executors(), move || view.status()).await)
+            }
             Detail::Full => Ok(self.cluster_overview().await?.status),
         }
     }

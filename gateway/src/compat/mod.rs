@@ -44,6 +44,12 @@ where
 #[derive(Debug, Clone)]
 pub struct Router(router::Router);
 
+impl From<router::Router> for Router {
+    fn from(router: router::Router) -> Self {
+        Self(router)
+    }
+}
+
 /// For the methods that return no error.
 impl std::ops::Deref for Router {
     type Target = router::Router;

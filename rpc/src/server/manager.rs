@@ -166,7 +166,7 @@ impl ManagerService for Handlers {
         let _slot = self.call()?;
         let detail = if request.get_ref().details { Detail::Full } else { Detail::Brief };
         let answer = self.api.status(detail).await.map_err(|error| status(&error))?;
-Ok(Response::new(blocking::if_large(answer.executors.len(), || encode::status(answer)).await))
+        Ok(Response::new(blocking::if_large(answer.executors.len(), || encode::status(answer)).await))
     }
 
     async fn drain_life(

@@ -61,7 +61,7 @@ impl Cluster {
         let Some(process) = &mut self.processes[at] else { return };
         process.call.take_if(|call| *call == attempt);
         let event = match result.clone().transpose() {
-            Some(result) => Event::Answered { attempt, result: result },
+            Some(result) => Event::Answered { attempt, result },
             None => Event::Deregistered { attempt, result: Ok(()) },
         };
         self.tell_holder(at, event, Some(attempt).zip(result.ok().flatten()), Delivery::Prompt);
