@@ -8,6 +8,8 @@ ROUNDS ?= 200
 # Which seed `make sim` shows, and how many `make sim-many` runs.
 SEED ?= 0
 N ?= 200
+# Empty: every bug. `make model-bugs BUG=Quota` plants those with that in their name.
+BUG ?=
 SECONDS ?= 600
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
@@ -149,8 +151,8 @@ model: ## explore the protocol with a model checker: over a million states; fail
 model-deep: ## the same, over ten million states (half an hour on two processors, 3 GB)
 	@$(MODEL) -- deep
 
-model-bugs: ## plant known bugs in the protocol one by one and see each found by the invariant that it breaks
-	@$(MODEL) -- bugs
+model-bugs: ## plant known bugs in a copy of the tree, and see the model checker find each; BUG=NAME for some
+	@tests/bugs/run.sh $(MODEL) -- bugs $(BUG)
 
 SIMULATE = $(CARGO) run --locked --profile sim --package leasehold-simulation
 
@@ -160,8 +162,8 @@ sim: protoc ## simulate one seed and print its trace; SEED=N says which
 sim-many: protoc ## simulate N seeds (200; fewer than 150 do not reach everything that must be), two at a time on two processors; fails if an invariant does
 	@$(SIMULATE) -- many $(N)
 
-sim-bugs: protoc ## plant known bugs one by one and see each found; fails if one survives
-	@$(SIMULATE) -- bugs
+sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulation find each; BUG=NAME for some
+	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"
 
 # Packages and their checks. BIN_AMD64 and BIN_ARM64 name folders of binaries to use instead of building them.
 .PHONY: package image manifests test-package test-manual test-image test-chart test-alerts

@@ -1,7 +1,8 @@
-//! Checks the docs against the source tree. Uses only the standard library.
+//! Checks the docs and the patches of `tests/bugs` against the source tree. Uses only the standard library and git.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test")]
 
+mod bugs;
 mod indexes;
 mod links;
 mod metrics;

@@ -1,6 +1,7 @@
 //! Bugs to plant: what the checker must find, so that its silence about the shipped protocol means something.
 //!
-//! They sit in what carries the shipped functions: what an executor's shell notes, what a store compares, what a manager is told.
+//! Most sit in what carries the shipped functions: what an executor's shell notes, what a store compares, what a manager is told.
+//! The others are patches to the shipped functions, in `tests/bugs`. They are on in a patched build if `LEASEHOLD_BUG` names them.
 
 use crate::truth::Rule;
 
@@ -88,4 +89,19 @@ bugs! {
     HostReusesEpoch, "follower lapse", E8 => "a host loads a shard again under the epoch at which it lost it (E8)",
     KeepaliveAnchoredAtReceipt, "late leader", OneLeader => "the leader's own lease is counted from when its keepalive was answered",
     GateStaysOpen, "late leader", OneLeader => "a leader's gate stays open until somebody notices that its lease is over",
+    // Each of these is a patch of `tests/bugs`.
+    EpochKept, "move", S2 => "a shard's next owner gets it at the epoch of the last one (R24)",
+    EpochForgotten, "lone", S3 => "a shard without an owner loses its epoch",
+    NoMaxOnRenewal, "lone shorter", S5 => "a renewal sets the manager's deadline, also to an earlier one than was told: no maximum (R5)",
+    TakeOverMissesIdle, "both die", S7 => "a new leader does not know the executors that have no shard (R39)",
+    BalanceIgnoresRefusals, "refusal and failover", L1 => "a shard is released for the sake of a host that has refused it (E4)",
+    ReapsWhoAsks, "lone", L2 => "whoever renews while the store is slow to confirm the leader is reaped all the same",
+    BelievesWhoRegisters, "late registration", Ends => "whoever registers is taken to be there: a dead process takes its successor's name (R35)",
+    UsedEpochsForgotten, "follower lapse", E8 => "a host forgets the epochs under which it lost its shards (E8)",
+    QuotaReturnsInUse, "slot orders", Q1 => "an executor returns slots that are in use (Q1)",
+    QuotaReturnsAreAmounts, "slots", Q1 => "returns are added up, so a repeated report counts twice (Q2)",
+    QuotaSlotsOutliveLease, "slot orders", Q3 => "work keeps its slots after the lease has ended (Q3)",
+    QuotaLapseReturnsCapacity, "capacity orders", Q4 => "capacity that a lapsed executor may have spent is handed out again (Q4)",
+    QuotaFreshBurst, "rate", Q1 => "a new leader begins with a full bucket (Q6)",
+    QuotaRedefinitionRefills, "capacity orders", Q7 => "a redefinition forgets what former executors spent (Q7)",
 }

@@ -49,7 +49,9 @@ fn in_a_process(bug: Bug) -> Found {
         Ok(program) => program,
         Err(why) => return failed(format!("this program has no path: {why}")),
     };
-    let output = Command::new(program).args(["bug", &format!("{bug:?}")]).stderr(Stdio::inherit()).output();
+    let name = format!("{bug:?}");
+    let output =
+        Command::new(program).args(["bug", &name]).env("LEASEHOLD_BUG", &name).stderr(Stdio::inherit()).output();
     let output = match output {
         Ok(output) => output,
         Err(why) => return failed(format!("it does not start: {why}")),

@@ -1,6 +1,10 @@
 //! Trust in the simulation: bugs that are planted, and what finds each of them.
+//!
+//! Bugs of the shipped code are patches in `tests/bugs`. Those of what surrounds the actors sit in the simulation.
 
 use crate::many::{self, Report};
+use std::collections::BTreeSet;
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -36,6 +40,30 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
+/// Patches of `tests/bugs`, each with the invariant that must find it.
+const PATCHES: &[(&str, &str)] = &[
+    ("FenceCheckedOnce", "S1"),
+    ("EpochForgotten", "S3"),
+    ("ToldBeforeStored", "S4"),
+    ("StaleOwnerAppends", "S6"),
+    ("TakeOverMissesIdle", "S7"),
+    ("RoundsUpAnybody", "L3"),
+    ("GateIgnoresDeadline", "one leader"),
+    ("DrainAcknowledgedEarly", "let go"),
+    ("BelievesWhoRegisters", "successors"),
+    ("UnknownWriteIsFailed", "outcomes"),
+    ("UnknownAppendIsRefused", "refusals"),
+    ("AnsweredBeforeStored", "exactly once"),
+    ("QuotaReturnsInUse", "Q1"),
+    ("QuotaSlotsOutliveLease", "Q3"),
+    ("GivesToUnfit", "E4"),
+    ("ReapedGatewayStaysOut", "G1"),
+    ("AnyClaimWins", "tunnels"),
+    ("StopsWithoutMoving", "G4"),
+    ("DatesDepartureTwice", "tunnels"),
+    ("CleansUpByName", "tunnels"),
+];
+
 static PLANTED: OnceLock<Around> = OnceLock::new();
 
 /// Whether `bug` is planted in this process.
@@ -43,16 +71,26 @@ pub fn is(bug: Around) -> bool {
     PLANTED.get() == Some(&bug)
 }
 
-fn names() -> Vec<&'static str> {
-    AROUND.iter().map(|(name, _)| *name).collect()
+/// The invariant that must find the bug called `name`, if that is a patch.
+fn must_find(name: &str) -> Option<&'static str> {
+    PATCHES.iter().find(|(known, _)| *known == name).map(|(_, invariant)| *invariant)
 }
 
-/// Plants the bug called `name` in this process.
+/// Makes the simulation that `command` starts run with the bug called `name`.
+pub fn pass_on(name: &str, command: &mut Command) {
+    if must_find(name).is_some() {
+        command.env("LEASEHOLD_BUG", name);
+    } else {
+        command.args(["--bug", name]);
+    }
+}
+
+/// Plants the bug of [`AROUND`] called `name` in this process.
 pub fn plant(name: &str) {
-    let (_, bug) = AROUND
-        .iter()
-        .find(|(known, _)| *known == name)
-        .unwrap_or_else(|| panic!("no bug is called {name:?}; there are {:?}", names()));
+    let Some((_, bug)) = AROUND.iter().find(|(known, _)| *known == name) else {
+        let names = AROUND.map(|(name, _)| name);
+        panic!("--bug takes one of {names:?}, not {name:?}. LEASEHOLD_BUG switches on a patch of tests/bugs");
+    };
     assert!(PLANTED.set(*bug).is_ok(), "one bug at a time");
 }
 
@@ -63,40 +101,47 @@ struct Found {
     took: Duration,
 }
 
-fn hunt_one(name: &str, seeds: u64, jobs: usize) -> Option<Found> {
+/// Runs seeds until the bug is found. If it is not, returns the other invariants that broke.
+fn hunt_one(name: &str, seeds: u64, jobs: usize) -> Result<Found, BTreeSet<String>> {
+    let mut others = BTreeSet::new();
     let (began, mut tried, mut found) = (Instant::now(), 0, None);
     many::run_all(0..seeds, jobs, Some(name), |report| {
         let Some(report) = report else { return found.is_none() };
         tried += 1;
+        let Some((id, _)) = &report.violation else { return found.is_none() };
         // A process that hangs or does not start has found nothing.
-        let breaks_a_rule = report.violation.as_ref().is_some_and(|(id, _)| id != many::NO_REPORT);
-        if breaks_a_rule && found.is_none() {
-            found = Some((report, began.elapsed()));
+        if must_find(name).map_or(id != many::NO_REPORT, |wanted| id == wanted) {
+            found.get_or_insert((report, began.elapsed()));
+        } else {
+            others.insert(id.clone());
         }
         found.is_none()
     });
-    found.map(|(report, took)| Found { report, tried, took })
+    found.map(|(report, took)| Found { report, tried, took }).ok_or(others)
 }
 
 /// Plants each bug in turn and prints a table; says whether every one was found.
 pub fn hunt(seeds: u64, jobs: usize, only: &str) -> bool {
-    let names: Vec<_> = names().into_iter().filter(|name| name.contains(only)).collect();
+    let names = PATCHES.iter().map(|(name, _)| *name).chain(AROUND.map(|(name, _)| name));
+    let names: Vec<_> = names.filter(|name| name.contains(only)).collect();
     let width = names.iter().map(|name| name.len()).max().unwrap_or_default();
     println!("{:<width$}  {:<12} {:>5} {:>6} {:>7}", "bug", "found by", "seed", "tried", "seconds");
     let mut survivors = 0;
-    for name in names {
+    for name in &names {
         match hunt_one(name, seeds, jobs) {
-            Some(Found { report, tried, took }) => {
+            Ok(Found { report, tried, took }) => {
                 let (id, what) = report.violation.unwrap_or_default();
                 let what: String = what.chars().take(100).collect();
                 let seconds = took.as_secs_f64();
                 println!("{name:<width$}  {id:<12} {:>5} {tried:>6} {seconds:>7.1}  {what}", report.seed);
             }
-            None => {
+            Err(others) => {
                 survivors += 1;
-                println!("{name:<width$}  SURVIVED {seeds} seeds");
+                let wanted = must_find(name).unwrap_or("any invariant");
+                println!("{name:<width$}  NOT FOUND by {wanted} in {seeds} seeds; what broke instead: {others:?}");
             }
         }
     }
-    survivors == 0
+    println!("{} bugs planted, {} found", names.len(), names.len() - survivors);
+    !names.is_empty() && survivors == 0
 }

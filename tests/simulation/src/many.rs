@@ -1,6 +1,6 @@
 //! Many seeds, each in a process of its own, as many at a time as there are processors.
 
-use crate::coverage;
+use crate::{bugs, coverage};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -36,7 +36,7 @@ pub fn run_one(seed: u64, bug: Option<&str>) -> Report {
     let mut command = Command::new(std::env::current_exe().expect("this program has a path"));
     command.arg("one").arg(seed.to_string()).stdout(Stdio::piped()).stderr(Stdio::null());
     if let Some(bug) = bug {
-        command.args(["--bug", bug]);
+        bugs::pass_on(bug, &mut command);
     }
     let mut child = match command.spawn() {
         Ok(child) => child,
