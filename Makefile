@@ -108,9 +108,16 @@ fix: ## format, apply clippy's suggestions, rewrite samples and the configuratio
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) run -p leasehold-config --example write_samples
 
+BUILD_BENCH = $(CARGO) build --locked --release --features unfenced --example bench --example visits --bin shard-manager
+BENCH = $${CARGO_TARGET_DIR:-target}/release/examples/bench
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
-	$(CARGO) build --locked --release --features unfenced --example bench --bin shard-manager
-	$${CARGO_TARGET_DIR:-target}/release/examples/bench $(ONLY)
+	$(BUILD_BENCH)
+	$(BENCH) $(ONLY)
+
+.PHONY: test-crowd
+test-crowd: tools ## start 600 `visits` processes at once; they must settle, and none may give up
+	$(BUILD_BENCH)
+	$(BENCH) test-crowd
 
 # Each target for SECONDS; new inputs are kept in target/corpus, those worth keeping are copied to fuzz/corpus by hand, where `make test` plays them.
 fuzz: protoc ## feed every decoder, the configuration and the agent types with bytes for SECONDS each (600)

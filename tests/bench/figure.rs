@@ -1,8 +1,8 @@
 //! What is measured, in which unit, and what it must be.
 
 use crate::{
-    admission, etcd, failover, library, memory, oplogs, placement, processes, pushes, quotas, recovery, renewals,
-    requests,
+    admission, changes, crowd, etcd, failover, fleet, library, memory, oplogs, placement, processes, pushes, quotas,
+    recovery, renewals, requests,
 };
 use futures::future::LocalBoxFuture;
 use leasehold::cli::table;
@@ -65,7 +65,7 @@ macro_rules! figure {
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
-    figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.6), renewals::against_bare_tonic),
+    figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.75), renewals::against_bare_tonic),
     figure!("renewal_with_viewers", "renewals/s", Bound::RatioAtLeast(0.95), crate::viewers::renewals),
     figure!("renewal_tls_vs_plain", "renewals/s", Bound::RatioAtLeast(0.8), crate::tls::renewals),
     figure!("invocation_tls_vs_plain", "calls/s", Bound::RatioAtLeast(0.75), crate::tls::invocations),
@@ -106,6 +106,11 @@ pub const FIGURES: &[Figure] = &[
     figure!("tunnel_p99_beside_bulk_ms", "ms", Bound::AtMost(10.0), crate::tunnels::p99_beside_bulk),
     figure!("tunnel_idle_kib", "KiB", Bound::AtMost(64.0), crate::tunnels::idle_memory),
     figure!("dev_rss_mib", "MiB", Bound::AtMost(150.0), processes::dev_resident),
+    figure!("fleet_leases_lost", "leases", Bound::AtMost(0.0), fleet::leases_lost),
+    figure!("first_renewal_vs_steady", "us", Bound::RatioAtMost(3.0), fleet::first_renewal),
+    figure!("renewal_delay_by_status_ms", "ms", Bound::AtMost(10.0), fleet::status_delay),
+    figure!("change_cost_growth", "ms", Bound::RatioAtMost(2.0), changes::growth),
+    figure!("restart_mb", "MB", Bound::AtMost(3.0), crowd::restart_mb),
 ];
 
 /// A figure and what came out.

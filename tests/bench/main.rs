@@ -5,11 +5,16 @@
 //! when a figure misses its bound.
 
 mod admission;
+mod changes;
 mod cluster;
+mod crowd;
 mod etcd;
 mod failover;
 mod figure;
+mod fleet;
 mod library;
+mod light_fleet;
+mod light_host;
 mod load;
 mod memory;
 mod oplogs;
@@ -22,6 +27,7 @@ mod recovery;
 mod renewals;
 mod requests;
 mod rounds;
+mod served;
 mod state_cas;
 mod tls;
 mod tunnels;
@@ -38,6 +44,14 @@ fn main() -> ExitCode {
     if let [memory::CHILD, arguments @ ..] = names.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         let child = memory::child(arguments);
         return runtime::run(async { child.await.map_err(failure).map(|()| Exit::Fine) });
+    }
+    if let [first, job] = names.as_slice()
+        && first == crowd::CHILD
+    {
+        return runtime::run(async { crowd::child(job).await.map_err(failure).map(|()| Exit::Fine) });
+    }
+    if names == [crowd::TEST] {
+        return finish(crowd::test().map_err(failure).map(|()| Exit::Fine)).into();
     }
     if names.first().is_some_and(|first| first == tunnels::CHILD) {
         return runtime::run(leasehold::cli::executor::run(clap::Parser::parse_from(names)));

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 /// How long a process may take to do anything.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_micros(200);
+/// The unit of CPU times in /proc.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// Where `shard-manager` is, which `make bench` has built beside this example: built from here, this example might be built anew under its own feet.
 pub fn binary() -> Result<PathBuf> {
@@ -32,7 +34,19 @@ pub struct Process(Child);
 
 impl Process {
     pub fn start(command: &mut Command) -> Result<Self> {
-        Ok(Self(command.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?))
+        Self::start_logged(command, Stdio::null())
+    }
+
+    pub fn start_logged(command: &mut Command, log: impl Into<Stdio>) -> Result<Self> {
+        Ok(Self(command.stdin(Stdio::null()).stderr(log).spawn()?))
+    }
+
+    /// The CPU time of all its threads, in user and kernel mode.
+    pub fn cpu(&self) -> Result<Duration> {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;
+        // `utime` and `stime` are fields 14 and 15. The name, field 2, may contain spaces.
+        let times = stat.rsplit_once(')').ok_or("no process name")?.1.split_whitespace().skip(11).take(2);
+        Ok(CLOCK_TICK * times.map(str::parse::<u32>).sum::<std::result::Result<u32, _>>()?)
     }
 
     /// Asks it to end, and waits.

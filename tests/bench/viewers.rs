@@ -57,7 +57,7 @@ pub async fn renewals() -> Result<Measured> {
 }
 
 /// Opens the stream and reads its first message, of which `processes` is the last part.
-async fn view(address: &Address) -> Result<BufReader<TcpStream>> {
+pub async fn view(address: &Address) -> Result<BufReader<TcpStream>> {
     let mut stream = TcpStream::connect(address.as_str()).await?;
     stream.write_all(b"GET /v1/events HTTP/1.1\r\nhost: bench\r\n\r\n").await?;
     let mut lines = BufReader::new(stream).lines();
