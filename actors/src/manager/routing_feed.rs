@@ -17,10 +17,6 @@ use tokio::time::{Instant, sleep};
 
 /// The least time between two differences of [`Pace::Coalesced`].
 const COALESCE: Duration = Duration::from_millis(100);
-/// Many watchers wait longer, so that a long rebalance does not flood them and the manager: this long for each watcher.
-const COALESCE_PER_WATCHER: Duration = Duration::from_millis(2);
-/// The most time that a coalesced difference waits.
-const LONGEST_COALESCE: Duration = Duration::from_secs(1);
 /// How many differences a watcher may be behind. Beyond that it gets the table again.
 const MAX_BEHIND: usize = 256;
 /// How long new watchers share one table. It is short, because a table carries the manager's clock.
@@ -139,8 +135,7 @@ async fn send_differences(
         }
         drop(before);
         if pace == Pace::Coalesced {
-            let count = u32::try_from(watchers.receiver_count()).unwrap_or(u32::MAX);
-            sleep((COALESCE_PER_WATCHER * count).clamp(COALESCE, LONGEST_COALESCE)).await;
+            sleep(COALESCE).await;
         }
     }
 }
