@@ -5,9 +5,10 @@ use crate::light_fleet::LightFleet;
 use crate::rounds::median;
 use crate::served::ServedManager;
 use crate::viewers::view;
-use leasehold_rpc::api::ManagerApi;
+use leasehold_model::status::Detail;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager as _;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
@@ -139,7 +140,7 @@ async fn watch(manager: &ServedManager) -> Result<Infallible> {
     let status = async {
         let client = ManagerClient::new(Dialer::tcp().dial(&manager.grpc));
         loop {
-            client.report().await?;
+            client.status(Detail::Full).await?;
             sleep(STATUS_PAUSE).await;
         }
     };

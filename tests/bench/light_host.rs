@@ -7,15 +7,17 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use leasehold_actors::clock::{Clock, HolderClock};
 use leasehold_actors::lease_key::fresh_follower;
+use leasehold_model::error::CallError;
 use leasehold_model::follow::Subscription;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Holder, Identity, Life, Note, Purpose, Request, Settings, Token,
 };
 use leasehold_model::message::Push;
+use leasehold_model::protocol::Grant;
 use leasehold_model::quota::QuotaReport;
-use leasehold_model::{Address, CallError, ClusterName, ExecutorName, Grant, ManagerId, Tick};
-use leasehold_rpc::api::{ManagerApi, Pushes};
+use leasehold_model::{Address, ClusterName, ExecutorName, ManagerId, Tick};
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::{Manager, Pushes};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -192,10 +194,10 @@ impl LightHost {
 
 async fn call(manager: ManagerClient, attempt: Attempt, request: Request, tally: SharedTally) -> Event {
     let granted = match request {
-        Request::Register(registration, extras) => manager.register_with(registration, *extras).await,
-        Request::Renew(renewal, mut extras) => {
-            extras.quotas = Some(QuotaReport::default());
-            let granted = manager.renew_with(renewal, *extras).await;
+        Request::Register(registration) => manager.register(*registration).await,
+        Request::Renew(mut renewal) => {
+            renewal.quotas = Some(QuotaReport::default());
+            let granted = manager.renew(*renewal).await;
             tally.lock().renewals.extend(granted.is_ok().then(|| HolderClock.now().since(attempt.noted)));
             granted
         }
@@ -203,7 +205,7 @@ async fn call(manager: ManagerClient, attempt: Attempt, request: Request, tally:
             return Event::Deregistered { attempt, result: manager.deregister(deregistration).await };
         }
     };
-    Event::Answered { attempt, result: granted.map(|granted| granted.grant) }
+    Event::Answered { attempt, result: granted }
 }
 
 fn follow(manager: ManagerClient, Life { executor, lease_key }: Life) -> Pushes {

@@ -1,7 +1,7 @@
 //! Telling executors their sets, and hearing what they hold.
 
 use super::{Effect, Leader};
-use crate::ids::ExecutorId;
+use crate::ids::{ExecutorId, Revision};
 use crate::message::Push;
 use crate::set::{Claim, ShardSet};
 use crate::state::ShardState;
@@ -18,7 +18,9 @@ impl Leader {
     pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
         let (Some(row), Some(record)) = (self.state.executor(id), self.records.get_mut(id)) else { return };
         record.changed = self.state.revision;
-        record.lagging_since.get_or_insert(now);
+        if record.lagging_since.is_none() {
+            (record.lagging_since, record.awaited) = (Some(now), record.changed);
+        }
         out.push(Effect::Push(Push { executor: id, key_hash: row.key_hash, set: self.set_of(id) }));
     }
 
@@ -30,7 +32,10 @@ impl Leader {
         if claim.manager != self.manager {
             return false;
         }
-        if claim.applied >= record.changed && record.lagging_since.take().is_some() {
+        if record.lagging_since.is_some() && claim.applied >= record.awaited {
+            // Its set may change faster than its claims arrive. It keeps up, so the wait for the newest one begins now.
+            (record.lagging_since, record.awaited) =
+                if claim.applied < record.changed { (Some(now), record.changed) } else { (None, Revision(0)) };
             out.push(Effect::Delivered(id, claim.applied));
         }
         let mut proven = false;

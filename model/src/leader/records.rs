@@ -39,7 +39,9 @@ pub(super) struct ExecutorRecord {
     pub follows_soon: bool,
     /// The revision at which its set last changed.
     pub changed: Revision,
-    /// Since when it has not been seen to have applied `changed`.
+    /// The revision that it has to apply for `lagging_since` to move on; 0 while it does not lag.
+    pub awaited: Revision,
+    /// Since when it has not been seen to have applied `awaited`.
     pub lagging_since: Option<Tick>,
     /// The deadline whose passing was noted: once, however often the store refuses the write that removes it.
     pub lapse_noted: Option<Tick>,
@@ -96,7 +98,7 @@ impl ExecutorRecord {
         self.reached.map(|(found, _)| found)
     }
 
-    /// Whether it has gone for longer than `span` without being seen to have applied its newest set.
+    /// Whether it has gone for longer than `span` without being seen to have applied the awaited set.
     pub fn lags(&self, now: Tick, span: Duration) -> bool {
         self.lagging_since.is_some_and(|since| now.since(since) > span)
     }

@@ -573,3 +573,20 @@ fn the_epoch_floors_of_one_renewal_are_raised_together() {
     assert_eq!(w.epochs().iter().map(|epoch| epoch.get()).collect::<Vec<_>>(), [11, 11]);
     assert_eq!(w.stored.revision, revision.next());
 }
+
+/// R15: each claim is one set behind, for longer than it takes to count as lagging.
+#[test]
+fn an_executor_that_keeps_up_with_a_set_that_changes_all_the_time_does_not_lag() {
+    let mut w = World::new(1);
+    w.settle(&[1]);
+    let mut behind = w.up_to_date_claim(1);
+    for _ in 0..30 {
+        let current = w.up_to_date_claim(1);
+        let mut renewal = w.renewal(1, std::mem::replace(&mut behind, current.clone()), u64::MAX);
+        renewal.epoch_floors = current.shards.iter().collect();
+        w.ask_to_renew(renewal);
+        assert!(w.stored.revision > current.applied, "the floor changed its set");
+        w.pass_time(Duration::from_secs(1));
+    }
+    assert_eq!(w.core.status(w.now).executors[0].lagging_ms, Some(1000));
+}
