@@ -208,6 +208,6 @@ async fn call(manager: ManagerClient, attempt: Attempt, request: Request, tally:
     Event::Answered { attempt, result: granted }
 }
 
-fn follow(manager: ManagerClient, Life { executor, lease_key }: Life) -> Pushes {
+fn follow(manager: ManagerClient, Life { executor, lease_key, .. }: Life) -> Pushes {
     async move { manager.follow_shards(Subscription { executor, lease_key }).await }.try_flatten_stream().boxed()
 }
