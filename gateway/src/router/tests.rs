@@ -7,7 +7,6 @@ use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::refusal::QuotaExhausted;
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch, ShardId};
-use leasehold_rpc::api::ManagerApi;
 use leasehold_rpc::routing::Updates;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
