@@ -257,7 +257,7 @@ impl Channel {
     ///
     /// # Errors
     /// `Unreachable` if the request provably did not leave this process. `INVALID_FIELD` if its headers are too large.
-    pub async fn send(&self, request: http::Request<Body>) -> Result<http::Response<Body>, CallError> {
+    pub async fn forward(&self, request: http::Request<Body>) -> Result<http::Response<Body>, CallError> {
         let channel = match &self.inner {
             Tracked::Dialled(channel, _) => channel.clone(),
             Tracked::Tunnel(tunnel) => return tunnel.send(request).await,

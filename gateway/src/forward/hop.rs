@@ -55,7 +55,7 @@ impl Hops {
         self.dialer.security().present_join_token(headers);
         headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
         RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
-        let response = self.peer(&owner.address).send(request).await?;
+        let response = self.peer(&owner.address).forward(request).await?;
         let Owner { name, address, .. } = owner;
         match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
             Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),

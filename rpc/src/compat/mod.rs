@@ -1,6 +1,7 @@
 //! What earlier releases promised: the traits [`ManagerApi`] and [`InvokeApi`], and whole routing tables for watchers that take no differences.
 
 mod adapters;
+mod channel;
 mod invoke_api;
 mod manager_api;
 #[cfg(feature = "server")]
