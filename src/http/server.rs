@@ -3,7 +3,7 @@
 //! | after the stop | what happens |
 //! | --- | --- |
 //! | at once | `/readyz` is 503; every answer says `connection: close` |
-//! | no connection is open, or [`Closing::linger`] has passed | the port closes, and so do connections without a request |
+//! | no connection is open, or [`Closing::linger`] has passed | new connections are refused, the backlog is served, and connections without a request close |
 //! | [`Closing::grace`] has passed | the remaining requests are cut off |
 
 use super::socket::Socket;
@@ -18,9 +18,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use leasehold_gateway::early_answer;
 use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW};
+use socket2::SockRef;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,6 +35,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a client may be silent before or within a request. Proxies keep idle connections for less: usually 60 s.
 pub(super) const SILENCE: Duration = Duration::from_secs(75);
+
+/// How long a stopping server waits for TCP handshakes that are under way: several round trips of a local network.
+const HANDSHAKE: Duration = Duration::from_millis(10);
 
 /// How long a stopping server waits for its clients.
 #[derive(Debug, Clone, Copy)]
@@ -100,11 +105,8 @@ pub(crate) async fn serve(
     open_files::warn_if_too_few(connections);
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, linger: closing.linger };
-    let mut open = Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new() };
-    tokio::select! {
-        () = async { loop { open.accept_or_reap(&mut listener).await } } => {}
-        () = shutdown => {}
-    }
+    let mut open = Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new(), has_had_clients: false };
+    open.accept_until(shutdown, &mut listener).await;
     begin_stop.send_replace(true);
     let stopped = Instant::now();
     let lingering = async {
@@ -114,6 +116,9 @@ pub(crate) async fn serve(
     };
     // Either way it is time to close the port.
     drop(timeout_at(stopped + closing.linger, lingering).await);
+    if refuse_new_connections(&listener) && open.has_had_clients {
+        open.accept_until(sleep(HANDSHAKE), &mut listener).await;
+    }
     if let Err(error) = open.close(listener) {
         tracing::warn!(%error, "HTTP connections that waited to be accepted are reset");
     }
@@ -124,15 +129,34 @@ pub(crate) async fn serve(
     Ok(())
 }
 
+/// Makes the kernel refuse new connections and keep the backlog. Returns whether it does: Linux can from 5.7 on.
+///
+/// Closing a listener resets the connections in its backlog. A proxy may have sent a request on one, and does not repeat a
+/// POST. It does repeat a refused connection at another server.
+pub(super) fn refuse_new_connections(listener: &TcpListener) -> bool {
+    // No packet arrives on an interface that does not exist.
+    let no_interface = NonZeroU32::new(i32::MAX.unsigned_abs());
+    let bound = SockRef::from(listener).bind_device_by_index_v4(no_interface);
+    bound.inspect_err(|error| tracing::debug!(%error, "the HTTP port takes connections until it closes")).is_ok()
+}
+
 /// The open connections of one listener. Dropping it cuts them.
 struct Connections {
     routes: Guarded,
     stop: Stop,
     limit: usize,
     tasks: JoinSet<()>,
+    has_had_clients: bool,
 }
 
 impl Connections {
+    async fn accept_until(&mut self, end: impl Future<Output = ()>, listener: &mut TcpListener) {
+        tokio::select! {
+            () = async { loop { self.accept_or_reap(listener).await } } => {}
+            () = end => {}
+        }
+    }
+
     /// Waits until one connection has begun or ended.
     async fn accept_or_reap(&mut self, listener: &mut TcpListener) {
         tokio::select! {
@@ -158,6 +182,7 @@ impl Connections {
     fn start(&mut self, stream: TcpStream) {
         // Without it a lone client waits for its delayed acknowledgement (44 ms). A socket that refuses still works.
         drop(stream.set_nodelay(true));
+        self.has_had_clients = true;
         let from = stream.peer_addr().ok();
         self.tasks.spawn(serve_connection(stream, from, self.routes.clone(), self.stop.clone()));
     }

@@ -1,6 +1,6 @@
 //! The HTTP server. Tests of times use connections in memory, where paused time is exact.
 
-use super::server::{SILENCE, Stop, serve_connection};
+use super::server::{SILENCE, Stop, refuse_new_connections, serve_connection};
 use super::socket::DRAIN_MOST;
 use super::*;
 use axum::body::{Body, Bytes};
@@ -189,6 +189,18 @@ async fn a_server_without_connections_ends_at_once() {
     let began = Instant::now();
     serve(listener, open(ready()), 8, async {}, Closing::PATIENT).await.unwrap();
     assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test]
+async fn a_closing_port_refuses_new_connections_and_keeps_its_backlog() {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut waiting = TcpStream::connect(address).await.unwrap();
+    waiting.write_u8(7).await.unwrap();
+
+    assert!(refuse_new_connections(&listener));
+    assert_eq!(TcpStream::connect(address).await.unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+    assert_eq!(listener.accept().await.unwrap().0.read_u8().await.unwrap(), 7);
 }
 
 #[tokio::test]
