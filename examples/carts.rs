@@ -7,8 +7,7 @@ use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routi
 use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::Mutex;
+use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
@@ -18,13 +17,15 @@ const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
 const COUNT: &str = "INSERT INTO cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1";
 const CLAIM: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
-    FROM set_config('transaction_isolation', 'read committed', true), pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
-    ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+    FROM set_config('transaction_isolation', 'read committed', true),
+        pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
+    ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+    WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
 const ADD: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
-        FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch WHERE shard = $1 FOR SHARE OF shard_epoch),
+        FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch
+        WHERE shard = $1 FOR SHARE OF shard_epoch),
     added AS (INSERT INTO cart_item (shard, epoch, writer, cart, item)
-        SELECT $1, $2, $3, $4, $5 FROM owner WHERE mine ON CONFLICT DO NOTHING)
-    SELECT epoch, mine FROM owner";
+        SELECT $1, $2, $3, $4, $5 FROM owner WHERE mine ON CONFLICT DO NOTHING) SELECT epoch, mine FROM owner";
 /// How long a call waits for a shard that is moving.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -107,8 +108,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = std::env::args().collect();
-    let [_, managers, address, database] = &arguments[..] else {
+    let [_, managers, address, database] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: carts MANAGERS ADDRESS DATABASE_URL".into());
     };
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);

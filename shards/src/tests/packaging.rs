@@ -23,6 +23,11 @@ fn at_most_150_packages_and_no_database_client_or_web_framework_are_below_the_li
 }
 
 #[test]
-fn the_example_has_fewer_than_120_lines() {
-    assert!(include_str!("../../../examples/carts.rs").lines().count() < 120);
+fn the_carts_example_is_one_file_of_fewer_than_120_lines_of_at_most_120_columns() {
+    let example = include_str!("../../../examples/carts.rs");
+    assert!(example.lines().count() < 120);
+    assert_eq!(example.lines().find(|line| line.chars().count() > 120), None);
+    for hides_lines in ["mod ", "include", "rustfmt::skip"] {
+        assert!(!example.contains(hides_lines), "the example has `{hides_lines}`");
+    }
 }
