@@ -5,13 +5,17 @@ use crate::light_fleet::LightFleet;
 use crate::rounds::median;
 use crate::served::ServedManager;
 use crate::viewers::view;
+use futures::FutureExt;
+use leasehold::runtime::on_own_thread;
+use leasehold_model::Address;
 use leasehold_model::status::Detail;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
 use leasehold_rpc::manager::Manager as _;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const HOSTS: usize = 50_000;
@@ -23,7 +27,7 @@ const SETTINGS: [&str; 3] = ["limits.connections=65536", "rebalance.settle=10s",
 const LEASE: Duration = Duration::from_secs(60);
 /// Every host renews once in a round.
 const ROUND: Duration = Duration::from_secs(20);
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 const STATUS_PAUSE: Duration = Duration::from_secs(1);
 
 struct Figures {
@@ -77,6 +81,7 @@ async fn phases(manager: &mut ServedManager, fleet: &mut LightFleet) -> Result<F
     fleet.settled().await?;
     reached("settled", manager, fleet)?;
 
+    fleet.spread_renewals(ROUND).await;
     let (steady_us, status_delay_ms) = steady(manager, fleet).await?;
     reached("steady", manager, fleet)?;
 
@@ -102,11 +107,17 @@ async fn phases(manager: &mut ServedManager, fleet: &mut LightFleet) -> Result<F
 /// The manager's CPU time for one renewal in microseconds, and what an operator adds to the p99.
 async fn steady(manager: &ServedManager, fleet: &LightFleet) -> Result<(f64, Measured)> {
     let (mut costs, mut quiet, mut watched) = (Vec::new(), Vec::new(), Vec::new());
+    let (_running, ended) = oneshot::channel::<()>();
+    let operator = on_own_thread("operator", ended.map(drop))?;
+    // An operator has a machine of its own. Here its decoding must at least give way to the hosts and the manager.
+    operator.spawn(async { rustix::process::nice(19) }).await??;
     for number in 1..=ROUNDS {
         let (cost, alone) = round(manager, fleet).await?;
+        let mut watching = JoinSet::new();
+        watching.spawn_on(watch(manager.http.clone(), manager.grpc.clone()), &operator);
         let (watched_cost, beside) = tokio::select! {
             measured = round(manager, fleet) => measured?,
-            failed = watch(manager) => match failed? {},
+            Some(failed) = watching.join_next() => match failed?? {},
         };
         eprintln!(
             "  round {number}: p99 {beside:.2} against {alone:.2} ms, CPU {watched_cost:.0} against {cost:.0} us"
@@ -132,13 +143,13 @@ async fn round(manager: &ServedManager, fleet: &LightFleet) -> Result<(f64, f64)
 }
 
 /// Keeps the page open, and makes the call of `shard-manager status` again and again.
-async fn watch(manager: &ServedManager) -> Result<Infallible> {
+async fn watch(http: Address, grpc: Address) -> Result<Infallible> {
     let page = async {
-        tokio::io::copy_buf(&mut view(&manager.http).await?, &mut tokio::io::sink()).await?;
+        tokio::io::copy_buf(&mut view(&http).await?, &mut tokio::io::sink()).await?;
         Err("the page lost its stream".into())
     };
     let status = async {
-        let client = ManagerClient::new(Dialer::tcp().dial(&manager.grpc));
+        let client = ManagerClient::new(Dialer::tcp().dial(&grpc));
         loop {
             client.status(Detail::Full).await?;
             sleep(STATUS_PAUSE).await;

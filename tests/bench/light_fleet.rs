@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 const CONNECTIONS: usize = 64;
 /// How long a fleet may take to settle.
@@ -63,6 +63,16 @@ impl LightFleet {
             timeout(PATIENCE, task).await??;
         }
         Ok(())
+    }
+
+    /// Spreads the renewals evenly over their `period`. Hosts that joined in a burst renew in a burst, and then wait for the one
+    /// thread that they share.
+    pub async fn spread_renewals(&self, period: Duration) {
+        let began = tokio::time::Instant::now();
+        for (number, host) in self.each().enumerate() {
+            sleep_until(began + period.mul_f64(number as f64 / self.hosts.len() as f64)).await;
+            host.renew.notify_one();
+        }
     }
 
     /// Waits until every shard is held, and no host has two more than another.

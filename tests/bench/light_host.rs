@@ -57,6 +57,8 @@ pub struct Controls {
     pub managers: AtomicU32,
     /// Makes it hand its shards over and leave.
     pub leave: Notify,
+    /// Makes it renew at once.
+    pub renew: Notify,
 }
 
 pub struct LightHost {
@@ -109,6 +111,7 @@ impl LightHost {
                 Some(push) = OptionFuture::from(pushed) => self.pushed(push),
                 Some(purpose) = OptionFuture::from(due) => self.due(purpose),
                 () = self.controls.leave.notified() => Some(Event::Shutdown),
+                () = self.controls.renew.notified() => Some(Event::RenewNow),
             };
             event.into_iter().for_each(|event| self.step(event));
         }

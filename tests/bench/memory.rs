@@ -4,7 +4,7 @@
 
 use crate::cluster::{Manager, folder, store};
 use crate::figure::{Measured, Result};
-use crate::processes::resident_kib;
+use crate::processes::memory_kib;
 use crate::rounds::median;
 use leasehold_model::state::{Executor, Shard};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,8 @@ pub async fn child(arguments: &[&str]) -> Result<()> {
     tokio::time::sleep(Duration::from_millis(100)).await;
     // Routers have asked, as they do.
     drop(leasehold_rpc::manager::Manager::routing(&manager.handle).await?);
-    println!("{}", resident_kib("self")?);
+    // The binary's own pages are left out: how many of them are mapped varies by a megabyte from run to run.
+    println!("{}", memory_kib("self", "RssAnon:")?);
     manager.stop().await
 }
 

@@ -63,7 +63,7 @@ impl Process {
     }
 
     pub fn resident_mib(&self) -> Result<f64> {
-        Ok(resident_kib(&self.0.id().to_string())? / 1024.0)
+        Ok(memory_kib(&self.0.id().to_string(), "VmRSS:")? / 1024.0)
     }
 }
 
@@ -75,10 +75,10 @@ impl Drop for Process {
     }
 }
 
-/// Resident memory of a process, in KiB.
-pub fn resident_kib(process: &str) -> Result<f64> {
+/// One `field` of the memory of a process, in KiB.
+pub fn memory_kib(process: &str, field: &str) -> Result<f64> {
     let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).ok_or_else(|| format!("no {field}"))?;
     Ok(line.trim().trim_end_matches("kB").trim().parse()?)
 }
 
