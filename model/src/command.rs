@@ -331,7 +331,7 @@ impl Draft {
             self.changes.touched.remove(&id);
             self.changes.removed.insert(id);
             let held = self.state.held_by(id);
-            freed.extend(held.owned.iter().chain(&held.releasing).copied());
+            freed.extend(held.owned.iter().chain(held.releasing.iter()));
             outcome = Outcome::Changed;
         }
         if outcome == Outcome::Changed {

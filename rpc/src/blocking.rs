@@ -1,21 +1,42 @@
 //! Keeps work that grows with the cluster off the threads that carry renewals.
 
+use std::sync::LazyLock;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
+
 /// From this many executors on, work on all of them takes about a millisecond.
 const MANY_EXECUTORS: usize = 1024;
 
-/// Runs `work`, whose cost follows the number of `executors`. If they are many, it runs on a blocking thread: a busy worker
-/// of the runtime can leave every connection unpolled.
+/// One thread for the whole process, so that such work never takes more than one core. It ends while it is idle.
+static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_current_thread();
+    builder.max_blocking_threads(1).thread_name("leasehold-views").on_thread_start(lower_priority);
+    builder.build().expect("a runtime without drivers takes nothing from the system")
+});
+
+/// On a core that renewals keep busy, the thread still gets a tenth of the time. Only Linux has a priority for each thread.
+fn lower_priority() {
+    if cfg!(target_os = "linux")
+        && let Err(error) = rustix::process::nice(10)
+    {
+        tracing::debug!(%error, "the status is made with the priority of renewals");
+    }
+}
+
+/// Runs `work`, whose cost follows the number of `executors`. If they are many, it runs on a thread of low priority: a busy
+/// worker of the runtime can leave every connection unpolled. Work that has not begun is dropped with this future.
 ///
 /// # Panics
 /// If `work` does.
 pub async fn if_large<T: Send + 'static>(executors: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-    if executors < MANY_EXECUTORS {
+    if !is_large(executors) {
         return work();
     }
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(done) => done,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and drops this task too.
-        Err(Err(_)) => std::future::pending().await,
-    }
+    let mut task = JoinSet::new();
+    task.spawn_blocking_on(work, BACKGROUND.handle());
+    task.join_all().await.pop().expect("one task was spawned")
+}
+
+pub(crate) const fn is_large(executors: usize) -> bool {
+    executors >= MANY_EXECUTORS
 }

@@ -10,6 +10,7 @@ mod agent;
 mod connections;
 mod executor;
 mod health;
+mod large_answer;
 mod manager;
 mod membership;
 mod quota;

@@ -7,7 +7,7 @@ use leasehold_model::agents::AgentQuery;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::PushAnswer;
 use leasehold_model::routing::Pace;
-use leasehold_model::status::Detail;
+use leasehold_model::status::{ClusterStatus, Detail, ExecutorStatus};
 use leasehold_model::*;
 use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::bounds::MAX_PAYLOAD;
@@ -39,6 +39,31 @@ async fn what_a_manager_is_asked_and_answers_crosses_the_network_whole() {
     let name = owner().name;
     assert_eq!(client.set_draining(name.clone(), true, None).await, Ok(()));
     assert_eq!(fake.last(), Some(Asked::SetDraining(name, true)));
+}
+
+#[tokio::test]
+async fn the_status_of_a_large_cluster_arrives_whole() {
+    let fake = Fake::open();
+    let executor = |number| ExecutorStatus {
+        id: ExecutorId::from_u128(number),
+        name: owner().name,
+        address: owner().address,
+        zone: None,
+        weight: Default::default(),
+        owned: 1,
+        releasing: 0,
+        lease_remaining_ms: 5,
+        draining: false,
+        superseded: false,
+        lagging_ms: None,
+        condition: Default::default(),
+        registered_at_ms: 1,
+        kind: Default::default(),
+    };
+    let large = ClusterStatus { executors: (1..=5000).map(executor).collect(), ..status() };
+    *fake.status.lock().unwrap() = large.clone();
+    let served = manager(&fake, Limits::default()).await;
+    assert_eq!(ManagerClient::new(served.channel()).status(Detail::Full).await, Ok(large));
 }
 
 #[tokio::test]

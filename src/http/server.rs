@@ -105,7 +105,8 @@ pub(crate) async fn serve(
     open_files::warn_if_too_few(connections);
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, linger: closing.linger };
-    let mut open = Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new(), has_had_clients: false };
+    let mut open =
+        Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new(), has_had_clients: false };
     open.accept_until(shutdown, &mut listener).await;
     begin_stop.send_replace(true);
     let stopped = Instant::now();

@@ -110,7 +110,7 @@ async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
     // In a loop of its own, so that a member of etcd that hangs delays nothing else.
     let ask_roster = async {
         loop {
-            roster.send_replace(Some(Arc::new(page.source.report().await)));
+            roster.send_replace(Some(Arc::new(page.source.roster().await)));
             sleep(ROSTER_TICK).await;
         }
     };

@@ -1,13 +1,12 @@
 //! What the event stream carries: the parts `head`, `processes`, `leases`, `map` and `moves`, each as JSON.
 
 use super::Page;
-use super::source::NoReport;
+use super::source::{NoReport, Roster};
 use axum::body::Bytes;
 use leasehold_actors::manager::ManagerHandle;
 use leasehold_model::history::{Entry, not_served};
 use leasehold_model::leader::ClusterOverview;
 use leasehold_model::state::ClusterState;
-use leasehold_model::status::ClusterStatus;
 use leasehold_model::{ExecutorId, ManagerId, Revision};
 use leasehold_rpc::security::TokenKind;
 use serde::Serialize;
@@ -37,12 +36,11 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Takes in the leader's answer, if one in this process gave any. Returns the frame if viewers should get it. `roster` is
-    /// the last full report.
+    /// Takes in the leader's answer, if one in this process gave any. Returns the frame if viewers should get it.
     pub(super) fn update(
         &mut self,
         page: &Page,
-        roster: &Result<ClusterStatus, NoReport>,
+        roster: &Result<Roster, NoReport>,
         answer: Option<(ManagerHandle, ClusterOverview)>,
     ) -> Option<Frame> {
         let now_ms = chrono::Utc::now().timestamp_millis();
@@ -64,7 +62,7 @@ impl Parts {
     fn set_cluster(
         &mut self,
         page: &Page,
-        roster: &Result<ClusterStatus, NoReport>,
+        roster: &Result<Roster, NoReport>,
         (leader, mut overview): (ManagerHandle, ClusterOverview),
         now_ms: i64,
     ) -> ClusterOverview {

@@ -3,8 +3,10 @@
 use leasehold_actors::manager::{ManagerFront, ManagerHandle};
 use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::report::{ManagerStatus, StoreMember};
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_persistence::election::EtcdRoster;
+use leasehold_rpc::blocking;
 use leasehold_rpc::manager::Manager;
 use serde::Serialize;
 use std::fmt;
@@ -21,6 +23,13 @@ pub enum Source {
     Local(ManagerHandle, String),
     /// One of several.
     Replica(ManagerFront, Arc<EtcdRoster>, Address),
+}
+
+/// The part of a report that comes from the store, not from the leader.
+#[derive(Default)]
+pub(super) struct Roster {
+    pub managers: Vec<ManagerStatus>,
+    pub store_members: Vec<StoreMember>,
 }
 
 /// Why this manager has no report.
@@ -53,15 +62,30 @@ impl Source {
         }
     }
 
+    /// The other managers and the store's members, or why no report can be had.
+    pub(super) async fn roster(&self) -> Result<Roster, NoReport> {
+        if let Self::Local(handle, _) = self {
+            return self.answer(handle.check()).await.map(|()| Roster::default());
+        }
+        let report = self.report().await?;
+        let roster = |report: ClusterStatus| Roster { managers: report.managers, store_members: report.store_members };
+        // Freeing the rest of a large report takes milliseconds.
+        Ok(blocking::if_large(report.executors.len(), move || roster(report)).await)
+    }
+
     /// The report of `status`. On etcd this asks every member.
     pub(super) async fn report(&self) -> Result<ClusterStatus, NoReport> {
         let report = match self {
             Self::Local(handle, _) => handle.status(Detail::Full),
             Self::Replica(front, ..) => front.status(Detail::Full),
         };
+        self.answer(report).await
+    }
+
+    async fn answer<T>(&self, question: impl Future<Output = Result<T, CallError>>) -> Result<T, NoReport> {
         let mut leader_http = None;
-        let reason = match timeout(DEADLINE, report).await {
-            Ok(Ok(report)) => return Ok(report),
+        let reason = match timeout(DEADLINE, question).await {
+            Ok(Ok(answer)) => return Ok(answer),
             // The last leader that this process saw may be its own former leadership.
             Ok(Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })))
                 if leader.as_str() != self.address() =>

@@ -7,11 +7,11 @@
 
 use super::metrics::ManagerMetrics;
 use actix::prelude::*;
+use leasehold_model::backoff::{doubled, jittered};
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::{Claim, ExecutorId, Revision};
 use leasehold_rpc::api::ExecutorApi;
-use leasehold_rpc::backoff::Backoff;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -46,49 +46,36 @@ pub struct PushAnswered {
     pub claim: Option<Claim>,
 }
 
+/// What all sessions of a leader share. A cluster can have tens of thousands, so each keeps little of its own.
+pub(super) struct SessionContext {
+    /// How long an attempt may take. Pauses grow up to it.
+    pub deadline: Duration,
+    pub leader: Recipient<PushAnswered>,
+    pub metrics: ManagerMetrics,
+}
+
 /// The actor; see the module.
 pub struct ExecutorSession {
-    executor: ExecutorId,
     link: Arc<dyn ExecutorApi>,
-    deadline: Duration,
-    leader: Arc<Recipient<PushAnswered>>,
-    newest: Option<Push>,
+    shared: Arc<SessionContext>,
+    newest: Option<Box<Push>>,
     in_flight: bool,
-    /// A hint that waits for the one in flight. Boxed, because there seldom is one.
+    /// A hint that waits for the one in flight.
     next_hint: Option<Box<Push>>,
     hinting: bool,
-    backoff: Backoff,
+    /// Pushes that failed in a row.
+    failures: u32,
     timer: Option<SpawnHandle>,
-    metrics: ManagerMetrics,
 }
 
 impl ExecutorSession {
     /// The first pause after a failed push.
     const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
-    /// Pushes to `executor` through `link`; each attempt may take `deadline`, pauses grow up to it.
-    #[must_use]
-    pub fn new(
-        executor: ExecutorId,
-        link: Arc<dyn ExecutorApi>,
-        deadline: Duration,
-        leader: Arc<Recipient<PushAnswered>>,
-        metrics: ManagerMetrics,
-    ) -> Self {
-        let backoff = Backoff::new(Self::FIRST_PAUSE, deadline);
-        Self {
-            executor,
-            link,
-            deadline,
-            leader,
-            newest: None,
-            in_flight: false,
-            next_hint: None,
-            hinting: false,
-            backoff,
-            timer: None,
-            metrics,
-        }
+    /// Pushes to the executor behind `link`.
+    pub(super) fn new(link: Arc<dyn ExecutorApi>, shared: Arc<SessionContext>) -> Self {
+        let (newest, next_hint, timer) = (None, None, None);
+        Self { link, shared, newest, in_flight: false, next_hint, hinting: false, failures: 0, timer }
     }
 
     fn push(&mut self, ctx: &mut Context<Self>) {
@@ -98,27 +85,32 @@ impl ExecutorSession {
             return;
         }
         self.in_flight = true;
-        let (link, deadline, revision) = (Arc::clone(&self.link), self.deadline, push.set.revision);
+        let (link, deadline, pushed) =
+            (Arc::clone(&self.link), self.shared.deadline, (push.executor, push.set.revision));
         let answer = async move {
             let late = |_| Err(CallError::Unknown(format!("no answer within {deadline:?}")));
-            timeout(deadline, link.assign(push)).await.unwrap_or_else(late)
+            timeout(deadline, link.assign(*push)).await.unwrap_or_else(late)
         };
-        ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| actor.answered(revision, answer, ctx)));
+        ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| actor.answered(pushed, answer, ctx)));
     }
 
-    fn answered(&mut self, revision: Revision, answer: Result<PushAnswer, CallError>, ctx: &mut Context<Self>) {
+    fn answered(
+        &mut self,
+        (executor, revision): (ExecutorId, Revision),
+        answer: Result<PushAnswer, CallError>,
+        ctx: &mut Context<Self>,
+    ) {
         self.in_flight = false;
         let applied = match answer {
             Ok(PushAnswer { applied, claim }) => {
                 // The Leader's own mailbox holds at most one of these per executor.
-                self.leader.do_send(PushAnswered { executor: self.executor, claim });
-                self.metrics.pushed(if applied { "applied" } else { "not_applied" });
+                self.shared.leader.do_send(PushAnswered { executor, claim });
+                self.shared.metrics.pushed(if applied { "applied" } else { "not_applied" });
                 applied
             }
             Err(error) => {
-                self.metrics.pushed("failed");
-                let (executor, revision) = (self.executor, revision.0);
-                tracing::warn!(%executor, revision, %error, "a push failed; it will be repeated");
+                self.shared.metrics.pushed("failed");
+                tracing::warn!(%executor, revision = revision.0, %error, "a push failed; it will be repeated");
                 false
             }
         };
@@ -129,8 +121,10 @@ impl ExecutorSession {
             // A newer set has come meanwhile: it has waited long enough.
             Some(newest) if newest.set.revision > revision => self.push(ctx),
             Some(_) => {
-                self.metrics.repaired();
-                let pause = self.backoff.next(rand::random());
+                self.shared.metrics.repaired();
+                let longest = self.shared.deadline.max(Self::FIRST_PAUSE);
+                let pause = jittered(doubled(Self::FIRST_PAUSE, self.failures, longest), rand::random());
+                self.failures = self.failures.saturating_add(1);
                 self.timer = Some(ctx.run_later(pause, |actor, ctx| actor.push(ctx)));
             }
             None => {}
@@ -140,11 +134,11 @@ impl ExecutorSession {
     fn hint(&mut self, ctx: &mut Context<Self>) {
         let Some(push) = self.next_hint.take_if(|_| !self.hinting) else { return };
         self.hinting = true;
-        let (link, deadline) = (Arc::clone(&self.link), self.deadline);
+        let (link, deadline, executor) = (Arc::clone(&self.link), self.shared.deadline, push.executor);
         let answer = async move { timeout(deadline, link.assign_and_renew(*push)).await };
-        ctx.spawn(answer.into_actor(self).map(|answer, actor, ctx| {
+        ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| {
             if !matches!(answer, Ok(Ok(_))) {
-                tracing::debug!(executor = %actor.executor, ?answer, "a hint to renew failed");
+                tracing::debug!(%executor, ?answer, "a hint to renew failed");
             }
             actor.hinting = false;
             actor.hint(ctx);
@@ -155,7 +149,7 @@ impl ExecutorSession {
         if self.newest.as_ref().is_some_and(|newest| newest.set.revision <= revision) {
             self.newest = None;
         }
-        self.backoff.reset();
+        self.failures = 0;
     }
 
     fn disarm(&mut self, ctx: &mut Context<Self>) {
@@ -173,7 +167,7 @@ impl Handler<Deliver> for ExecutorSession {
     type Result = ();
     fn handle(&mut self, Deliver(push): Deliver, ctx: &mut Self::Context) {
         if self.newest.as_ref().is_none_or(|newest| newest.set.revision < push.set.revision) {
-            self.newest = Some(push);
+            self.newest = Some(Box::new(push));
         }
         self.push(ctx);
     }

@@ -5,11 +5,12 @@ use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
-    Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, Renew, SetDraining,
-    SetOplogStore, Snapshot, Stop,
+    Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
+    Snapshot, Stop,
 };
 use super::members::MembersReader;
 use super::registration_queue::RegistrationQueue;
+use super::renewal_queue::RenewalQueue;
 use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
 use async_trait::async_trait;
@@ -37,7 +38,7 @@ pub trait ExecutorLinks: Send + Sync + 'static {
     fn link(&self, address: &Address) -> Arc<dyn ExecutorApi>;
 }
 
-/// The most registrations, departures and operators' calls that may wait at a time; renewals have the rest of the mailbox to themselves (R45).
+/// The most registrations, departures and operators' calls that may wait at a time. Renewals have a queue of their own (R45).
 pub const MAX_REGISTRATIONS: usize = 4096;
 
 /// Talks to the `Leader`. Cheap to clone; works from any thread.
@@ -50,6 +51,7 @@ pub struct ManagerHandle {
     feeds: Arc<RoutingFeeds>,
     registrations: Arc<Semaphore>,
     queue: RegistrationQueue,
+    renewals: RenewalQueue,
 }
 
 impl ManagerHandle {
@@ -68,6 +70,7 @@ impl ManagerHandle {
             feeds,
             registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)),
             queue: RegistrationQueue::default(),
+            renewals: RenewalQueue::default(),
         }
     }
 
@@ -95,6 +98,14 @@ impl ManagerHandle {
             overview.status.block_restarts(LOADING);
         }
         Ok(overview)
+    }
+
+    /// Checks that a status could be had now, without making one.
+    ///
+    /// # Errors
+    /// `NOT_LEADER` or `OVERLOADED`.
+    pub async fn check(&self) -> Result<(), CallError> {
+        self.snapshot().await.map(drop)
     }
 
     async fn snapshot(&self) -> Result<Snapshot, CallError> {
@@ -140,16 +151,20 @@ impl ManagerHandle {
     {
         let (reply, answer) = oneshot::channel();
         self.leader.try_send(message(reply)).map_err(|error| match error {
-            SendError::Full(_) => Refusal::Overloaded {
-                resource: "the leader's mailbox".to_owned(),
-                used: super::LEADER_MAILBOX as u64,
-                limit: super::LEADER_MAILBOX as u64,
-            },
+            SendError::Full(_) => mailbox_is_full(),
             SendError::Closed(_) => Refusal::NotLeader { leader: None },
         })?;
-        let ended = |_| Err(CallError::Unknown("the leadership ended before it answered".to_owned()));
-        answer.await.unwrap_or_else(ended)
+        answer.await.unwrap_or_else(unanswered)
     }
+}
+
+pub(super) fn mailbox_is_full() -> Refusal {
+    let limit = super::LEADER_MAILBOX as u64;
+    Refusal::Overloaded { resource: "the leader's mailbox".to_owned(), used: limit, limit }
+}
+
+fn unanswered<T>(_: oneshot::error::RecvError) -> Result<T, CallError> {
+    Err(CallError::Unknown("the leadership ended before it answered".to_owned()))
 }
 
 fn closed(_: MailboxError) -> CallError {
@@ -166,7 +181,9 @@ impl Manager for ManagerHandle {
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        self.ask(|reply| Renew(renewal, reply)).await
+        let (reply, answer) = oneshot::channel();
+        self.renewals.push(&self.leader, renewal, reply)?;
+        answer.await.unwrap_or_else(unanswered)
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {

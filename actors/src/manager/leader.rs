@@ -10,13 +10,14 @@ pub(super) mod membership;
 mod notes;
 pub(super) mod quotas;
 
-use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered};
+use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered, SessionContext};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
 use super::members::MembersReader;
 use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce, Record};
 use super::registration_queue::Place;
+use super::renewal_queue::Renewals;
 use super::{Settings, roomy};
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
@@ -28,7 +29,7 @@ use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, View};
 use leasehold_model::membership::{BeatAnswer, Calendar, Joined};
 use leasehold_model::message::{Push, ShardExplanation};
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Grant, Registration};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, ManagerId, ShardId, StoreMark, Tick};
 use leasehold_rpc::manager::Pushes;
@@ -53,11 +54,6 @@ pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Register(pub Box<Registration>, pub Place, pub GrantReply);
-
-/// An executor renews.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Renew(pub Renewal, pub GrantReply);
 
 /// A follower opens the stream of its sets.
 #[derive(Debug, Message)]
@@ -148,8 +144,7 @@ pub struct Leader {
     clock: SharedClock,
     push_deadline: Duration,
     sessions: BTreeMap<ExecutorId, Addr<ExecutorSession>>,
-    /// One for all of them: each recipient of its own would be three allocations.
-    for_sessions: Option<Arc<Recipient<PushAnswered>>>,
+    for_sessions: Option<Arc<SessionContext>>,
     followers: Followers,
     pub(super) members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
@@ -312,9 +307,11 @@ impl Leader {
 
     fn open_session(&mut self, executor: ExecutorId, address: &Address, ctx: &mut Context<Self>) {
         let link = self.links.link(address);
-        let leader = self.for_sessions.get_or_insert_with(|| Arc::new(ctx.address().recipient()));
-        let leader = Arc::clone(leader);
-        let session = ExecutorSession::new(executor, link, self.push_deadline, leader, self.metrics.clone());
+        let shared = self.for_sessions.get_or_insert_with(|| {
+            let (deadline, metrics) = (self.push_deadline, self.metrics.clone());
+            Arc::new(SessionContext { deadline, leader: ctx.address().recipient(), metrics })
+        });
+        let session = ExecutorSession::new(link, Arc::clone(shared));
         self.sessions.insert(executor, roomy(SESSION_MAILBOX, session));
     }
 
@@ -414,12 +411,14 @@ impl Handler<Register> for Leader {
     }
 }
 
-impl Handler<Renew> for Leader {
+impl Handler<Renewals> for Leader {
     type Result = ();
-    fn handle(&mut self, Renew(renewal, reply): Renew, ctx: &mut Self::Context) {
-        let request = self.request(ReplyTo::Renew(reply));
-        let key_hash = key_hash(&renewal.lease_key);
-        self.step(Event::Renew { request, renewal, key_hash }, ctx);
+    fn handle(&mut self, mut renewals: Renewals, ctx: &mut Self::Context) {
+        for (renewal, reply) in renewals.take() {
+            let request = self.request(ReplyTo::Renew(reply));
+            let key_hash = key_hash(&renewal.lease_key);
+            self.step(Event::Renew { request, renewal, key_hash }, ctx);
+        }
     }
 }
 

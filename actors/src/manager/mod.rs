@@ -25,6 +25,7 @@ mod older_managers;
 mod persistence;
 mod quota_metrics;
 mod registration_queue;
+mod renewal_queue;
 mod routing_feed;
 mod stage;
 
@@ -71,7 +72,7 @@ pub struct Settings {
     pub store_patience: Duration,
 }
 
-/// Mailbox of the `Leader`. Renewals share it with what is bounded elsewhere (`handle::MAX_REGISTRATIONS`), so it never fills with anything else.
+/// The capacity of the `Leader`'s mailbox, and of its queue of renewals.
 pub const LEADER_MAILBOX: usize = 65_536;
 
 /// Everything of one leadership that others may use.

@@ -1,10 +1,10 @@
 //! What the death of an actor means where no panic hook aborts the process (a library user's process).
 
-use crate::world::{Pushes, Scripted, World, local, settings};
+use crate::world::{Pushes, Scripted, World, local, refused, settings};
 use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{ExecutorLinks, LeadershipEnd, ManagerContext, ManagerMetrics, start};
-use leasehold_model::error::CallError;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::state::ClusterState;
 use leasehold_model::status::Detail;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount};
@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// A dead session is replaced when there is something to deliver; until then renewals carry the set.
 #[tokio::test(start_paused = true)]
@@ -105,6 +105,22 @@ async fn a_dead_persistence_ends_the_leadership() {
         let ended = running.ended.borrow().clone();
         assert!(matches!(ended, Some(LeadershipEnd::Lost(_))), "{ended:?}");
         assert!(running.handle.status(Detail::Brief).await.is_err());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_that_a_stopped_leader_never_took_are_refused_and_not_left_waiting() {
+    local(async {
+        let w = World::new(8).await;
+        let (a, b) = (Scripted::new(1), Scripted::new(2));
+        w.join(&[&a, &b]).await;
+        w.manager.stop().await;
+        for _ in 0..2 {
+            let both = async { tokio::join!(a.renew(&w.manager), b.renew(&w.manager)) };
+            let answers = timeout(Duration::from_secs(1), both).await.expect("nobody is left waiting");
+            assert_eq!(<[_; 2]>::from(answers).map(refused), [const { Refusal::NotLeader { leader: None } }; 2]);
+        }
     })
     .await;
 }

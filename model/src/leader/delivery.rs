@@ -39,7 +39,7 @@ impl Leader {
             out.push(Effect::Delivered(id, claim.applied));
         }
         let mut proven = false;
-        for &shard in &self.state.held_by(id).releasing {
+        for shard in self.state.held_by(id).releasing.iter() {
             let state = self.state.shard(shard).map(|row| row.state);
             let was_told = matches!(state, Some(ShardState::Releasing { since, .. }) if since <= claim.applied);
             if was_told && !claim.shards.contains(shard) {

@@ -37,8 +37,8 @@ impl Leader {
     pub(super) fn challenge(&mut self, registration: &Registration, predecessor: ExecutorId) -> Result<(), Refusal> {
         let (id, number) = (registration.executor, registration.report.number);
         if let Some(record) = self.records.get_mut(predecessor) {
-            record.challenger.take_if(|(challenger, _)| *challenger != id);
-            let (_, first) = *record.challenger.get_or_insert((id, number));
+            record.challenger.take_if(|challenger| challenger.0 != id);
+            let (_, first) = **record.challenger.get_or_insert_with(|| Box::new((id, number)));
             if number > first {
                 return Ok(());
             }

@@ -190,6 +190,8 @@ impl Leader {
             search: search::Search::default(),
             over: false,
         };
+        // A session and a push for each. Growing in steps would leave megabytes of freed memory in the process.
+        out.reserve(2 * state.executors().len() + 16);
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
         state.executors().for_each(|(id, row)| leader.enter(id, row, now, out));
         state.executors().for_each(|(id, _)| leader.push_set(id, now, out));
@@ -487,7 +489,6 @@ impl Leader {
         }
         let kind = kind_of(id);
         if kind == ExecutorKind::Dialled {
-            self.search.dialled.insert(id);
             out.push(Effect::OpenSession(id, row.address.clone()));
         }
         if row.lease_length != self.settings.lease {

@@ -88,9 +88,8 @@ impl Leader {
         let mut news = Vec::new();
         for id in &lapsed {
             let Some(record) = self.records.get_mut(*id) else { continue };
-            record.phase = Phase::Reaping(record.take_parked());
-            let deadline = record.deadline();
-            if record.lapse_noted.replace(deadline) != Some(deadline) {
+            record.phase = Phase::Reaping(Box::new(record.take_parked()));
+            if !std::mem::replace(&mut record.lapse_noted, true) {
                 news.push(*id);
             }
         }

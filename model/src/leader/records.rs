@@ -18,7 +18,8 @@ pub(super) enum Phase {
     #[default]
     Running,
     /// A commit that removes it is under way. These renewals wait for its outcome.
-    Reaping(Vec<Waiting>),
+    #[expect(clippy::box_collection, reason = "every record has a phase, and few are in this one")]
+    Reaping(Box<Vec<Waiting>>),
 }
 
 /// One executor as this leadership knows it. Only [`Records`] changes the private fields, to keep its indexes.
@@ -43,14 +44,14 @@ pub(super) struct ExecutorRecord {
     pub awaited: Revision,
     /// Since when it has not been seen to have applied `awaited`.
     pub lagging_since: Option<Tick>,
-    /// The deadline whose passing was noted: once, however often the store refuses the write that removes it.
-    pub lapse_noted: Option<Tick>,
+    /// Whether the passing of `deadline` was noted: once, however often the store refuses the write that removes it.
+    pub lapse_noted: bool,
     condition: Condition,
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
     pub program: Option<Box<Program>>,
     /// The follower that last asked for its name, and the number of that registration's report.
-    pub challenger: Option<(ExecutorId, u64)>,
+    pub challenger: Option<Box<(ExecutorId, u64)>>,
 }
 
 impl ExecutorRecord {
@@ -80,7 +81,7 @@ impl ExecutorRecord {
 
     /// Ends its reaping. Returns the renewals that waited for that.
     pub fn take_parked(&mut self) -> Vec<Waiting> {
-        if let Phase::Reaping(parked) = std::mem::take(&mut self.phase) { parked } else { Vec::new() }
+        if let Phase::Reaping(parked) = std::mem::take(&mut self.phase) { *parked } else { Vec::new() }
     }
 
     /// Whether grants to it have gone unheard for a whole lease (R46).
@@ -113,6 +114,8 @@ pub(super) struct Records {
     by_oplog_store: OrdSet<(u64, ExecutorId)>,
     /// Those that are unfit or refuse a shard.
     restricted: OrdSet<ExecutorId>,
+    /// How many are dialled by managers: all but followers.
+    dialled: usize,
     /// The followers that have sent no report.
     unreported: usize,
     /// Those that have had no tunnel for the reconnect grace.
@@ -140,9 +143,15 @@ impl Records {
         self.by_id.iter().map(|(id, record)| (*id, record.as_ref()))
     }
 
+    /// Those that managers dial, ascending. In a cluster of followers it reads no record.
+    pub fn dialled(&self) -> impl Iterator<Item = (ExecutorId, &ExecutorRecord)> {
+        self.iter().filter(|(_, record)| record.kind == ExecutorKind::Dialled).take(self.dialled)
+    }
+
     pub fn add(&mut self, id: ExecutorId, kind: ExecutorKind, deadline: Tick) {
         self.by_id.insert(id, Arc::new(ExecutorRecord { kind, deadline, ..ExecutorRecord::default() }));
         self.by_deadline.insert((deadline, id));
+        self.dialled += usize::from(kind == ExecutorKind::Dialled);
         self.unreported += usize::from(kind == ExecutorKind::Follower);
     }
 
@@ -151,6 +160,7 @@ impl Records {
         self.by_deadline.remove(&(record.deadline, id));
         self.by_oplog_store.remove(&(record.condition.oplog_store, id));
         self.restricted.remove(&id);
+        self.dialled -= usize::from(record.kind == ExecutorKind::Dialled);
         self.unreported -= usize::from(record.is_unreported());
         Some(record)
     }
@@ -158,6 +168,7 @@ impl Records {
     pub fn set_deadline(&mut self, id: ExecutorId, deadline: Tick) {
         let Some(record) = self.get_mut(id) else { return };
         let before = std::mem::replace(&mut record.deadline, deadline);
+        record.lapse_noted &= before == deadline;
         self.by_deadline.remove(&(before, id));
         self.by_deadline.insert((deadline, id));
     }

@@ -3,15 +3,13 @@
 use super::{Effect, Leader, Note};
 use crate::ids::ExecutorId;
 use crate::time::Tick;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// How many executors are looked for at a time: each may take a connection, and its time.
 const AT_ONCE: usize = 32;
 
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Search {
-    /// The executors that managers dial: all but followers.
-    pub dialled: BTreeSet<ExecutorId>,
     /// Those that are being looked for, and since when.
     sought: BTreeMap<ExecutorId, Tick>,
     /// Where the search goes on, if there were too many to look for at once.
@@ -20,7 +18,6 @@ pub(super) struct Search {
 
 impl Search {
     pub fn forget(&mut self, id: ExecutorId) {
-        self.dialled.remove(&id);
         self.sought.remove(&id);
     }
 }
@@ -29,12 +26,13 @@ impl Leader {
     /// Looks for those that renew and were not found at their address for a lease, in turn.
     pub(super) fn look_around(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let (fleet, search, lease) = (self.fleet(now), &self.search, self.settings.lease.as_duration());
-        let is_missing = |id: &ExecutorId| {
-            let reached = self.records.get(*id).and_then(|record| record.reached);
-            reached.is_none_or(|(found, at)| !found || now.since(at) >= lease) && fleet.renews(*id)
+        let is_missing = |id, reached: Option<(bool, Tick)>| {
+            reached.is_none_or(|(found, at)| !found || now.since(at) >= lease)
+                && fleet.renews(id)
+                && !search.sought.contains_key(&id)
         };
-        let missing = search.dialled.iter().copied().filter(|id| !search.sought.contains_key(id));
-        let mut missing: Vec<_> = missing.filter(is_missing).collect();
+        let missing = self.records.dialled().filter(|(id, record)| is_missing(*id, record.reached));
+        let mut missing: Vec<_> = missing.map(|(id, _)| id).collect();
         let next = missing.partition_point(|id| Some(*id) <= search.up_to);
         missing.rotate_left(next);
         let room = AT_ONCE.saturating_sub(search.sought.len());

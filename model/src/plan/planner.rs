@@ -10,7 +10,6 @@ use crate::ids::{ExecutorId, ShardEpoch, ShardId};
 use crate::state::{ClusterState, Shard, ShardState};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::hash::{Hash, Hasher};
-use std::ops::Bound::{Excluded, Unbounded};
 
 /// A plan, and the shards for which it found nobody.
 #[derive(Debug)]
@@ -173,7 +172,7 @@ impl Planner {
         }
         // An offer counts as load only once it is accepted.
         let owned = &state.held_by(id).owned;
-        let accepted = owned.len() - refused.iter().filter(|shard| owned.contains(shard)).count();
+        let accepted = owned.len() - refused.iter().filter(|shard| owned.contains(**shard)).count();
         self.shares.set(id, row.weight.get(), u32::try_from(accepted).expect("at most 65,536 shards"));
         let changed = !before.0 || before.1 != refused;
         if unfit || !refused.is_empty() {
@@ -219,11 +218,11 @@ impl Planner {
             if !gone && report.is_none_or(|report| report.is_clear()) {
                 continue;
             }
-            let is_lost = |shard: &&ShardId| {
-                let row = state.shard(**shard).expect("an indexed shard exists");
-                is_movable(row) && (gone || report.is_some_and(|report| report.rules_out(**shard, row.epoch)))
+            let is_lost = |shard: &ShardId| {
+                let row = state.shard(*shard).expect("an indexed shard exists");
+                is_movable(row) && (gone || report.is_some_and(|report| report.rules_out(*shard, row.epoch)))
             };
-            releases.extend(state.held_by(id).owned.iter().filter(is_lost).map(|shard| (*shard, id)));
+            releases.extend(state.held_by(id).owned.iter().filter(is_lost).map(|shard| (shard, id)));
         }
         releases
     }
@@ -251,8 +250,7 @@ impl Planner {
         id: ExecutorId,
         after: Option<ShardId>,
     ) -> impl Iterator<Item = ShardId> {
-        let owned = state.held_by(id).owned.range((after.map_or(Unbounded, Excluded), Unbounded)).copied();
-        owned.filter(move |shard| {
+        state.held_by(id).owned.above(after).filter(move |shard| {
             let taken = self.targets.contains_key(shard) || self.homeless.contains(shard);
             !taken && !self.has_refused(id, *shard) && state.shard(*shard).is_some_and(is_movable)
         })

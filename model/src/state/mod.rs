@@ -1,6 +1,7 @@
 //! The stored state of a cluster. Changed only by [`crate::command`]; checked after every change.
 
 mod executors;
+mod shard_list;
 mod shards;
 
 use shards::Held;
@@ -216,7 +217,7 @@ impl ClusterState {
     }
 
     pub(crate) fn set_of(&self, id: ExecutorId) -> Holdings {
-        let with_epoch = |shard: &ShardId| (*shard, self.shard(*shard).expect("an indexed shard exists").epoch);
+        let with_epoch = |shard: ShardId| (shard, self.shard(shard).expect("an indexed shard exists").epoch);
         Holdings::new(self.held_by(id).owned.iter().map(with_epoch).collect()).expect("owned shards have an epoch")
     }
 
@@ -260,9 +261,9 @@ impl ClusterState {
     /// The same after a write, for the price of what it changed: what it did not touch held before.
     pub(crate) fn check_changes(&self, changes: &Changes) -> Result<(), Broken> {
         let left_behind = changes.removed.iter().map(|id| self.held_by(*id));
-        let left_behind = left_behind.flat_map(|held| held.owned.iter().chain(&held.releasing));
-        for shard in changes.shards.keys().chain(left_behind) {
-            self.check_shard(*shard, self.shard(*shard).expect("a changed shard exists"))?;
+        let left_behind = left_behind.flat_map(|held| held.owned.iter().chain(held.releasing.iter()));
+        for shard in changes.shards.keys().copied().chain(left_behind) {
+            self.check_shard(shard, self.shard(shard).expect("a changed shard exists"))?;
         }
         changes.executors.values().try_for_each(|row| self.check_name(&row.name))
     }

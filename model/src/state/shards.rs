@@ -1,21 +1,21 @@
 //! The rows of all shards, indexed by who holds them.
 
+use super::shard_list::ShardList;
 use super::{CHUNK, Shard, ShardState};
 use crate::ids::{ExecutorId, ShardCount, ShardId};
 use crate::message::ShardTotals;
 use imbl::OrdMap;
-use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// The shards that one executor may be using.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Held {
-    pub owned: BTreeSet<ShardId>,
-    pub releasing: BTreeSet<ShardId>,
+    pub owned: ShardList,
+    pub releasing: ShardList,
 }
 
-static NOTHING: Held = Held { owned: BTreeSet::new(), releasing: BTreeSet::new() };
+static NOTHING: Held = Held { owned: ShardList::EMPTY, releasing: ShardList::EMPTY };
 
 impl Held {
     pub fn is_empty(&self) -> bool {
@@ -85,7 +85,7 @@ impl Shards {
         if before.state != row.state {
             *self.total_of(before.state) -= 1;
             *self.total_of(row.state) += 1;
-            self.change_index(before.state, |shards| shards.remove(&shard));
+            self.change_index(before.state, |shards| shards.remove(shard));
             self.change_index(row.state, |shards| shards.insert(shard));
         }
         Some(before)
@@ -100,7 +100,7 @@ impl Shards {
     }
 
     /// Changes the set that lists shards in `state`.
-    fn change_index(&mut self, state: ShardState, change: impl FnOnce(&mut BTreeSet<ShardId>) -> bool) {
+    fn change_index(&mut self, state: ShardState, change: impl FnOnce(&mut ShardList) -> bool) {
         let Some(executor) = state.executor() else { return };
         let held = Arc::make_mut(self.by_holder.entry(executor).or_default());
         let changed = change(if state.owner().is_some() { &mut held.owned } else { &mut held.releasing });

@@ -2,6 +2,7 @@
 
 use super::access::Requester;
 use super::admission::{Bound, Slot};
+use super::large_answer::{self, Lists};
 use super::run::{Common, answered, common, sized};
 use crate::bounds::MAX_TABLE;
 use crate::compat::whole_tables;
@@ -11,15 +12,17 @@ use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
 use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::wire::quota_service_server::QuotaServiceServer;
 use crate::{blocking, decode, encode, wire};
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::Pace;
 use leasehold_model::status::Detail;
 use leasehold_model::{ExecutorId, ExecutorName, StoreMark};
+use std::convert::Infallible;
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
+use tower::util::AndThen;
 
 /// A manager behind gRPC.
 pub struct ManagerServer {
@@ -60,9 +63,12 @@ impl ManagerServer {
         let beats = Bound::new("beats at once", limits.renewals);
         let members =
             super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };
-        Routes::new(sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE))
+        let manager = sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE);
+        let status = AndThen::new(manager.clone(), |response| large_answer::encoded(response).map(Ok::<_, Infallible>));
+        let routes = Routes::new(manager)
             .add_service(sized!(MembershipServiceServer::new(members)))
-            .add_service(sized!(QuotaServiceServer::new(quotas)))
+            .add_service(sized!(QuotaServiceServer::new(quotas)));
+        routes.into_axum_router().route_service("/leasehold.v1.ManagerService/GetClusterStatus", status).into()
     }
 }
 
@@ -166,7 +172,10 @@ impl ManagerService for Handlers {
         let _slot = self.call()?;
         let detail = if request.get_ref().details { Detail::Full } else { Detail::Brief };
         let answer = self.api.status(detail).await.map_err(|error| status(&error))?;
-        Ok(Response::new(blocking::if_large(answer.executors.len(), || encode::status(answer)).await))
+        let executors = answer.executors.len();
+        let mut response = Response::new(blocking::if_large(executors, || encode::status(answer)).await);
+        response.extensions_mut().insert(Lists(executors));
+        Ok(response)
     }
 
     async fn drain_life(

@@ -183,6 +183,7 @@ pub struct Fake {
     pub gate: Semaphore,
     pub arrived: Semaphore,
     pub tables: watch::Sender<Arc<RoutingTable>>,
+    pub status: Mutex<ClusterStatus>,
 }
 
 impl Fake {
@@ -201,6 +202,7 @@ impl Fake {
             gate: Semaphore::new(0),
             arrived: Semaphore::new(0),
             tables: watch::Sender::new(table(42)),
+            status: Mutex::new(status()),
         })
     }
 
@@ -255,7 +257,8 @@ impl Manager for Fake {
     }
 
     async fn status(&self, _: Detail) -> Result<ClusterStatus, CallError> {
-        self.answer(None, status()).await
+        let status = self.status.lock().unwrap().clone();
+        self.answer(None, status).await
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -1,7 +1,7 @@
 //! The first sentence (O1), whether a process may be restarted (O3), and what else the operator's page shows.
 
 use super::reports::list;
-use super::status::UNCONFIRMED;
+use super::status::{UNCONFIRMED, sorted};
 use super::{View, millis};
 use crate::history::History;
 use crate::ids::{ExecutorId, ShardId};
@@ -37,10 +37,11 @@ impl View {
     /// The cluster at this moment, which is `wall_ms` in Unix milliseconds.
     #[must_use]
     pub fn overview(&self, wall_ms: i64, history: &History) -> ClusterOverview {
-        let (mut status, asking) = (self.status(), &self.asking);
-        self.add_details(&mut status);
+        let (status, asking) = (self.status_by_id(), &self.asking);
         let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
         let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
+        let mut status = sorted(status);
+        self.add_details(&mut status);
         let in_doubt = self.in_doubt(&status, &doubts, asking);
         let mut parts = Vec::new();
         parts.extend(self.unserved(&status, history).map(|text| (Level::NotServed, text)));
@@ -135,7 +136,7 @@ impl View {
     fn moving(&self, status: &ClusterStatus, history: &History) -> Option<String> {
         let holders = || status.executors.iter().filter(|it| it.releasing > 0);
         let left = span(holders().map(|it| it.lease_remaining_ms).max()?);
-        let age = age(self.now, holders().flat_map(|it| self.state.held_by(it.id).releasing.iter().copied()), history);
+        let age = age(self.now, holders().flat_map(|it| self.state.held_by(it.id).releasing.iter()), history);
         let names = list(holders().map(|it| it.name.to_string()), ", ");
         let subject = self.subject(status.totals.releasing as usize);
         Some(format!("{subject} moving{age}: {names} must let go first, or stay silent for {left}."))

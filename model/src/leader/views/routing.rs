@@ -3,7 +3,6 @@
 use crate::ids::{ExecutorId, ManagerId};
 use crate::message::{Owner, Route, RoutingTable};
 use crate::state::{ClusterState, ShardState};
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// A committed state as published to readers. Its routing table is made when somebody asks, and shared by all who ask while
@@ -40,15 +39,15 @@ impl Published {
 #[must_use]
 pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
     let mut owners: Vec<Owner> = Vec::with_capacity(state.executors().len());
-    let mut index: HashMap<ExecutorId, u32> = HashMap::with_capacity(state.executors().len());
-    for (id, _) in state.executors() {
-        index.insert(id, u32::try_from(owners.len()).expect("fewer executors than u32"));
-        owners.extend(state.owner(id));
-    }
+    owners.extend(state.executors().filter_map(|(id, _)| state.owner(id)));
+    let index = |id: ExecutorId| {
+        let at = owners.binary_search_by_key(&id, |owner| owner.executor).expect("a shard's executor is registered");
+        u32::try_from(at).expect("fewer executors than u32")
+    };
     let route = |row: &crate::state::Shard| match row.state {
         ShardState::Unassigned => Route::Unassigned,
-        ShardState::Owned(owner) => Route::Owned(index[&owner], row.epoch),
-        ShardState::Releasing { from, .. } => Route::Releasing(index[&from]),
+        ShardState::Owned(owner) => Route::Owned(index(owner), row.epoch),
+        ShardState::Releasing { from, .. } => Route::Releasing(index(from)),
     };
     let mut routes = Vec::with_capacity(state.shard_count.get() as usize);
     routes.extend(state.shards().map(|(_, row)| route(row)));

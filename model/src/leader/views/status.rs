@@ -35,6 +35,7 @@ enum Severity {
     NobodyTakes,
     Reported,
     NotFound,
+    NoTunnel,
     Silent,
     Oplogs,
     Lagging,
@@ -42,14 +43,23 @@ enum Severity {
     Superseded,
 }
 
+/// `status` with its executors in the order of their names.
+pub(super) fn sorted(mut status: ClusterStatus) -> ClusterStatus {
+    status.executors.sort_unstable_by(|a, b| (&a.name, a.superseded, a.id).cmp(&(&b.name, b.superseded, b.id)));
+    status
+}
+
 impl View {
     /// A short account of the cluster.
     #[must_use]
     pub fn status(&self) -> ClusterStatus {
+        sorted(self.status_by_id())
+    }
+
+    /// The same with the executors ascending by id. In that order, looking each of them up is several times as fast.
+    pub(super) fn status_by_id(&self) -> ClusterStatus {
         let totals = self.state.totals();
-        let mut executors: Vec<ExecutorStatus> =
-            self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
-        executors.sort_by(|a, b| (&a.name, a.superseded, a.id).cmp(&(&b.name, b.superseded, b.id)));
+        let executors = self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
         let mut status = ClusterStatus {
             totals,
             unassigned_because: (totals.unassigned > 0)
@@ -79,7 +89,7 @@ impl View {
     }
 
     fn executor_status(&self, id: ExecutorId, row: &Executor) -> ExecutorStatus {
-        let record = self.records.get(id);
+        let (record, held) = (self.records.get(id), self.state.held_by(id));
         let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
         ExecutorStatus {
             id,
@@ -87,8 +97,8 @@ impl View {
             address: self.state.address_of(id, row).clone(),
             zone: row.zone.clone(),
             weight: row.weight,
-            owned: count(self.state.held_by(id).owned.len()),
-            releasing: count(self.state.held_by(id).releasing.len()),
+            owned: count(held.owned.len()),
+            releasing: count(held.releasing.len()),
             lease_remaining_ms: record.map_or(0, |record| millis(record.deadline().since(self.now))),
             draining: row.draining,
             superseded: row.superseded,
@@ -116,74 +126,73 @@ impl View {
     }
 
     fn troubles(&self, status: &ClusterStatus) -> Vec<String> {
-        let (executors, mut troubles) = (&status.executors, self.store_troubles());
-        if status.nobody_takes() {
-            troubles.push((Severity::NobodyTakes, NOBODY_TAKES.to_owned()));
-        }
-        let half_ms = millis(self.settings.lease.as_duration() / 2);
-        let asking = &self.asking;
-        for executor in executors {
-            let name = &executor.name;
-            if executor.superseded {
-                let told = format!("{name} ({}) was superseded by a newer process", executor.id);
-                troubles.push((Severity::Superseded, told));
-                continue;
-            }
-            let missing = self.records.get(executor.id).is_some_and(|record| record.is_found() == Some(false));
-            if missing && self.fleet().renews(executor.id) {
-                let told = format!(
-                    "{name} renews its lease, but does not answer at {}, where callers look for it: check executor.address, and what is between",
-                    executor.address
-                );
-                troubles.push((Severity::NotFound, told));
-            }
-            if let Some(unheard) = self.fleet().deaf_for(executor.id) {
-                let ms = millis(unheard);
-                let told = format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms");
-                troubles.push((Severity::Silent, told));
-            } else if executor.lease_remaining_ms < half_ms && asking.contains(&executor.id) {
-                troubles.push((Severity::Store, format!("{name}: {UNCONFIRMED}")));
-            } else if executor.lease_remaining_ms < half_ms {
-                let told = match executor.lease_remaining_ms {
-                    0 => format!("{name} is silent: its lease has lapsed; {}", self.removal()),
-                    left => format!("{name} is silent: its lease ends in {left} ms unless it renews"),
-                };
-                troubles.push((Severity::Silent, told));
-            }
-            if executor.condition.oplog_failing_ms > 0 {
-                troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, executor.condition)));
-            }
-            if let Some(other) = self.records.with_another_store(executor.condition.oplog_store)
-                && let Some(row) = self.state.executor(other)
-                && *name < row.name
-            {
-                let told = format!(
-                    "{name} and {} keep oplogs in different stores: agents that move between them lose their state; give all executors one oplog.url",
-                    row.name
-                );
-                troubles.push((Severity::Oplogs, told));
-            }
-            if let Some(lag) = executor.lagging_ms.filter(|lag| *lag > millis(self.settings.lag_after())) {
-                let told = format!("{name} is lagging: it has not acknowledged its newest set for {lag} ms");
-                troubles.push((Severity::Lagging, told));
-            }
-            if executor.condition.oldest_running_ms > millis(self.settings.wedged_after()) {
-                let age = executor.condition.oldest_running_ms;
-                let told = format!("{name} looks wedged: an invocation has been running for {age} ms");
-                troubles.push((Severity::Wedged, told));
-            }
-        }
-        for ExecutorStatus { name, .. } in
-            executors.iter().filter(|it| !it.superseded && self.state.lacks_tunnel(it.id))
-        {
-            let told = format!(
-                "{name} has no tunnel and is given no new shards: check that it reaches a gateway, or drain it"
-            );
-            troubles.push((Severity::NotFound, told));
-        }
+        let mut troubles = self.store_troubles();
+        troubles.extend(status.nobody_takes().then(|| (Severity::NobodyTakes, NOBODY_TAKES.to_owned())));
+        let troubled = status.executors.iter().map(|it| (it, self.executor_troubles(it)));
+        let mut troubled: Vec<_> = troubled.filter(|(_, told)| !told.is_empty()).collect();
+        troubled.sort_by_key(|(it, _)| &it.name);
+        troubles.extend(troubled.into_iter().flat_map(|(_, told)| told));
         troubles.extend(self.reported_troubles().into_iter().map(|told| (Severity::Reported, told)));
         troubles.sort_by_key(|(severity, _)| *severity);
         troubles.into_iter().map(|(_, told)| told).collect()
+    }
+
+    fn executor_troubles(&self, executor: &ExecutorStatus) -> Vec<(Severity, String)> {
+        let (ExecutorStatus { id, name, address, condition, .. }, mut troubles) = (executor, Vec::new());
+        if executor.superseded {
+            return vec![(Severity::Superseded, format!("{name} ({id}) was superseded by a newer process"))];
+        }
+        if self.records.get(*id).is_some_and(|record| record.is_found() == Some(false)) && self.fleet().renews(*id) {
+            let told = format!(
+                "{name} renews its lease, but does not answer at {address}, where callers look for it: check executor.address, and what is between"
+            );
+            troubles.push((Severity::NotFound, told));
+        }
+        if self.state.lacks_tunnel(*id) {
+            let told = format!(
+                "{name} has no tunnel and is given no new shards: check that it reaches a gateway, or drain it"
+            );
+            troubles.push((Severity::NoTunnel, told));
+        }
+        troubles.extend(self.lease_trouble(executor));
+        if condition.oplog_failing_ms > 0 {
+            troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, *condition)));
+        }
+        if let Some(other) = self.records.with_another_store(condition.oplog_store)
+            && let Some(row) = self.state.executor(other)
+            && *name < row.name
+        {
+            let told = format!(
+                "{name} and {} keep oplogs in different stores: agents that move between them lose their state; give all executors one oplog.url",
+                row.name
+            );
+            troubles.push((Severity::Oplogs, told));
+        }
+        if let Some(lag) = executor.lagging_ms.filter(|lag| *lag > millis(self.settings.lag_after())) {
+            let told = format!("{name} is lagging: it has not acknowledged its newest set for {lag} ms");
+            troubles.push((Severity::Lagging, told));
+        }
+        if condition.oldest_running_ms > millis(self.settings.wedged_after()) {
+            let told =
+                format!("{name} looks wedged: an invocation has been running for {} ms", condition.oldest_running_ms);
+            troubles.push((Severity::Wedged, told));
+        }
+        troubles
+    }
+
+    fn lease_trouble(&self, executor: &ExecutorStatus) -> Option<(Severity, String)> {
+        let (name, left) = (&executor.name, executor.lease_remaining_ms);
+        Some(if let Some(ms) = self.fleet().deaf_for(executor.id).map(millis) {
+            (Severity::Silent, format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms"))
+        } else if left >= millis(self.settings.lease.as_duration() / 2) {
+            return None;
+        } else if self.asking.contains(&executor.id) {
+            (Severity::Store, format!("{name}: {UNCONFIRMED}"))
+        } else if left == 0 {
+            (Severity::Silent, format!("{name} is silent: its lease has lapsed; {}", self.removal()))
+        } else {
+            (Severity::Silent, format!("{name} is silent: its lease ends in {left} ms unless it renews"))
+        })
     }
 
     /// What becomes of an executor whose lease has lapsed, and what keeps it.

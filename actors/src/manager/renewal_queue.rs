@@ -1,0 +1,61 @@
+//! Gathers renewals for the `Leader`. Waking its thread for each one would cost more than deciding on it.
+
+use super::LEADER_MAILBOX;
+use super::leader::{GrantReply, Leader};
+use actix::prelude::*;
+use leasehold_model::error::Refusal;
+use leasehold_model::protocol::Renewal;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+type Queued = Vec<(Renewal, GrantReply)>;
+
+/// The renewals that the leader has not taken yet: at most [`LEADER_MAILBOX`].
+#[derive(Clone, Default)]
+pub(super) struct RenewalQueue(Arc<Mutex<Queued>>);
+
+impl RenewalQueue {
+    /// Queues a renewal. `leader` is told once the runtime has run the calls that were ready with it.
+    pub fn push(&self, leader: &Addr<Leader>, renewal: Renewal, reply: GrantReply) -> Result<(), Refusal> {
+        let mut queued = self.lock();
+        if queued.len() >= LEADER_MAILBOX {
+            return Err(super::handle::mailbox_is_full());
+        }
+        queued.push((renewal, reply));
+        let is_first = queued.len() == 1;
+        drop(queued);
+        if is_first {
+            let (leader, renewals) = (leader.clone(), Renewals(Some(self.clone())));
+            tokio::spawn(async move {
+                tokio::task::yield_now().await;
+                // There is one such message at a time. If the leader is gone, dropping it refuses the renewals.
+                leader.do_send(renewals);
+            });
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queued> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tells the leader that renewals wait.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct Renewals(Option<RenewalQueue>);
+
+impl Renewals {
+    /// Empties the queue.
+    pub fn take(&mut self) -> Queued {
+        self.0.take().map(|queue| std::mem::take(&mut *queue.lock())).unwrap_or_default()
+    }
+}
+
+impl Drop for Renewals {
+    fn drop(&mut self) {
+        for (_, reply) in self.take() {
+            // Whoever asked may have given up.
+            drop(reply.send(Err(Refusal::NotLeader { leader: None }.into())));
+        }
+    }
+}

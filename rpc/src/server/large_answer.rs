@@ -1,0 +1,25 @@
+//! Encodes a large answer off the threads that serve connections. tonic encodes a message when its body is polled.
+
+use crate::blocking;
+use futures::FutureExt;
+use http_body_util::BodyExt;
+use tonic::body::Body;
+use tonic::codegen::http::Response;
+
+/// An extension of an answer with one message: how many executors it lists.
+#[derive(Clone, Copy)]
+pub(super) struct Lists(pub(super) usize);
+
+/// The same answer, already encoded if it is large.
+pub(super) async fn encoded(response: Response<Body>) -> Response<Body> {
+    let Lists(executors) = response.extensions().get().copied().unwrap_or(Lists(0));
+    if !blocking::is_large(executors) {
+        return response;
+    }
+    let encode = |body: Body| body.collect().now_or_never().expect("the one message of an answer is ready");
+    let (head, body) = response.into_parts();
+    match blocking::if_large(executors, move || encode(body)).await {
+        Ok(collected) => Response::from_parts(head, Body::new(collected)),
+        Err(status) => status.into_http(),
+    }
+}
