@@ -21,7 +21,7 @@ use std::time::Instant;
 const SHARDS: u32 = 65_536;
 const EXECUTORS: usize = 200;
 const LEADER: &str = "/bench-leader";
-const ROUNDS: usize = 7;
+const ROUNDS: usize = 21;
 /// A round of the other manager is a thousand writes of its state, some twelve seconds.
 const RENEWAL_ROUNDS: usize = 3;
 

@@ -13,7 +13,7 @@ pub type Error = Box<dyn std::error::Error + Send + Sync>;
 /// The present state of a measurement, or why there is none.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// A subject and its baseline, as medians of their rounds.
+/// A subject and its baseline.
 #[derive(Debug, Clone, Copy)]
 pub struct Measured {
     /// The subject.

@@ -1,5 +1,6 @@
 //! 50,000 light hosts and a real manager with the default lease. One run gives three figures.
 
+use crate::cores;
 use crate::figure::{Measured, Result};
 use crate::light_fleet::LightFleet;
 use crate::rounds::median;
@@ -82,7 +83,7 @@ async fn phases(manager: &mut ServedManager, fleet: &mut LightFleet) -> Result<F
     reached("settled", manager, fleet)?;
 
     fleet.spread_renewals(ROUND).await;
-    let (steady_us, status_delay_ms) = steady(manager, fleet).await?;
+    let (steady_us, status_delay_ms) = cores::apart(manager.process()?.id(), steady(manager, fleet)).await?;
     reached("steady", manager, fleet)?;
 
     fleet.leave(REPLACED).await?;
@@ -109,7 +110,7 @@ async fn steady(manager: &ServedManager, fleet: &LightFleet) -> Result<(f64, Mea
     let (mut costs, mut quiet, mut watched) = (Vec::new(), Vec::new(), Vec::new());
     let (_running, ended) = oneshot::channel::<()>();
     let operator = on_own_thread("operator", ended.map(drop))?;
-    // An operator has a machine of its own. Here its decoding must at least give way to the hosts and the manager.
+    // An operator has a machine of its own. Here its decoding must at least give way to the hosts.
     operator.spawn(async { rustix::process::nice(19) }).await??;
     for number in 1..=ROUNDS {
         let (cost, alone) = round(manager, fleet).await?;

@@ -7,6 +7,7 @@
 mod admission;
 mod changes;
 mod cluster;
+mod cores;
 mod crowd;
 mod etcd;
 mod failover;

@@ -91,7 +91,7 @@ pub async fn fenced_postgres() -> Result<Measured> {
         let store = PostgresOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 241).await
 }
 
 /// `fenced_append_redis`: the same on a server that syncs before each answer.
@@ -103,7 +103,7 @@ pub async fn fenced_redis() -> Result<Measured> {
         let store = RedisOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 241).await
 }
 
 /// Appends of each agent in a round, against as many raw batches of one row per agent.
@@ -115,7 +115,7 @@ pub async fn grouped_sqlite() -> Result<Measured> {
     let store = open(folder.path(), Fencing::On).await?;
     let mut raw = RawSqlite::open(folder.path()).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
-    in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
+    in_turns(61, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
 }
 
 /// `grouped_append_postgres`: the same on a server that syncs every commit.
@@ -125,7 +125,7 @@ pub async fn grouped_postgres() -> Result<Measured> {
         Arc::new(PostgresOplogStore::open(&server.url(), &ClusterName::new("bench")?, Default::default()).await?);
     let mut raw = RawPostgres::open(&server).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
-    in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
+    in_turns(61, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
 }
 
 /// `grouped_append_redis`: the same on a server that syncs before each answer.
@@ -135,5 +135,5 @@ pub async fn grouped_redis() -> Result<Measured> {
         Arc::new(RedisOplogStore::open(&server.url(), &ClusterName::new("bench")?, Default::default()).await?);
     let mut raw = RawRedis::open(&server).await?;
     let mut many = Agents::claim(&*store, "many", raw::ROWS).await?;
-    in_turns(21, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
+    in_turns(61, async || many.rate(&store, APPENDS).await, async || raw.rate(APPENDS as usize).await).await
 }

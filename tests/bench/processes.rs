@@ -41,6 +41,10 @@ impl Process {
         Ok(Self(command.stdin(Stdio::null()).stderr(log).spawn()?))
     }
 
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
     /// The CPU time of all its threads, in user and kernel mode.
     pub fn cpu(&self) -> Result<Duration> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0.id()))?;

@@ -9,8 +9,8 @@ pub fn median(mut numbers: Vec<f64>) -> f64 {
     numbers.get(numbers.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Runs both `rounds` times after one of each to warm up, and takes the medians. Who goes first alternates, so that what drifts
-/// (a growing table, a slower clock) hits both alike.
+/// Runs both `rounds` times after one of each to warm up, and alternates who goes first. The value is the subject's median.
+/// The ratio is the median of each round's own ratio, so that drift (a growing table, a slower disk) cancels.
 pub async fn in_turns<S, B>(rounds: usize, mut subject: S, mut baseline: B) -> Result<Measured>
 where
     S: AsyncFnMut() -> Result<f64>,
@@ -30,7 +30,9 @@ where
         let last = |numbers: &[f64]| numbers.last().copied().unwrap_or(f64::NAN);
         eprintln!("  round {}: {:.2} against {:.2}", round + 1, last(&values), last(&baselines));
     }
-    Ok(Measured { value: median(values), baseline: median(baselines) })
+    let ratio = median(values.iter().zip(baselines).map(|(value, baseline)| value / baseline).collect());
+    let value = median(values);
+    Ok(Measured { value, baseline: value / ratio })
 }
 
 /// The same for what neither waits nor fails.

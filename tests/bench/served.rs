@@ -58,7 +58,11 @@ impl ServedManager {
 
     /// The CPU time that the present process has used, in steps of 10 ms.
     pub fn cpu(&self) -> Result<Duration> {
-        self.process.as_ref().ok_or("the manager is not running")?.cpu()
+        self.process()?.cpu()
+    }
+
+    pub fn process(&self) -> Result<&Process> {
+        Ok(self.process.as_ref().ok_or("the manager is not running")?)
     }
 
     /// Prints how many warnings and errors it has logged, and the last ones.
