@@ -10,6 +10,7 @@ pub(super) mod membership;
 mod notes;
 pub(super) mod quotas;
 
+use super::Settings;
 use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered, SessionContext};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
@@ -18,7 +19,6 @@ use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce, Record};
 use super::registration_queue::Place;
 use super::renewal_queue::Renewals;
-use super::{Settings, roomy};
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
@@ -37,13 +37,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long the process at a registering address may take to say who it is (R35).
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Mailbox of an `ExecutorSession`: only the `Leader` sends to it, by `do_send`, and a newer set replaces an older one.
 const SESSION_MAILBOX: usize = 64;
+
+/// Sessions that are opened together begin this far apart. A new leader that dialled every executor at once would keep the
+/// first renewals waiting.
+const SESSION_SPACING: Duration = Duration::from_millis(1);
+/// Further sessions share the starting times of these.
+const SPACED_SESSIONS: u32 = 250;
 
 /// Where the answer to a registration or a renewal goes.
 pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
@@ -221,6 +227,7 @@ impl Leader {
     }
 
     fn perform(&mut self, effects: Vec<Effect>, ctx: &mut Context<Self>) {
+        let mut opened = 0;
         for effect in effects {
             match effect {
                 Effect::Commit { batch, commands } => {
@@ -236,7 +243,10 @@ impl Leader {
                     executor,
                     found: answered_by == Some(executor),
                 }),
-                Effect::OpenSession(executor, address) => self.open_session(executor, &address, ctx),
+                Effect::OpenSession(executor, address) => {
+                    self.open_session(executor, &address, SESSION_SPACING * (opened % SPACED_SESSIONS), ctx);
+                    opened += 1;
+                }
                 Effect::CloseSession(executor) => {
                     self.followers.close(executor);
                     if let Some(session) = self.sessions.remove(&executor) {
@@ -305,14 +315,22 @@ impl Leader {
         }));
     }
 
-    fn open_session(&mut self, executor: ExecutorId, address: &Address, ctx: &mut Context<Self>) {
+    /// The session pushes nothing before `pause` is over.
+    fn open_session(&mut self, executor: ExecutorId, address: &Address, pause: Duration, ctx: &mut Context<Self>) {
         let link = self.links.link(address);
         let shared = self.for_sessions.get_or_insert_with(|| {
             let (deadline, metrics) = (self.push_deadline, self.metrics.clone());
             Arc::new(SessionContext { deadline, leader: ctx.address().recipient(), metrics })
         });
         let session = ExecutorSession::new(link, Arc::clone(shared));
-        self.sessions.insert(executor, roomy(SESSION_MAILBOX, session));
+        let session = ExecutorSession::create(|ctx| {
+            ctx.set_mailbox_capacity(SESSION_MAILBOX);
+            if !pause.is_zero() {
+                ctx.wait(fut::wrap_future(sleep(pause)));
+            }
+            session
+        });
+        self.sessions.insert(executor, session);
     }
 
     /// A session that died is replaced by a fresh one, which begins with the newest set.
@@ -322,7 +340,7 @@ impl Leader {
             let address = self.core.state().executor(executor).map(|row| row.address.clone());
             tracing::error!(%executor, "the session with this executor died; it is begun anew");
             if let Some(address) = address {
-                self.open_session(executor, &address, ctx);
+                self.open_session(executor, &address, Duration::ZERO, ctx);
             }
         }
         if let Some(session) = self.sessions.get(&executor) {
@@ -415,6 +433,9 @@ impl Handler<Renewals> for Leader {
     type Result = ();
     fn handle(&mut self, mut renewals: Renewals, ctx: &mut Self::Context) {
         for (renewal, reply) in renewals.take() {
+            if ctx.state().stopping() {
+                return;
+            }
             let request = self.request(ReplyTo::Renew(reply));
             let key_hash = key_hash(&renewal.lease_key);
             self.step(Event::Renew { request, renewal, key_hash }, ctx);

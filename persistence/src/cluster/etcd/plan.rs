@@ -118,8 +118,11 @@ impl Rows {
                     let at = shard.index() / CHUNK;
                     let chunk = Arc::make_mut(&mut after.chunks[at]);
                     chunk[shard.index() % CHUNK] = row;
-                    if matches!(rows.peek(), Some(RowChange::Shard(next, _)) if next.index() / CHUNK == at) {
-                        continue;
+                    while let Some(RowChange::Shard(shard, row)) = rows.peek()
+                        && shard.index() / CHUNK == at
+                    {
+                        chunk[shard.index() % CHUNK] = *row;
+                        rows.next();
                     }
                     Op { key: keys.chunk(at), value: Some(encode_chunk(Keys::first_shard(at), chunk)) }
                 }

@@ -205,16 +205,22 @@ struct ChunkListed {
 pub(super) fn encode_chunk(first: u32, rows: &[Shard]) -> Vec<u8> {
     let (owned, releasing) = (BTreeMap::new(), BTreeMap::new());
     let mut value = ChunkListed { schema: SCHEMA, first, owned, releasing, unassigned: None };
-    for (shard, Shard { epoch, state }) in (first..).zip(rows) {
-        match state {
-            ShardState::Owned(owner) => value.owned.entry(*owner).or_default().0.push((shard, *epoch)),
+    let mut next = first;
+    for run in rows.chunk_by(|one, other| one.state == other.state) {
+        let epochs = (next..).zip(run).map(|(shard, row)| (shard, row.epoch));
+        match run[0].state {
+            ShardState::Owned(owner) => value.owned.entry(owner).or_default().0.extend(epochs),
             ShardState::Releasing { from, since } => {
-                let released = Released { epoch: *epoch, since: *since };
-                value.releasing.entry(*from).or_default().0.push((shard, released));
+                let released = epochs.map(|(shard, epoch)| (shard, Released { epoch, since }));
+                value.releasing.entry(from).or_default().0.extend(released);
             }
-            ShardState::Unassigned if *epoch == ShardEpoch::NEVER_OWNED => {}
-            ShardState::Unassigned => value.unassigned.get_or_insert_default().0.push((shard, *epoch)),
+            ShardState::Unassigned => {
+                for once_owned in epochs.filter(|(_, epoch)| *epoch != ShardEpoch::NEVER_OWNED) {
+                    value.unassigned.get_or_insert_default().0.push(once_owned);
+                }
+            }
         }
+        next += u32::try_from(run.len()).expect("a chunk is short");
     }
     encode(&value)
 }

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_model::AgentId;
 use redis::ScriptInvocation;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::timeout;
@@ -121,11 +122,11 @@ impl Batch {
         call
     }
 
-    /// Has it written, and waits for the answers: one for each append.
-    async fn written(&mut self, place: &Place, link: &Link) -> Result<Vec<Answer>, Failure> {
+    /// Has it written, and waits for the answer: the refusals, by the index of their appends.
+    async fn written(&mut self, place: &Place, link: &Link) -> Result<BTreeMap<usize, Answer>, Failure> {
         let script = self.script(place.settings.fencing);
-        let mut written = pin!(link.ask::<Vec<Answer>>(&script));
-        let told = match timeout(place.settings.silence / 4, &mut written).await {
+        let mut written = pin!(link.ask::<(usize, Vec<(usize, Answer)>)>(&script));
+        let (judged, refused) = match timeout(place.settings.silence / 4, &mut written).await {
             Ok(told) => told?,
             Err(_) => {
                 let waiting = self.jobs.iter_mut().filter(|job| !job.answer.is_closed());
@@ -136,23 +137,21 @@ impl Batch {
                 }
             }
         };
-        if told.len() == self.jobs.len() {
-            return Ok(told);
+        if judged == self.jobs.len() {
+            return Ok(refused.into_iter().collect());
         }
-        Err(Failure::Lost(format!("{} answers to {} appends", told.len(), self.jobs.len())))
+        Err(Failure::Lost(format!("{judged} answers to {} appends", self.jobs.len())))
     }
 
-    fn answer(&mut self, place: &Place, told: Result<Vec<Answer>, Failure>) {
+    fn answer(&mut self, place: &Place, told: Result<BTreeMap<usize, Answer>, Failure>) {
         let jobs = std::mem::take(&mut self.jobs);
         match told {
-            Ok(told) => {
-                for (Job { append, answer, .. }, told) in jobs.into_iter().zip(told) {
+            Ok(mut refused) => {
+                for (at, Job { append, answer, .. }) in jobs.into_iter().enumerate() {
                     let asked = (append.writer, append.expected);
-                    let outcome = if told == [b"ok"] {
-                        Ok(())
-                    } else {
-                        accepted(told, asked, &place.at_oplog(&append.agent)).map(drop)
-                    };
+                    let outcome = refused
+                        .remove(&at)
+                        .map_or(Ok(()), |refusal| accepted(refusal, asked, &place.at_oplog(&append.agent)).map(drop));
                     // A caller that is gone took its interest along; what was written stays written.
                     let _ = answer.send(outcome);
                 }

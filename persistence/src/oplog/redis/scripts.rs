@@ -45,9 +45,9 @@ return {'ok', r[4] or '1', r[6] or ''}
 /// keys, how many arguments after them; the keys' fields; then what is to be set, fields with values, `next` first. A key of another type
 /// is this oplog's damage alone; nothing else can fail here once there was a write.
 const EACH: &str = "
-local function append(key, at)
+local redis, ARGV, unpack = redis, ARGV, unpack
+local function append(key, at, set, past)
     local epoch, executor, expected = ARGV[at], ARGV[at + 1], ARGV[at + 2]
-    local set = at + 5 + ARGV[at + 3]
     local r = redis.pcall('HMGET', key, 'epoch', 'executor', 'state', 'next', unpack(ARGV, at + 5, set - 1))
     if r.err then return {'damaged', r.err} end
 ";
@@ -58,8 +58,7 @@ const APPEND: &str = "
     for i = 5, #r do
         if r[i] then return {'taken', string.sub(ARGV[at + i], 2)} end
     end
-    redis.call('HSET', key, unpack(ARGV, set, set + ARGV[at + 4] - 1))
-    return {'ok'}
+    redis.call('HSET', key, unpack(ARGV, set, past - 1))
 end
 ";
 
@@ -67,24 +66,27 @@ end
 /// in a table without the fence.
 #[cfg(feature = "unfenced")]
 const UNFENCED: &str = "
-local function append(key, at)
-    local set = at + 5 + ARGV[at + 3]
+local redis, ARGV, unpack = redis, ARGV, unpack
+local function append(key, at, set, past)
     local r = set > at + 5 and redis.call('HMGET', key, unpack(ARGV, at + 5, set - 1)) or {}
     for i = 1, #r do
         if r[i] then return {'taken', string.sub(ARGV[at + 4 + i], 2)} end
     end
-    redis.call('HSET', key, unpack(ARGV, set + 2, set + ARGV[at + 4] - 1))
-    return {'ok'}
+    redis.call('HSET', key, unpack(ARGV, set + 2, past - 1))
 end
 ";
 
+/// Answers how many appends it has judged, and the refusal of each that was not written, after its index from 0.
 const ALL: &str = "
-local told, at = {}, 1
+local refused, at = {}, 1
 for i = 1, #KEYS do
-    told[i] = append(KEYS[i], at)
-    at = at + 5 + ARGV[at + 3] + ARGV[at + 4]
+    local set = at + 5 + ARGV[at + 3]
+    local past = set + ARGV[at + 4]
+    local refusal = append(KEYS[i], at, set, past)
+    if refusal then refused[#refused + 1] = {i - 1, refusal} end
+    at = past
 end
-return told
+return {#KEYS, refused}
 ";
 
 /// ARGV: first index, limit. Answers the base, where the primary layer begins, and entries of that.

@@ -2,7 +2,7 @@
 
 use super::SqliteOplogStore;
 use super::generation::classify;
-use super::reader::Question;
+use super::reader::{PageQuery, Question};
 use super::rows::{self, Addressed, Rows, WriterStatus, arguments, corrupt, index, integer};
 use crate::oplog::call::Call;
 use crate::oplog::layers::{
@@ -180,12 +180,15 @@ impl ChunkStore for SqliteOplogStore {
 
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
         // A limit of 0 would hide the record too.
-        let question =
-            Question::Page { agent: agent.as_str().to_owned(), from: signed(from.0), limit: i64::from(limit.max(1)) };
-        let rows = self.ask(question).await?;
+        let page = PageQuery { agent: agent.clone(), writer, from, limit: limit.max(1) };
+        let rows = self.ask(Question::Page(page)).await?;
         let place = rows::at_oplog(&self.place(), agent);
-        self.counted(rows::admitted(&rows, writer, &place))?;
-        let at = |name| rows.first().map_or(Ok(1), |row| integer(row, name, &place));
+        let Some(record) = rows.first() else {
+            let record = self.rows(rows::RECORD, arguments!(agent.as_str())).await?;
+            self.counted(rows::admitted(&record, writer, &place))?;
+            return Err(Error::Unavailable(format!("{place}: it was claimed while it was read")));
+        };
+        let at = |name| integer(record, name, &place);
         let (first, primary_from) = (index(at("base")?, &place)?, index(at("primary_from")?, &place)?);
         let entries = rows.iter().take(limit as usize).filter_map(|row| rows::entry_if_any(row, &place).transpose());
         Ok(Page { first, primary_from, entries: entries.collect::<Result<_, _>>()? })

@@ -3,9 +3,11 @@
 
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows;
-use crate::oplog::Error;
+use crate::oplog::{EntryIndex, Error, Writer, signed};
+use futures::TryStreamExt;
+use leasehold_model::AgentId;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
-use sqlx::{Arguments, AssertSqlSafe, Connection, Row};
+use sqlx::{Arguments, AssertSqlSafe, Connection, Either, Executor};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -20,13 +22,25 @@ const AT_ONCE: usize = 64;
 /// A pause before what could not be read is tried again.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// [`rows::READ`] as often, each with its number.
-static PAGES: LazyLock<[String; 3]> = LazyLock::new(|| {
-    BATCHES.map(|count| {
-        let page = |number: usize| rows::READ.replacen("SELECT", &format!("SELECT {number} AS asked,"), 1);
-        (0..count).map(page).collect::<Vec<_>>().join("; ")
-    })
-});
+/// [`rows::READ`] that many times.
+static PAGES: LazyLock<[String; 3]> = LazyLock::new(|| BATCHES.map(|count| vec![rows::READ; count].join("; ")));
+
+/// The arguments of [`rows::READ`].
+#[derive(Clone)]
+pub(super) struct PageQuery {
+    pub agent: AgentId,
+    pub writer: Writer,
+    pub from: EntryIndex,
+    pub limit: u32,
+}
+
+impl PageQuery {
+    fn bind(&self, arguments: &mut SqliteArguments) {
+        let Self { agent, writer: Writer { epoch, executor }, from, limit } = self;
+        rows::bind!(*arguments, signed(from.0), agent.as_str(), signed(epoch.get()));
+        rows::bind!(*arguments, executor.as_bytes().as_slice(), i64::from(*limit));
+    }
+}
 
 /// What is asked.
 #[derive(Clone)]
@@ -34,7 +48,7 @@ pub(super) enum Question {
     /// A statement with its arguments.
     Statement(&'static str, SqliteArguments),
     /// The rows of [`rows::READ`].
-    Page { agent: String, from: i64, limit: i64 },
+    Page(PageQuery),
 }
 
 pub(super) struct Ask {
@@ -154,7 +168,7 @@ impl Link {
     /// What SQLite says to each question.
     async fn hear(&mut self, asks: &[Ask]) -> Vec<Heard> {
         let mut heard: Vec<_> = asks.iter().map(|_| Heard::Busy).collect();
-        let is_page = |at: &usize| matches!(asks[*at].question, Question::Page { .. });
+        let is_page = |at: &usize| matches!(asks[*at].question, Question::Page(_));
         let (pages, statements): (Vec<usize>, Vec<usize>) = (0..asks.len()).partition(is_page);
         for at in statements {
             heard[at] = self.one(&asks[at].question).await;
@@ -174,7 +188,11 @@ impl Link {
     async fn one(&mut self, question: &Question) -> Heard {
         let (sql, arguments) = match question.clone() {
             Question::Statement(sql, arguments) => (sql, arguments),
-            Question::Page { agent, from, limit } => (rows::READ, rows::arguments!(from, agent, limit)),
+            Question::Page(page) => {
+                let mut arguments = SqliteArguments::default();
+                page.bind(&mut arguments);
+                (rows::READ, arguments)
+            }
         };
         sqlx::query_with(sql, arguments).fetch_all(&mut self.connection).await.into()
     }
@@ -182,14 +200,22 @@ impl Link {
     /// Several pages by one call; if that fails, one by one, so that each hears its own.
     async fn pages(&mut self, which: usize, batch: &[usize], asks: &[Ask], heard: &mut [Heard]) {
         let mut arguments = SqliteArguments::default();
-        arguments.reserve(3 * batch.len(), 0);
+        arguments.reserve(5 * batch.len(), 0);
         for at in batch {
-            if let Question::Page { agent, from, limit } = &asks[*at].question {
-                rows::bind!(arguments, *from, agent.clone(), *limit);
+            if let Question::Page(page) = &asks[*at].question {
+                page.bind(&mut arguments);
             }
         }
         let ask = sqlx::query_with(AssertSqlSafe(PAGES[which].as_str()), arguments);
-        match distributed(ask.fetch_all(&mut self.connection).await, batch.len()) {
+        // A result without a row ends the rows of one statement.
+        let by_statement = self.connection.fetch_many(ask).try_fold(vec![Vec::new()], async |mut pages, item| {
+            match item {
+                Either::Left(_) => pages.push(Vec::new()),
+                Either::Right(row) => pages.last_mut().expect("there is one from the start").push(row),
+            }
+            Ok(pages)
+        });
+        match by_statement.await {
             Ok(pages) => {
                 for (at, rows) in batch.iter().zip(pages) {
                     heard[*at] = Heard::Rows(rows);
@@ -202,18 +228,6 @@ impl Link {
             }
         }
     }
-}
-
-/// Each row to the page that it belongs to.
-fn distributed(rows: Result<Vec<SqliteRow>, sqlx::Error>, count: usize) -> Result<Vec<Vec<SqliteRow>>, sqlx::Error> {
-    let mut pages: Vec<Vec<_>> = (0..count).map(|_| Vec::new()).collect();
-    for row in rows? {
-        let asked: i64 = row.try_get("asked")?;
-        if let Some(page) = usize::try_from(asked).ok().and_then(|asked| pages.get_mut(asked)) {
-            page.push(row);
-        }
-    }
-    Ok(pages)
 }
 
 /// Answers all of them with `error`; nothing is to be asked again.

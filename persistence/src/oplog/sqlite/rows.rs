@@ -82,12 +82,18 @@ const PURGE: &str = "DELETE FROM entries WHERE oplog = ?1 AND idx IN (SELECT e.i
 const PURGE_CHUNKS: &str = "DELETE FROM chunks WHERE oplog = ?1 AND last IN (SELECT c.last FROM chunks c \
     JOIN records r ON r.id = c.oplog WHERE c.oplog = ?1 AND c.last < r.base ORDER BY c.last LIMIT 64)";
 
-/// A page of the primary layer from an index on, of an agent, with so many rows at most. One statement sees one state: the record and the
-/// entries belong together. (A bare `LIMIT ?` would have SQLite prepare the statement anew whenever it is bound: it plans with the number.)
-pub(super) const READ: &str = "SELECT r.epoch AS held_epoch, h.executor AS held_executor, r.state, \
-    r.base, max(r.base, r.primary_from) AS primary_from, e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r LEFT JOIN writers h ON h.id = r.writer \
+/// A page of the primary layer, for the writer that the record names; no row for another. One statement sees one state, so
+/// the record and the entries belong together. Each column of each row is an allocation, and recovery reads many.
+/// (With a bare `LIMIT ?`, SQLite would prepare the statement again whenever it is bound.)
+pub(super) const READ: &str = "SELECT r.base, max(r.base, r.primary_from) AS primary_from, \
+    e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r CROSS JOIN writers h ON h.id = r.writer \
     LEFT JOIN entries e ON e.oplog = r.id AND e.idx >= max(?, r.base, r.primary_from) \
-    LEFT JOIN writers w ON w.id = e.writer WHERE r.agent = ? ORDER BY e.idx LIMIT +?";
+    LEFT JOIN writers w ON w.id = e.writer \
+    WHERE r.agent = ? AND r.epoch = ? AND h.executor = ? AND r.state IN (0, 1) ORDER BY e.idx LIMIT +?";
+
+/// The record alone, for [`admitted`].
+pub(super) const RECORD: &str = "SELECT r.epoch AS held_epoch, h.executor AS held_executor, r.state \
+    FROM records r LEFT JOIN writers h ON h.id = r.writer WHERE r.agent = ?";
 
 pub(super) const FIND: &str = "SELECT r.epoch AS held_epoch, h.executor AS held_executor, r.state, \
     r.base, max(r.base, r.primary_from) AS primary_from, e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r LEFT JOIN writers h ON h.id = r.writer \
@@ -146,7 +152,7 @@ pub(super) struct Rows<'a> {
 
 /// Binds, where a value that SQLite cannot encode is a broken invariant: only integers, texts and bytes are bound.
 macro_rules! bind {
-    ($arguments:ident, $($value:expr),* $(,)?) => {
+    ($arguments:expr, $($value:expr),* $(,)?) => {
         $(sqlx::Arguments::add(&mut $arguments, $value).expect("integers, texts and bytes can be encoded");)*
     };
 }
@@ -495,7 +501,7 @@ pub(super) fn writer(row: &SqliteRow, (epoch, executor): (&str, &str), place: &s
     Ok(Writer { epoch, executor })
 }
 
-/// Checks the record of a fenced read. The rows are those of [`READ`] or [`FIND`].
+/// Checks the record of a fenced read. The rows have the columns of [`RECORD`].
 pub(super) fn admitted(rows: &[SqliteRow], offered: Writer, place: &str) -> Result<(), Error> {
     let row = rows.first().ok_or(fence::absent(offered))?;
     let writer = writer(row, ("held_epoch", "held_executor"), place)?;
