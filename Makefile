@@ -161,6 +161,11 @@ model-deep: ## the same, over ten million states (half an hour on two processors
 model-bugs: ## plant known bugs in a copy of the tree, and see the model checker find each; BUG=NAME for some
 	@tests/bugs/run.sh $(MODEL) -- bugs $(BUG)
 
+.PHONY: replay
+EXECUTORS ?= 10
+replay: ## place a trace's shards by load, and print one JSON line; TRACE=FILE, steady or jump; EXECUTORS=10
+	@$(CARGO) run --quiet --locked --profile model --package leasehold-replay -- "$$TRACE" "$(EXECUTORS)"
+
 SIMULATE = $(CARGO) run --locked --profile sim --package leasehold-simulation
 
 sim: protoc ## simulate one seed and print its trace; SEED=N says which

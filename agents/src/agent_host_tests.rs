@@ -348,6 +348,7 @@ fn front(rig: &Rig, holder: Holder) -> ExecutorFront {
     ExecutorFront {
         name: ExecutorName::new("executor-1").unwrap(),
         life: rig.life.clone(),
+        pulse: Arc::default(),
         fence: rig.keeper.fence(),
         clock: Arc::new(rig.clock.clone()),
         types: AgentTypes::new([Arc::new(Sum) as Arc<dyn AgentType>]),

@@ -75,10 +75,10 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Admits nothing new, lets running calls finish within the grace, and deregisters. A second call only waits.
+    /// Serves on while the leader drains it. Then lets running calls finish within the grace, and deregisters. A second call only waits.
     pub async fn shut_down(&self) -> Exit {
         // A second `Shutdown` would end the holder at once.
-        if self.front.draining.begin() {
+        if self.front.draining.ask() {
             self.holder.do_send(Shutdown);
         }
         self.exit.clone().ended().await
@@ -148,6 +148,7 @@ impl ExecutorParts {
             assign: holder.clone().recipient(),
             inspect: holder.clone().recipient(),
             draining,
+            pulse: Arc::clone(&pulse),
             metrics: metrics.clone(),
             reservations: Reservations::new(reserver.clone()),
         });

@@ -8,6 +8,7 @@ use super::agent_host::{Delete, HostQueue, Invoke, ListAgents};
 use super::agent_type::AgentTypes;
 use super::metrics::ExecutorMetrics;
 use super::quotas::Reservations;
+use crate::message::Pulse;
 use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
 use futures::FutureExt;
@@ -37,14 +38,26 @@ pub const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long the `LeaseHolder` may take to answer a push or an inspection, and the `AgentHost` to list agents.
 const HOLDER_WAIT: Duration = Duration::from_secs(5);
 
-/// Set when the executor begins to shut down: nothing new is admitted. Cheap to clone, shared.
+/// How far a stop has come. The executor serves on while the leader drains it, and then admits nothing new. Cheap to clone, shared.
 #[derive(Debug, Clone, Default)]
 pub struct Draining {
+    asked: Arc<AtomicBool>,
     begun: Arc<AtomicBool>,
     late: LateAnswers,
 }
 
 impl Draining {
+    /// Notes that the executor was asked to stop. Returns whether that is new.
+    pub fn ask(&self) -> bool {
+        !self.asked.swap(true, Ordering::AcqRel)
+    }
+
+    /// Whether it was asked to stop.
+    #[must_use]
+    pub fn asked(&self) -> bool {
+        self.asked.load(Ordering::Acquire)
+    }
+
     /// Admits nothing new from now on. Whether it had not begun before.
     pub fn begin(&self) -> bool {
         !self.begun.swap(true, Ordering::AcqRel)
@@ -92,6 +105,8 @@ pub struct ExecutorFront {
     pub inspect: Recipient<Inspect>,
     /// Whether this executor is leaving.
     pub draining: Draining,
+    /// Counts the calls of each shard.
+    pub pulse: Arc<Pulse>,
     /// What is counted.
     pub metrics: ExecutorMetrics,
     /// Quota reservations that gateways make as version 0.1.0 does.
@@ -101,7 +116,9 @@ pub struct ExecutorFront {
 impl ExecutorFront {
     /// Whether work for `agent` may begin here; a refusal is counted.
     fn admit(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
-        self.admitted(agent).inspect_err(|refusal| self.metrics.count_admission_refusal(refusal.reason()))
+        let admitted = self.admitted(agent).inspect_err(|it| self.metrics.count_admission_refusal(it.reason()))?;
+        self.fence.shard_count().inspect(|count| self.pulse.calls.add(*count, admitted.shard, 1));
+        Ok(admitted)
     }
 
     fn shard_of(&self, agent: &AgentId) -> Result<ShardId, Refusal> {

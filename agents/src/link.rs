@@ -8,6 +8,8 @@ use leasehold_actors::holder::host::{HostGone, HostWork, ShardHost};
 use leasehold_actors::holder::message::{Recover, Sweep};
 use leasehold_model::Tick;
 use leasehold_model::message::Condition;
+use leasehold_model::progress::Progress;
+use leasehold_model::set::Holdings;
 use std::sync::Arc;
 
 /// Passes what the `LeaseHolder` says to the host's mailbox.
@@ -47,6 +49,16 @@ impl ShardHost for HostLink {
 
     fn condition(&self, now: Tick) -> Condition {
         self.pulse.condition(now)
+    }
+
+    fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
+        progress.totals = claimed.iter().map(|(shard, _)| self.pulse.calls.total(shard)).collect();
+    }
+
+    fn leaving(&self) {
+        if self.draining.asked() {
+            self.draining.begin();
+        }
     }
 
     fn is_alive(&self) -> bool {

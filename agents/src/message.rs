@@ -2,6 +2,7 @@
 
 use super::oplog_health::OplogHealth;
 use actix::Message;
+use leasehold_actors::holder::meter::LoadMeter;
 use leasehold_model::message::Condition;
 use leasehold_model::{AgentId, ShardEpoch};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -18,6 +19,8 @@ pub struct Pulse {
     pub oldest_began: AtomicU64,
     /// Whether the agents' oplog store works.
     pub oplogs: OplogHealth,
+    /// The calls that were admitted, by shard.
+    pub calls: LoadMeter,
     /// Which store that is ([`Condition::oplog_store`]).
     pub store: u64,
 }

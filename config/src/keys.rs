@@ -95,8 +95,8 @@ key!(
     "rebalance.max_moves_per_pass",
     Kind::Whole { min: 1, max: 65_536 },
     "128",
-    "How many shards may be on the move at once for balance. Shards without an owner are not counted: \
-     they go out in one commit."
+    "How many shards may be on the move at once. A move counts until its shard is served. Shards without an \
+     owner are not counted: they go out in one commit."
 );
 key!(
     STORE_URL,
@@ -469,6 +469,8 @@ pub(crate) static MANAGER: &[&Key] = &[
     &ALLOWANCE,
     &SETTLE,
     &MAX_MOVES,
+    &crate::placement::BY,
+    &crate::placement::LOAD_WARNING,
     &crate::membership::HEARTBEAT,
     &crate::membership::LIVENESS,
     &crate::membership::RECONNECT_GRACE,
@@ -511,6 +513,7 @@ pub(crate) static EXECUTOR: &[&Key] = &[
     &crate::uplink::PROXY_FROM_ENV,
     &ZONE,
     &WEIGHT,
+    &crate::placement::STOP_DRAIN,
     &HANDOFF_GRACE,
     &REGISTRATION_PATIENCE,
     &PROFILE,

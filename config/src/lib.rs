@@ -33,6 +33,7 @@ mod layers;
 mod leadership;
 mod manager;
 mod membership;
+mod placement;
 mod quota;
 mod reader;
 mod render;
@@ -93,6 +94,10 @@ pub struct Loaded<T> {
     pub config: T,
     /// `[membership]` of a manager.
     pub membership: leasehold_model::membership::Settings,
+    /// `rebalance.by` and `rebalance.load_warning` of a manager.
+    pub placement: leasehold_model::plan::Settings,
+    /// `executor.stop_drain`.
+    pub stop_drain: std::time::Duration,
     /// `cluster.service` of a manager.
     pub service: Option<leasehold_model::ServiceName>,
     /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
@@ -114,7 +119,21 @@ pub struct Loaded<T> {
 impl<T> From<T> for Loaded<T> {
     fn from(config: T) -> Self {
         let (membership, security, uses, warnings, quotas, shown) = std::default::Default::default();
-        Self { config, membership, service: None, security, tunnels: None, uses, warnings, uplink: None, quotas, shown }
+        let (placement, stop_drain) = (std::default::Default::default(), placement::DEFAULT_STOP_DRAIN);
+        Self {
+            config,
+            membership,
+            placement,
+            stop_drain,
+            service: None,
+            security,
+            tunnels: None,
+            uses,
+            warnings,
+            uplink: None,
+            quotas,
+            shown,
+        }
     }
 }
 
@@ -159,6 +178,8 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
     let membership = membership::read(&mut reader, T::keys());
+    let placement = placement::read(&mut reader, T::keys());
+    let stop_drain = placement::read_stop_drain(&mut reader, T::keys());
     let service = service::read(&mut reader, T::keys());
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
@@ -175,7 +196,20 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         return Err(ConfigError { problems });
     }
     shown.extend(config.derived());
-    Ok(Loaded { config, membership, service, security, tunnels, uses, warnings, uplink, quotas, shown })
+    Ok(Loaded {
+        config,
+        membership,
+        placement,
+        stop_drain,
+        service,
+        security,
+        tunnels,
+        uses,
+        warnings,
+        uplink,
+        quotas,
+        shown,
+    })
 }
 
 #[cfg(test)]

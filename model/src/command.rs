@@ -2,6 +2,7 @@
 
 use crate::departures::LifeDrain;
 use crate::error::Refusal;
+use crate::history::{Lapse, Remark};
 use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId, StoreMark};
 use crate::membership::Change;
 use crate::oplog_store::OplogStoreRef;
@@ -10,6 +11,7 @@ use crate::quota::QuotaCommand;
 use crate::records::Records;
 use crate::refusal::Credential;
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
+use crate::steering::{Request, Steer};
 use crate::time::Ttl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,6 +60,10 @@ pub enum Command {
     DrainLife(ExecutorId),
     /// Records that this name left on purpose. Refused while it is registered.
     Forget(ExecutorName),
+    /// Changes a pin or the pause, and records an operator's request in the history.
+    Steer(Request),
+    /// Records in the history that shards were not served, although they did not move.
+    RecordLapse(Lapse),
     /// Storage has recorded `above` for a shard: its next epoch must exceed that (R40).
     RaiseEpoch {
         /// Which shard.
@@ -158,6 +164,7 @@ pub struct Draft {
     changes: Changes,
     oplog_store_changed: bool,
     committed_records: Records,
+    remarks: Vec<Remark>,
     pub(crate) store_keeps_records: bool,
 }
 
@@ -177,6 +184,7 @@ impl Draft {
             changes,
             oplog_store_changed: false,
             committed_records: committed.records.clone(),
+            remarks: Vec::new(),
             store_keeps_records: true,
         }
     }
@@ -206,13 +214,20 @@ impl Draft {
         &self.changes
     }
 
+    /// What the history is to say besides the moves.
+    #[must_use]
+    pub fn remarks(&self) -> &[Remark] {
+        &self.remarks
+    }
+
     /// The state after the write and what it changes.
     ///
     /// # Panics
     /// When an invariant is broken: a bug, and nothing has been written yet.
     #[must_use]
     pub fn finish(mut self) -> (ClusterState, Changes) {
-        if !self.changes.is_empty() || self.oplog_store_changed || self.state.records != self.committed_records {
+        let changed = !self.changes.is_empty() || !self.remarks.is_empty() || self.oplog_store_changed;
+        if changed || self.state.records != self.committed_records {
             self.state.revision = self.next;
         }
         // Debug builds look at everything, in case the reasoning about what a change can break is wrong.
@@ -265,6 +280,11 @@ impl Draft {
                 Ok(outcome)
             }
             Command::Forget(name) => self.state.forget(name, self.next),
+            Command::Steer(request) => self.steer(request),
+            Command::RecordLapse(lapse) => {
+                self.remarks.push(Remark::Lapse(lapse.clone()));
+                Ok(Outcome::Changed)
+            }
             Command::RaiseEpoch { shard, above } => self.raise_epoch(*shard, *above),
         }
     }
@@ -312,6 +332,15 @@ impl Draft {
         let before = self.state.quotas().clone();
         command.apply(&mut self.state, self.next).map_err(Refusal::InvalidField)?;
         Ok(if *self.state.quotas() == before { Outcome::Unchanged } else { Outcome::Changed })
+    }
+
+    fn steer(&mut self, request: &Request) -> Result<Outcome, Refusal> {
+        if matches!(request.steer, Steer::Pin(..) | Steer::Pause) {
+            self.require_records()?;
+        }
+        let outcome = self.state.steer(request)?;
+        self.remarks.extend((outcome == Outcome::Changed).then(|| Remark::Request(request.clone())));
+        Ok(outcome)
     }
 
     fn remember(&mut self, store: &OplogStoreRef) {

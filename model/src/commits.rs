@@ -76,6 +76,8 @@ pub struct Due {
     pub oplog_store: Option<OplogStoreRef>,
     /// The records that it changes.
     pub records: RecordChanges,
+    /// What the history is to say besides the moves.
+    pub remarks: Vec<crate::history::Remark>,
 }
 
 /// A batch's end, for whoever waits for it.
@@ -195,13 +197,14 @@ impl<W> Commits<W> {
             let results = commands.iter().map(|command| draft.apply(command)).collect();
             batches.push(Applied { id, results, to });
         }
+        let remarks = draft.remarks().to_vec();
         let (state, changes) = draft.finish();
         let (expected, next) = (self.committed.revision, state.revision);
         let (state, changes) = (Arc::new(state), Arc::new(changes));
         let unchanged = next == expected;
         let oplog_store = state.oplog_store().filter(|store| Some(*store) != self.committed.oplog_store()).cloned();
         let records = state.record_changes_since(&self.committed);
-        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store, records };
+        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store, records, remarks };
         self.flight = Some(Flight { batches, state, changes });
         if unchanged { Begun::Unchanged(self.end(&WriteEnd::Applied)) } else { Begun::Write(due) }
     }

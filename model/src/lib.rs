@@ -18,6 +18,8 @@
 //! | [`commits`] | which commands a write carries, and what its outcome means |
 //! | [`plan`] | who should own what (least movement) |
 //! | [`host_report`] | what a host cannot serve |
+//! | [`progress`] | what a host is loading and preparing, and the leader's advice |
+//! | [`steering`] | the operator's moves, pins and pause |
 //! | [`program`] | which service and version a process runs |
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
@@ -62,6 +64,7 @@ pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
 pub mod program;
+pub mod progress;
 pub mod protocol;
 pub mod quota;
 pub mod records;
@@ -74,6 +77,7 @@ pub mod security;
 pub mod set;
 pub mod state;
 pub mod status;
+pub mod steering;
 pub mod time;
 pub mod uses;
 

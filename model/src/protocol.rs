@@ -8,6 +8,7 @@ use crate::membership::SecretHash;
 use crate::message::{Condition, LeaseKey, Weight};
 use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
+use crate::progress::{Advice, Progress};
 use crate::quota::{QuotaGrant, QuotaReport};
 use crate::routing::HASH_SCHEME;
 use crate::set::{Claim, ShardSet};
@@ -46,6 +47,8 @@ pub struct Registration {
     pub program: Program,
     /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     pub tunnel_hash: Option<SecretHash>,
+    /// What it can do for moves. `None` from a host of an earlier release.
+    pub progress: Option<Progress>,
 }
 
 impl Registration {
@@ -68,6 +71,7 @@ impl Registration {
             report: HostReport::default(),
             program: Program::default(),
             tunnel_hash: None,
+            progress: None,
         }
     }
 }
@@ -93,14 +97,27 @@ pub struct Renewal {
     pub program: Program,
     /// What it uses and wants of quotas. `None` from an executor without quota support.
     pub quotas: Option<QuotaReport>,
+    /// What it is loading and preparing, and its load. `None` from a host of an earlier release.
+    pub progress: Option<Progress>,
 }
 
 impl Renewal {
     /// A renewal that reports nothing but its claim.
     #[must_use]
     pub fn new(executor: ExecutorId, lease_key: LeaseKey, claim: Claim, heard: GrantSeq) -> Self {
-        let (condition, report, program) = Default::default();
-        Self { executor, lease_key, claim, heard, epoch_floors: Vec::new(), condition, report, program, quotas: None }
+        let (epoch_floors, condition, report, program) = Default::default();
+        Self {
+            executor,
+            lease_key,
+            claim,
+            heard,
+            epoch_floors,
+            condition,
+            report,
+            program,
+            quotas: None,
+            progress: None,
+        }
     }
 }
 
@@ -126,4 +143,6 @@ pub struct Grant {
     pub seq: GrantSeq,
     /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. Every name is unknown then.
     pub quotas: Option<QuotaGrant>,
+    /// `None` if the host reports no progress, or the manager is of an earlier release.
+    pub advice: Option<Advice>,
 }

@@ -15,6 +15,7 @@ use crate::departures::{Forgotten, LifeDrain};
 use crate::ids::ExecutorId;
 use crate::quota::Ledger;
 use crate::state::ClusterState;
+use crate::steering::{Pause, Pin};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -157,6 +158,8 @@ pub(crate) struct Records {
     pub(crate) quotas: Ledger,
     pub(crate) life_drains: Table<LifeDrain>,
     pub(crate) forgotten: Table<Forgotten>,
+    pub(crate) pins: Table<Pin>,
+    pub(crate) pauses: Table<Pause>,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     // Membership.
@@ -173,6 +176,8 @@ impl ClusterState {
         self.records.quotas = Ledger::load(stored, &self)?;
         self.records.life_drains = Table::load(stored)?;
         self.records.forgotten = Table::load(stored)?;
+        self.records.pins = Table::load(stored)?;
+        self.records.pauses = Table::load(stored)?;
 
         // Membership.
         self.records.members = crate::membership::Members::load(stored)?;
@@ -202,6 +207,8 @@ impl Records {
         self.quotas.add_changes(&before.quotas, &mut changes);
         changes.add(&before.life_drains, &self.life_drains);
         changes.add(&before.forgotten, &self.forgotten);
+        changes.add(&before.pins, &self.pins);
+        changes.add(&before.pauses, &self.pauses);
 
         // Membership.
         changes.add(&before.members.gateways, &self.members.gateways);

@@ -35,11 +35,11 @@ impl Summary {
 pub enum Level {
     /// Its owner is well.
     Served,
-    /// It is being handed over.
+    /// It is being handed over, or its new owner is loading it.
     Moving,
     /// Its owner may not be serving it.
     InDoubt,
-    /// It has no owner that accepts it.
+    /// It has no owner that accepts it, or its owner is stuck loading it.
     NotServed,
 }
 

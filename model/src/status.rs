@@ -1,10 +1,11 @@
 //! What `shard-manager status` and the page show. [`crate::report`] has the parts.
 
 use crate::follow::ExecutorKind;
-use crate::ids::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, Version};
+use crate::ids::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardCount, ShardId, Version};
 use crate::membership::{GatewayStatus, PresenceReport};
 use crate::message::{Condition, ShardTotals, Weight};
 use crate::oplog_store::OplogStoreRef;
+use crate::plan::By;
 use crate::report::{ManagerRole, ManagerStatus, MissingExecutor, ProgramStatus, StoreMember, Summary};
 use serde::Serialize;
 
@@ -38,9 +39,15 @@ pub struct ExecutorStatus {
     pub owned: u32,
     /// Shards it is still releasing.
     pub releasing: u32,
+    /// How many of its shards it does not serve yet.
+    pub loading: u32,
+    /// How many shards of others it is preparing.
+    pub preparing: u32,
+    /// The calls and costs of its shards in a minute. `None` if that is unknown.
+    pub load_per_min: Option<u64>,
     /// Milliseconds left on its lease by the leader's clock.
     pub lease_remaining_ms: u64,
-    /// Whether it was asked to leave.
+    /// Whether it was asked to leave, or is stopping.
     pub draining: bool,
     /// Whether a newer life has its name.
     pub superseded: bool,
@@ -53,6 +60,43 @@ pub struct ExecutorStatus {
     /// How it gets its sets.
     #[serde(skip)]
     pub kind: ExecutorKind,
+}
+
+/// How shards are placed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PlacementStatus {
+    /// What is evened out.
+    pub by: By,
+    /// Whether an operator has paused balancing.
+    pub paused: bool,
+    /// Moves that are decided while their shards are still served.
+    pub planned_moves: u32,
+    /// Ascending by shard.
+    pub pins: Vec<PinStatus>,
+    /// The hottest first.
+    pub hottest: Vec<HotShard>,
+}
+
+/// A pinned shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct PinStatus {
+    /// Which.
+    pub shard: ShardId,
+    /// Where it belongs.
+    pub to: ExecutorName,
+    /// `None`: until it is unpinned.
+    pub left_ms: Option<u64>,
+}
+
+/// One of the shards with most load.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct HotShard {
+    /// Which.
+    pub shard: ShardId,
+    /// Who has it.
+    pub owner: Option<ExecutorName>,
+    /// Its calls and costs in a minute.
+    pub load_per_min: u64,
 }
 
 /// The cluster, for people. The fields from `summary` on are empty unless [`Detail::Full`] was asked for. Whatever is wrong
@@ -97,6 +141,8 @@ pub struct ClusterStatus {
     pub programs: Vec<ProgramStatus>,
     /// What may be a mistake, one sentence each. A note is no trouble and blocks no restart.
     pub notes: Vec<String>,
+    /// Pins, the pause and the hottest shards. An older manager sends none.
+    pub placement: Option<PlacementStatus>,
     /// The only executor that takes shards, while nothing else blocks restarts. Known in the leader's process only.
     #[serde(skip)]
     pub only_taker: Option<ExecutorName>,
@@ -126,6 +172,7 @@ impl ClusterStatus {
             version: None,
             programs: Vec::new(),
             notes: Vec::new(),
+            placement: None,
             only_taker: None,
         }
     }
@@ -134,6 +181,12 @@ impl ClusterStatus {
     #[must_use]
     pub fn nobody_takes(&self) -> bool {
         !self.executors.is_empty() && self.executors.iter().all(|executor| executor.draining || executor.superseded)
+    }
+
+    /// How many shards have an owner and are not served yet.
+    #[must_use]
+    pub fn loading(&self) -> u32 {
+        self.executors.iter().map(|executor| executor.loading).sum()
     }
 
     /// Says no to all restarts, unless there is a reason for that already.

@@ -156,6 +156,20 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn steer_placement(
+        &self,
+        _: Request<wire::SteerPlacementRequest>,
+    ) -> Result<Response<wire::SteerPlacementResponse>, Status> {
+        absent()
+    }
+
+    async fn preview_placement(
+        &self,
+        _: Request<wire::PreviewPlacementRequest>,
+    ) -> Result<Response<wire::PreviewPlacementResponse>, Status> {
+        absent()
+    }
+
     async fn forget_executor(
         &self,
         _: Request<wire::ForgetExecutorRequest>,

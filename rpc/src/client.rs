@@ -22,10 +22,12 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +78,11 @@ fn no_membership(status: Status) -> Status {
 /// A manager without `DrainLife` and `ForgetExecutor` has refused the call, so a stop hook need not retry.
 fn no_departures(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_departures()) } else { status }
+}
+
+/// A manager without `SteerPlacement` and `PreviewPlacement` has refused the call.
+fn no_steering(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_steering()) } else { status }
 }
 
 /// A manager, over the network.
@@ -203,6 +210,18 @@ impl Manager for ManagerClient {
         )
         .await
         .map(drop)
+    }
+
+    async fn steer(&self, steer: Steer, _: Option<String>) -> Result<(), CallError> {
+        let (mut client, message) = (self.client.clone(), encode::placement::steer(steer));
+        let call = move |request| async move { client.steer_placement(request).await.map_err(no_steering) };
+        send(message, self.deadline, call).await.map(drop)
+    }
+
+    async fn preview(&self, question: Question) -> Result<Preview, CallError> {
+        let (mut client, message) = (self.client.clone(), encode::placement::question(question));
+        let call = move |request| async move { client.preview_placement(request).await.map_err(no_steering) };
+        decode::placement::preview(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

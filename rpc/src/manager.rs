@@ -8,10 +8,12 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Push, ShardExplanation};
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{ExecutorId, ExecutorName, ShardId, StoreMark};
 
 /// The sets that `FollowShards` brings.
@@ -107,6 +109,16 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_departures())
     }
 
+    /// `SteerPlacement`: a move, a pin or the pause. Committed before it is answered, and safe to repeat.
+    async fn steer(&self, _steer: Steer, _by: Option<String>) -> Result<(), CallError> {
+        Err(no_steering())
+    }
+
+    /// `PreviewPlacement`: what placement would do.
+    async fn preview(&self, _question: Question) -> Result<Preview, CallError> {
+        Err(no_steering())
+    }
+
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark. Refused while an executor is registered.
     async fn set_oplog_store(&self, _mark: StoreMark) -> Result<(), CallError> {
         Err(unknown_method("setting the oplog store"))
@@ -135,6 +147,10 @@ pub(crate) fn unknown_method(what: &str) -> CallError {
 
 pub(crate) fn no_departures() -> CallError {
     unknown_method("forget and drain --until-exit; upgrade the managers")
+}
+
+pub(crate) fn no_steering() -> CallError {
+    unknown_method("move, pin and rebalance; upgrade the managers")
 }
 
 pub(crate) fn no_membership() -> CallError {

@@ -27,10 +27,12 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -466,6 +468,16 @@ impl Manager for Managers {
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
         let by = &by;
         self.of_all(|manager| async move { manager.drain_life(id, by.clone()).await }).await
+    }
+
+    async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
+        let (steer, by) = (&steer, &by);
+        self.of_all(|manager| async move { manager.steer(steer.clone(), by.clone()).await }).await
+    }
+
+    async fn preview(&self, question: Question) -> Result<Preview, CallError> {
+        let question = &question;
+        self.of_all(|manager| async move { manager.preview(question.clone()).await }).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

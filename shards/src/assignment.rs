@@ -3,8 +3,9 @@
 //! `serve` runs the service's code on the service's runtime. `supervise` runs on the lease thread and keeps the time.
 
 use crate::host::Host;
+use crate::preparing::Promised;
 use crate::{Handler, Lease, Lost, Over, Refusal, isolate, lock};
-use futures::future::{AbortHandle, abortable, join3, maybe_done};
+use futures::future::{AbortHandle, OptionFuture, abortable, join3, maybe_done};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -20,6 +21,7 @@ pub(crate) struct Assignment {
     /// Whether `on_assigned` was called. The call and a loss race to set it, so `on_lost` never comes alone.
     begun: OnceLock<bool>,
     stage: Mutex<Stage>,
+    pub(crate) began: Instant,
     /// Set when the shard may be released.
     pub(crate) finished: SetOnce<()>,
 }
@@ -35,13 +37,23 @@ enum Stage {
 
 impl Assignment {
     pub(crate) fn new(lease: Lease) -> Self {
-        Self { lease, begun: OnceLock::new(), stage: Mutex::new(Stage::Loading), finished: SetOnce::new() }
+        Self {
+            lease,
+            begun: OnceLock::new(),
+            stage: Mutex::new(Stage::Loading),
+            began: Instant::now(),
+            finished: SetOnce::new(),
+        }
     }
 
     /// Runs the assignment to its end (E1, E2).
-    pub(crate) async fn supervise<H: Handler>(self: Arc<Self>, host: Arc<Host<H>>) {
+    pub(crate) async fn supervise<H: Handler>(
+        self: Arc<Self>,
+        host: Arc<Host<H>>,
+        prepared: Option<Promised<H::State>>,
+    ) {
         let lease = &self.lease;
-        let (serving, abort) = self.spawn_serving(&host);
+        let (serving, abort) = self.spawn_serving(&host, prepared);
         let mut serving = pin!(maybe_done(serving));
         tokio::select! {
             biased;
@@ -82,8 +94,12 @@ impl Assignment {
     }
 
     /// Starts `serve`. When the returned future is ready, the lease is over.
-    fn spawn_serving<H: Handler>(self: &Arc<Self>, host: &Arc<Host<H>>) -> (impl Future<Output = ()>, AbortHandle) {
-        let (serving, abort) = abortable(Arc::clone(self).serve(Arc::clone(host)).in_current_span());
+    fn spawn_serving<H: Handler>(
+        self: &Arc<Self>,
+        host: &Arc<Host<H>>,
+        prepared: Option<Promised<H::State>>,
+    ) -> (impl Future<Output = ()>, AbortHandle) {
+        let (serving, abort) = abortable(Arc::clone(self).serve(Arc::clone(host), prepared).in_current_span());
         let serving = isolate::spawn(&host.runtime, serving);
         let lease = &self.lease;
         let ended = async move {
@@ -107,13 +123,22 @@ impl Assignment {
     }
 
     /// Loads the state, lends it to callers, and hands it to `on_revoked`. Returns only after the last call and task have ended.
-    async fn serve<H: Handler>(self: Arc<Self>, host: Arc<Host<H>>) -> Result<(), Over> {
+    async fn serve<H: Handler>(
+        self: Arc<Self>,
+        host: Arc<Host<H>>,
+        prepared: Option<Promised<H::State>>,
+    ) -> Result<(), Over> {
         let lease = &self.lease;
         let load = async {
+            let prepared = OptionFuture::from(prepared).await.and_then(Result::ok);
             if !*self.begun.get_or_init(|| true) {
                 return Err(lease.over().await);
             }
-            host.handler.on_assigned(lease).await.map_err(Over::Refused)
+            let loaded = match prepared {
+                Some(state) => host.handler.on_promoted(lease, state).await,
+                None => host.handler.on_assigned(lease).await,
+            };
+            loaded.map_err(Over::Refused)
         };
         let state = tokio::select! {
             biased;

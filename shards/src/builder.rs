@@ -4,6 +4,7 @@ use crate::holder::LeaseThread;
 use crate::host::Host;
 use crate::identity_file::IdentityFile;
 use crate::member::Member;
+use crate::preparing::Limits;
 use crate::{Error, Handler, RequestBody, Shards, tunnel};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -45,6 +46,8 @@ pub fn join(managers: impl Display) -> Builder {
         weight: Weight::default().get(),
         shard_count: None,
         grace: DEFAULT_GRACE,
+        stop_drain: Duration::from_secs(10),
+        preparing: Limits::default(),
         join_timeout: Duration::from_secs(60),
         call_timeout: Duration::from_secs(1),
         allowance_ppm: Allowance::default().as_ppm(),
@@ -91,6 +94,8 @@ pub struct Builder {
     weight: u32,
     shard_count: Option<u32>,
     grace: Duration,
+    stop_drain: Duration,
+    preparing: Limits,
     join_timeout: Duration,
     call_timeout: Duration,
     allowance_ppm: u32,
@@ -160,6 +165,23 @@ impl Builder {
     /// [Spawned tasks](crate::Lease::spawn) get the first half of it.
     pub fn grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
+    }
+
+    /// How long a process that [leaves](Shards::leave) serves on while its shards move to others, 0 to 1 h. Then it hands over
+    /// what is left all at once, with the full [grace](Self::grace). Default: 10 s.
+    pub fn stop_drain(self, stop_drain: Duration) -> Self {
+        Self { stop_drain, ..self }
+    }
+
+    /// How many shards are [prepared](Handler::on_prepare) at a time, 0 to 1024. Each takes memory beside its owner's. Default: 8.
+    pub fn max_preparing(self, slots: u32) -> Self {
+        Self { preparing: Limits { slots, ..self.preparing }, ..self }
+    }
+
+    /// How long [preparing](Handler::on_prepare) a shard may take, 1 ms to 1 h. After that, a move for balance is called off and
+    /// later tried with twice the time, and a drain goes on cold. Default: 60 s.
+    pub fn prepare_timeout(self, within: Duration) -> Self {
+        Self { preparing: Limits { within, ..self.preparing }, ..self }
     }
 
     /// How long [`start`](Self::start) tries to reach a manager, 1 ms to 1 h. Default: 60 s.
@@ -286,7 +308,7 @@ impl Builder {
             None => None,
         };
         let keeper = FenceKeeper::new();
-        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace);
+        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
@@ -357,7 +379,15 @@ impl Builder {
             let accepted = (Duration::from_millis(1)..=Duration::from_secs(3600)).contains(&span);
             if accepted { Ok(span) } else { Err(InvalidValue::new(field, format!("{span:?}"), "1 ms to 1 h")) }
         };
+        bounded("prepare_timeout", self.preparing.within)?;
+        if self.preparing.slots > 1024 {
+            return Err(InvalidValue::new("max_preparing", self.preparing.slots, "0 to 1024"));
+        }
+        if self.stop_drain > Duration::from_secs(3600) {
+            return Err(InvalidValue::new("stop_drain", format!("{:?}", self.stop_drain), "0 to 1 h"));
+        }
         Ok(Settings {
+            stop_drain: self.stop_drain,
             handoff_grace: bounded("grace", self.grace)?,
             call_deadline_floor: bounded("call_timeout", self.call_timeout)?,
             registration_patience: bounded("join_timeout", self.join_timeout)?,

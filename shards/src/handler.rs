@@ -23,6 +23,36 @@ pub trait Handler: Send + Sync + 'static {
     /// `Box<dyn Error>`, write [`.or_refuse()?`](OrRefuse::or_refuse).
     fn on_assigned(&self, lease: &Lease) -> impl Future<Output = Result<Self::State, Refusal>> + Send;
 
+    /// The shard is coming, and its owner still serves it: load it read-only, so that the move costs callers no wait.
+    ///
+    /// There is no epoch yet, so write nothing. The state is dropped if the move is called off, and so is the future.
+    /// Without this callback, shards move cold. With it, implement [`on_promoted`](Self::on_promoted) too.
+    ///
+    /// # Errors
+    /// A [`Refusal`] calls the move off. The owner serves on.
+    fn on_prepare(&self, shard: u32) -> impl Future<Output = Result<Self::State, Refusal>> + Send {
+        let _ = shard;
+        async { Err(Refusal(Objection::DoesNotPrepare)) }
+    }
+
+    /// Takes the place of [`on_assigned`](Self::on_assigned) for a prepared shard. Record the epoch in your storage, and *then*
+    /// catch up: the last owner has written since `state` was read. Calls are admitted once this returns.
+    ///
+    /// The default drops `state` and calls `on_assigned`.
+    ///
+    /// # Errors
+    /// As `on_assigned`.
+    fn on_promoted(
+        &self,
+        lease: &Lease,
+        state: Self::State,
+    ) -> impl Future<Output = Result<Self::State, Refusal>> + Send {
+        async move {
+            drop(state);
+            self.on_assigned(lease).await
+        }
+    }
+
     /// The shard is about to move: flush the state. The shard is still yours, and no call or spawned task is running.
     ///
     /// The next owner starts when this returns. The future is dropped when the [grace](crate::Builder::grace) ends.
@@ -38,7 +68,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// How many things (tenants, rooms, devices) a shard has in memory. Sampled every second.
     ///
-    /// `shard-manager status --json` shows the sum as `condition.agents`. Placement does not use it.
+    /// `shard-manager status --json` shows the sum as `condition.agents`. Placement by load counts calls instead.
     fn load(&self, state: &Self::State) -> u32 {
         let _ = state;
         0
@@ -77,6 +107,8 @@ pub struct Refusal(pub(crate) Objection);
 pub(crate) enum Objection {
     Elsewhere(String),
     Fenced(u64),
+    /// The answer of the default `on_prepare`.
+    DoesNotPrepare,
 }
 
 impl Refusal {
@@ -121,6 +153,7 @@ impl fmt::Display for Refusal {
         match &self.0 {
             Objection::Elsewhere(why) => f.write_str(why),
             Objection::Fenced(recorded) => write!(f, "storage has recorded epoch {recorded} for another writer"),
+            Objection::DoesNotPrepare => f.write_str("the handler has no on_prepare"),
         }
     }
 }

@@ -9,7 +9,7 @@ use actix::Addr;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::holder::host::{HostWork, ShardHost};
-use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Shutdown};
+use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Progressed, Shutdown};
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Sweep};
 use leasehold_actors::lease_key::fresh_follower;
@@ -17,8 +17,10 @@ use leasehold_model::error::CallError;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{HostEvent, Loss, Settings};
 use leasehold_model::message::Condition;
+use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::protocol::Deregistration;
 use leasehold_model::refusal::Class;
+use leasehold_model::set::Holdings;
 use leasehold_model::{Address, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
@@ -180,6 +182,7 @@ async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
                 for ((shard, epoch), answer) in answers {
                     send_answer(holder, shard, epoch, answer);
                 }
+                holder.do_send(Progressed);
             }
         }
     }
@@ -237,6 +240,14 @@ impl<H: Handler> ShardHost for Link<H> {
 
     fn condition(&self, now: Tick) -> Condition {
         self.host.member.condition(now)
+    }
+
+    fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
+        self.host.add_progress(claimed, progress);
+    }
+
+    fn advise(&self, advice: Option<&Advice>) {
+        self.host.advise(advice);
     }
 
     fn is_alive(&self) -> bool {

@@ -2,8 +2,11 @@
 
 use crate::assignment::Assignment;
 use crate::member::Member;
+use crate::preparing::{Limits, Preparing};
 use crate::slots::Slots;
 use crate::{Entry, Handler, Lease, Lost, Over, lock};
+use leasehold_model::progress::{Advice, Progress};
+use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +20,7 @@ pub(crate) struct Host<H: Handler> {
     pub(crate) handler: H,
     pub(crate) member: Arc<Member>,
     pub(crate) slots: Slots<H::State>,
+    pub(crate) preparing: Preparing<H::State>,
     /// The service's runtime.
     pub(crate) runtime: Handle,
     pub(crate) grace: Duration,
@@ -26,9 +30,17 @@ pub(crate) struct Host<H: Handler> {
 
 impl<H: Handler> Host<H> {
     /// A host whose callbacks run on the current runtime.
-    pub(crate) fn new(handler: H, member: Member, grace: Duration) -> Arc<Self> {
+    pub(crate) fn new(handler: H, member: Member, grace: Duration, limits: Limits) -> Arc<Self> {
         let (member, runtime) = (Arc::new(member), Handle::current());
-        Arc::new(Self { handler, member, slots: Slots::new(), runtime, grace, assignments: Mutex::default() })
+        Arc::new(Self {
+            handler,
+            member,
+            slots: Slots::new(),
+            preparing: Preparing::new(limits),
+            runtime,
+            grace,
+            assignments: Mutex::default(),
+        })
     }
 
     pub(crate) fn assignment(&self, shard: ShardId) -> Option<Arc<Assignment>> {
@@ -40,7 +52,7 @@ impl<H: Handler> Host<H> {
         let assignment = Arc::new(Assignment::new(Lease::new(self, shard, epoch)));
         lock(&self.assignments).insert(shard, Arc::clone(&assignment));
         let span = tracing::warn_span!("assignment", executor = %self.member.identity.name, shard = shard.0, epoch = epoch.get());
-        tokio::spawn(assignment.supervise(Arc::clone(self)).instrument(span));
+        tokio::spawn(assignment.supervise(Arc::clone(self), self.preparing.take(shard)).instrument(span));
     }
 
     /// Begins a hand-over at once, unless the shard is lost. The future is ready when the shard may be released.
@@ -71,6 +83,7 @@ impl<H: Handler> Host<H> {
 
     /// Hands over whatever is not lost, and waits until every assignment has finished.
     pub(crate) async fn finish_all(&self) {
+        self.preparing.keep(|_| false);
         let shards: Vec<_> = lock(&self.assignments).keys().copied().collect();
         futures::future::join_all(shards.into_iter().map(|shard| self.revoke(shard))).await;
     }
@@ -79,6 +92,36 @@ impl<H: Handler> Host<H> {
     pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<H::State>> {
         let admitted = self.member.fence.admit(self.member.clock.now(), shard).ok()?;
         self.slots.enter(shard).filter(|entry| entry.lease().0.epoch == admitted.epoch)
+    }
+
+    /// Adds the claimed shards that are still loading, what is being prepared, and the load.
+    pub(crate) fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
+        let assignments = lock(&self.assignments);
+        for (shard, _) in claimed.iter().filter(|(shard, _)| !self.slots.is_loaded(*shard)) {
+            let age = assignments.get(&shard).map_or(0, |assignment| assignment.began.elapsed().as_millis());
+            progress.loading.entry(shard).or_insert(u64::try_from(age).unwrap_or(u64::MAX));
+        }
+        progress.awaits_settling = !self.member.settled.initialized();
+        progress.preparations = self.preparing.report();
+        progress.totals = claimed.iter().map(|(shard, _)| self.member.meter.total(shard)).collect();
+    }
+
+    /// Prepares what the leader says is coming. An older manager says nothing, and cannot say when the process has settled.
+    pub(crate) fn advise(self: &Arc<Self>, advice: Option<&Advice>) {
+        if advice.map_or_else(|| self.has_loaded_all(), |advice| advice.settled) {
+            self.member.settled.set(()).ok();
+        }
+        if self.preparing.keep(|shard| advice.is_some_and(|advice| advice.prepare.contains(&shard))) {
+            self.member.progressed();
+        }
+        let is_held = |shard: &ShardId| self.assignment(*shard).is_some_and(|assignment| assignment.lease.admits());
+        for shard in advice.iter().flat_map(|advice| &advice.prepare).filter(|shard| !is_held(shard)) {
+            self.prepare(*shard);
+        }
+    }
+
+    fn has_loaded_all(&self) -> bool {
+        lock(&self.assignments).iter().all(|(shard, it)| !it.lease.admits() || self.slots.is_loaded(*shard))
     }
 
     /// An entry of each loaded shard, one at a time.

@@ -150,6 +150,12 @@ impl Lease {
         }
     }
 
+    /// Adds to the load of this shard, for `rebalance.by = "load"`. Each call that is admitted counts as 1 already.
+    pub fn add_cost(&self, cost: u32) {
+        let member = &self.0.member;
+        member.fence.shard_count().inspect(|count| member.meter.add(*count, self.0.shard, cost));
+    }
+
     /// The cluster's quotas, as [`Shards::quotas`] returns them.
     #[must_use]
     pub fn quotas(&self) -> &Quotas {

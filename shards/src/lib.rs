@@ -35,6 +35,8 @@
 //! | --- | --- |
 //! | join a cluster | [`join`], [`Builder`] |
 //! | load, flush and drop a shard's state | [`Handler`] |
+//! | load a shard before it moves here | [`Handler::on_prepare`], [`Handler::on_promoted`] |
+//! | let a rollout wait | [`Shards::settled`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
 //! | fence writes | [`Lease`] |
@@ -57,6 +59,7 @@ mod isolate;
 mod lease;
 mod member;
 mod not_mine;
+mod preparing;
 mod routing;
 mod shards;
 mod slots;

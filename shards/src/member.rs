@@ -4,6 +4,7 @@ use crate::table_copy::TableCopy;
 use crate::{Error, Quotas, Refusal, lock};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::CurrentLife;
+use leasehold_actors::holder::meter::LoadMeter;
 use leasehold_model::fence::Fence;
 use leasehold_model::holder::Identity;
 use leasehold_model::membership::Routing;
@@ -39,6 +40,10 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Set when the first lease is live.
     pub(crate) joined: SetOnce<()>,
+    /// Set when the leader has said that nothing more is on its way here.
+    pub(crate) settled: SetOnce<()>,
+    /// The calls and costs of each shard.
+    pub(crate) meter: LoadMeter,
     /// Set when the service asks to leave.
     pub(crate) leaving: SetOnce<()>,
     /// Set when the process has left and its callbacks have ended.
@@ -91,6 +96,8 @@ impl Member {
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             joined: SetOnce::new(),
+            settled: SetOnce::new(),
+            meter: LoadMeter::default(),
             leaving: SetOnce::new(),
             left: SetOnce::new(),
             dropped: SetOnce::new(),
@@ -128,6 +135,11 @@ impl Member {
     /// Announces that a shard has loaded.
     pub(crate) fn accept(&self, shard: ShardId, epoch: ShardEpoch) {
         lock(&self.answers).entry((shard, epoch)).or_insert(Ok(()));
+        self.progressed();
+    }
+
+    /// A load or a preparation has ended. Wakes the lease thread, which tells the leader, and whoever waits here.
+    pub(crate) fn progressed(&self) {
         self.answered.notify_one();
         self.changed.notify_waiters();
     }
@@ -143,7 +155,7 @@ impl Member {
         lock(&self.answers).get(&(shard, epoch))?.clone().err()
     }
 
-    /// Waits for answers and takes them. Cancel safe.
+    /// Waits for answers or other progress, and takes the answers. Cancel safe.
     pub(crate) async fn answers(&self) -> Answers {
         self.answered.notified().await;
         std::mem::take(&mut lock(&self.answers))

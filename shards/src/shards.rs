@@ -82,7 +82,10 @@ impl<H: Handler> Shards<H> {
     /// # Errors
     /// The shard is not served here now, or does not exist.
     pub fn enter_shard(&self, shard: u32) -> Result<Entry<H::State>, NotMine> {
-        self.host.enter(ShardId(shard)).ok_or_else(|| NotMine::new(&self.host.member, ShardId(shard), self.count))
+        let (member, shard) = (&self.host.member, ShardId(shard));
+        let entry = self.host.enter(shard).ok_or_else(|| NotMine::new(member, shard, self.count))?;
+        member.meter.add(self.count, shard, 1);
+        Ok(entry)
     }
 
     /// The leases of the shards that admit calls now, in shard order.
@@ -134,6 +137,13 @@ impl<H: Handler> Shards<H> {
             && member.tunnel.get().is_none_or(|status| status.borrow().gateway.is_some())
     }
 
+    /// For a rollout to wait on: the manager has planned with this process, and nothing is loading, failed or due to move to it.
+    /// Once true, it stays true.
+    #[must_use]
+    pub fn settled(&self) -> bool {
+        self.host.member.settled.initialized()
+    }
+
     /// The cluster's quotas. They need this process's lease, but no shard.
     #[must_use]
     pub fn quotas(&self) -> &Quotas {
@@ -167,7 +177,8 @@ impl<H: Handler> Shards<H> {
         self.leave().await
     }
 
-    /// Hands every shard over and leaves the cluster. Afterwards [`enter`](Self::enter) names the new owners.
+    /// Hands every shard over and leaves the cluster. Each shard is served until its turn comes, for the
+    /// [drain time](crate::Builder::stop_drain) at most. Afterwards [`enter`](Self::enter) names the new owners.
     ///
     /// # Errors
     /// The process had to leave earlier, or could not hand over.

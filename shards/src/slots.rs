@@ -73,6 +73,14 @@ impl<S> Slots<S> {
         slot.as_ref().filter(|entry| entry.lease().admits()).map(|entry| Entry(Arc::clone(&entry.0)))
     }
 
+    /// Whether [`Self::enter`] would give an entry. It makes none, whose drop could run the service's code.
+    pub(crate) fn is_loaded(&self, shard: ShardId) -> bool {
+        let slot = self.0.get().and_then(|slots| slots.get(shard.index()));
+        slot.is_some_and(|slot| {
+            slot.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| it.lease().admits())
+        })
+    }
+
     /// Lends `state` to callers until the loan is dropped. The receiver gets it back after the last call.
     pub(crate) fn lend(&self, count: ShardCount, lease: &Lease, state: S) -> (Loan<'_, S>, oneshot::Receiver<S>) {
         let slots = self.0.get_or_init(|| count.shards().map(|_| RwLock::new(None)).collect());

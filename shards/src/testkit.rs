@@ -28,7 +28,7 @@ use crate::assignment::Assignment;
 use crate::builder::DEFAULT_GRACE;
 use crate::host::Host;
 use crate::member::Member;
-use crate::{Handler, Lease, Lost, Over, Shards, join, lock};
+use crate::{Handler, Lease, Lost, Over, Refusal, Shards, join, lock};
 use leasehold_actors::clock::Clock;
 use leasehold_actors::lease_key;
 use leasehold_actors::quotas::TestManager;
@@ -131,7 +131,8 @@ impl<H: Handler> TestShards<H> {
             routes: count.shards().map(|_| Route::Unassigned).collect(),
         });
         member.set_routing(table.into());
-        let host = Host::new(handler, member, grace);
+        member.settled.set(()).ok();
+        let host = Host::new(handler, member, grace, Default::default());
         let shards = Shards::new(Arc::clone(&host), count);
         let granter = Arc::clone(&quotas);
         tokio::spawn(async move {
@@ -147,6 +148,39 @@ impl<H: Handler> TestShards<H> {
     #[must_use]
     pub fn shards(&self) -> Shards<H> {
         self.shards.clone()
+    }
+
+    /// Says that `shard` is coming, and waits for [`Handler::on_prepare`]. The next [`assign`](Self::assign) promotes its state.
+    /// Write to your storage in between, as the owner would.
+    ///
+    /// # Errors
+    /// The handler refused, panicked, or has no `on_prepare`.
+    pub async fn prepare(&self, shard: u32) -> Result<(), Refusal> {
+        let (host, id, count) = (&self.shards.host, ShardId(shard), self.shards.shard_count());
+        assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
+        assert!(host.assignment(id).is_none_or(|it| !it.lease.admits()), "shard {shard} is assigned already");
+        self.call_off(shard);
+        host.prepare(id);
+        loop {
+            let changed = host.member.changed.notified();
+            match host.preparing.outcome(id) {
+                Some(outcome) => return outcome,
+                None if host.preparing.report().shards.contains_key(&id) => changed.await,
+                None => return Err(Refusal::elsewhere("the move was called off, or went on cold")),
+            }
+        }
+    }
+
+    /// Calls the move of `shard` off: its preparation, or its prepared state, is dropped.
+    pub fn call_off(&self, shard: u32) {
+        self.shards.host.preparing.keep(|other| other.0 != shard);
+        self.shards.host.member.changed.notify_waiters();
+    }
+
+    /// The calls and [costs](Lease::add_cost) that this process has counted for `shard`.
+    #[must_use]
+    pub fn load_of(&self, shard: u32) -> u64 {
+        self.shards.host.member.meter.total(ShardId(shard))
     }
 
     /// Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.

@@ -113,6 +113,7 @@ fn print_entry(entry: &Entry, json: bool) -> Result<(), Failure> {
     entry.transfers.iter().try_for_each(|transfer| {
         let [time, shards, from, to, epoch, gap, cause] = cells(entry.at_ms, transfer);
         say(&match transfer.to {
+            _ if transfer.count == 0 => format!("{time}  {cause}"),
             Some(_) => format!("{time}  shards {shards}: {from} -> {to} at epoch {epoch}; {cause}; not served: {gap}"),
             None => format!("{time}  shards {shards}: taken from {from}; {cause}"),
         })

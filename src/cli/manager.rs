@@ -1,6 +1,7 @@
 //! The command line of `shard-manager`.
 
 mod drain;
+mod placement;
 mod quota;
 
 use super::config::{self, ConfigCommand, ConfigOptions};
@@ -93,6 +94,8 @@ enum Command {
         #[command(flatten)]
         ask: Change,
     },
+    #[command(flatten)]
+    Placement(placement::PlacementCommand),
     /// Stop reporting an executor that is gone on purpose
     Forget {
         /// Its name
@@ -223,6 +226,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Undrain { executor, ask } => drain::end(&executor, &ask.find(&cli.config)?).await,
         Command::Forget { executor, ask } => forget(executor, &ask.find(&cli.config)?).await,
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
+        Command::Placement(command) => placement::run(command, &cli.config).await,
         Command::Quota(command) => quota::run(command, &cli.config).await,
         Command::Tls(command) => credentials::tls(command),
         Command::Token(args) => credentials::token(&args),

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
 use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::report::{ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span};
-use leasehold_model::status::{ClusterStatus, ExecutorStatus};
+use leasehold_model::status::{ClusterStatus, ExecutorStatus, PlacementStatus};
 use leasehold_persistence::election::Roster;
 
 /// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
@@ -37,6 +37,10 @@ pub(crate) fn render_status(status: &ClusterStatus) -> String {
     if let Some(why) = &status.unassigned_because {
         lines.push(format!("           unassigned because {why}"));
     }
+    if status.loading() > 0 {
+        lines.push(format!("           {} of the owned are loading, and not served yet", status.loading()));
+    }
+    lines.extend(status.placement.iter().flat_map(render_placement));
     lines.extend(status.version.iter().map(|version| format!("version    {version}")));
     lines.extend(status.oplog_store.iter().map(|store| format!("oplogs     {store}")));
     if let Some(summary) = &status.summary {
@@ -66,6 +70,23 @@ pub(crate) fn render_status(status: &ClusterStatus) -> String {
         lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     }
     lines.join("\n")
+}
+
+fn render_placement(placement: &PlacementStatus) -> Vec<String> {
+    /// How many pins and hot shards are named.
+    const LISTED: usize = 5;
+    let line = |label: &str, items: Vec<String>| (!items.is_empty()).then(|| format!("{label:11}{}", items.join(", ")));
+    let mut about = vec![format!("by {}", placement.by.as_str())];
+    about.extend(placement.paused.then(|| "paused".to_owned()));
+    about.extend((placement.planned_moves > 0).then(|| format!("{} moves planned", placement.planned_moves)));
+    let mut pins: Vec<_> = placement.pins.iter().take(LISTED).map(|it| format!("{} to {}", it.shard, it.to)).collect();
+    pins.extend((placement.pins.len() > LISTED).then(|| format!("... ({} in all)", placement.pins.len())));
+    let hottest = placement.hottest.iter().take(LISTED).map(|it| format!("{} ({})", it.shard, rate(it.load_per_min)));
+    [line("placement", about), line("pinned", pins), line("hottest", hottest.collect())].into_iter().flatten().collect()
+}
+
+fn rate(per_min: u64) -> String {
+    format!("{:.1}/s", per_min as f64 / 60.0)
 }
 
 fn render_programs(programs: &[ProgramStatus]) -> String {
@@ -131,7 +152,7 @@ pub(super) fn render_executors(executors: &[ExecutorStatus]) -> String {
     if executors.is_empty() {
         return "no executor is registered".to_owned();
     }
-    let mut rows = table(&["executor", "address", "shards", "lease left", "running", "state", "since"]);
+    let mut rows = table(&["executor", "address", "shards", "lease left", "running", "state", "since", "load"]);
     for executor in executors {
         let shards = match executor.releasing {
             0 => executor.owned.to_string(),
@@ -145,6 +166,7 @@ pub(super) fn render_executors(executors: &[ExecutorStatus]) -> String {
             executor.condition.running.to_string(),
             state_of(executor),
             when(executor.registered_at_ms),
+            executor.load_per_min.map_or_else(|| "-".to_owned(), rate),
         ]);
     }
     rows.to_string()
@@ -156,6 +178,8 @@ fn state_of(executor: &ExecutorStatus) -> String {
         ExecutorStatus { superseded: true, .. } => "superseded".to_owned(),
         ExecutorStatus { lease_remaining_ms: 0, .. } => "lapsed".to_owned(),
         ExecutorStatus { draining: true, .. } => "draining".to_owned(),
+        ExecutorStatus { loading: count @ 1.., .. } => format!("loading {count}"),
+        ExecutorStatus { preparing: count @ 1.., .. } => format!("serving, preparing {count}"),
         ExecutorStatus { lagging_ms: Some(lag), .. } => format!("catching up ({})", span(*lag)),
         ExecutorStatus { lagging_ms: None, .. } => "serving".to_owned(),
     };

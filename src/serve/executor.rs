@@ -37,6 +37,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -90,7 +91,7 @@ impl ExecutorProcess {
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.oplog.url, None).certificate());
         let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security))?;
-        let actors = start_actors(config, link, identity, layers, (types, &mut registry))?;
+        let actors = start_actors(loaded, link, identity, layers, (types, &mut registry))?;
         let front = Arc::clone(&actors.front);
         let mut servers = Servers::default();
         let server = || ExecutorServer::new(front.clone(), front.clone()).limits(limits(&config.limits));
@@ -126,7 +127,7 @@ impl ExecutorProcess {
         }
     }
 
-    /// R37: admits nothing new, lets running invocations finish within the grace, deregisters, closes the ports. Safe to drop:
+    /// Serves on while the leader drains it (P5). Then R37: lets running invocations finish within the grace, deregisters, closes the ports. Safe to drop:
     /// then it goes on by itself.
     pub async fn shut_down(self) -> holder::Exit {
         let end = self.actors.shut_down().await;
@@ -275,14 +276,14 @@ fn which_store(url: &StorageUrl) -> u64 {
 
 /// Starts the actors with the real clock and network.
 fn start_actors(
-    config: &ExecutorConfig,
+    Loaded { config, stop_drain, .. }: &Loaded<ExecutorConfig>,
     ManagerLink { dialer, addresses: managers, life, mint }: ManagerLink,
     identity: holder::Identity,
     layers: Layers,
     (types, registry): (AgentTypes, &mut Registry),
 ) -> Result<Executor, Failure> {
     let parts = ExecutorParts {
-        settings: holder_settings(config, &managers),
+        settings: holder_settings(config, *stop_drain, &managers),
         identity,
         mint: Box::new(mint),
         wrap_host: Box::new(|host| host),
@@ -303,12 +304,13 @@ fn start_actors(
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))
 }
 
-fn holder_settings(config: &ExecutorConfig, managers: &[Address]) -> holder::Settings {
+fn holder_settings(config: &ExecutorConfig, stop_drain: Duration, managers: &[Address]) -> holder::Settings {
     let managers: Vec<String> = managers.iter().map(ToString::to_string).collect();
     holder::Settings {
         handoff_grace: config.executor.handoff_grace,
         call_deadline_floor: config.lease.times.floor(),
         registration_patience: config.executor.registration_patience,
+        stop_drain,
         reuse_epochs: true,
         allowance: config.lease.allowance,
         managers: managers.join(", "),
@@ -333,7 +335,7 @@ fn not_ready(
 ) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
     let front = Arc::clone(front);
     Box::new(move || {
-        if front.draining.begun() {
+        if front.draining.asked() {
             Some("draining".to_owned())
         } else if front.clock.now() >= front.fence.deadline() {
             Some("no live lease".to_owned())

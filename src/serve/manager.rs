@@ -68,6 +68,7 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
                 loaded.service.clone(),
                 Some(crate::VERSION.parse().expect("the version is short ASCII text")),
             ),
+            placement: loaded.placement,
             membership: loaded.membership,
         },
         quotas: loaded.quotas.clone(),

@@ -109,6 +109,7 @@ pub async fn manage(
             settle,
             max_moves: 1024,
             program: Default::default(),
+            placement: Default::default(),
             membership: Default::default(),
         },
         quotas: Default::default(),

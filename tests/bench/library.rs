@@ -5,6 +5,8 @@ use crate::cluster::{Manager, cluster_name, folder};
 use crate::figure::{Measured, Result};
 use crate::rounds::{in_turns_sync, median};
 use leasehold_actors::clock::{Clock, HolderClock};
+use leasehold_model::ShardId;
+use leasehold_model::steering::Steer;
 use leasehold_rpc::manager::Manager as _;
 use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards, join};
 use std::hint::black_box;
@@ -72,7 +74,7 @@ pub async fn handover() -> Result<Measured> {
         manager.handle.set_draining(to_name.parse()?, false, None).await?;
         let served = Instant::now();
         from.enter("key")?;
-        let calling = tokio::task::spawn_blocking(move || gap_ms(&from, &to, served));
+        let calling = tokio::task::spawn_blocking(move || gap_ms(&from, &to, 0, served));
         manager.handle.set_draining(from_name.parse()?, true, None).await?;
         gaps.push(calling.await??);
         hosts.reverse();
@@ -85,14 +87,69 @@ pub async fn handover() -> Result<Measured> {
     Ok(Measured { value: gaps[MOVES * 99 / 100 - 1], baseline: median(gaps) })
 }
 
+/// A service that needs 2 s to load a shard, and has nothing to catch up.
+struct Slow;
+
+impl Handler for Slow {
+    type State = ();
+
+    async fn on_assigned(&self, lease: &Lease) -> std::result::Result<(), Refusal> {
+        self.on_prepare(lease.shard()).await
+    }
+
+    async fn on_prepare(&self, _: u32) -> std::result::Result<(), Refusal> {
+        sleep(Duration::from_secs(2)).await;
+        Ok(())
+    }
+
+    async fn on_promoted(&self, _: &Lease, (): ()) -> std::result::Result<(), Refusal> {
+        Ok(())
+    }
+
+    async fn on_lost(&self, lease: &Lease, why: Lost) {
+        Stateless.on_lost(lease, why).await;
+    }
+}
+
+/// `warm_handover_ms`: the same for 200 prepared moves, of eight shards that take turns 250 ms apart.
+pub async fn warm_handover() -> Result<Measured> {
+    const AT_ONCE: u32 = 8;
+    let folder = folder()?;
+    let manager = Manager::start(&folder.path().join("manager.db"), AT_ONCE, Duration::ZERO).await?;
+    manager.handle.steer(Steer::Pause, None).await?;
+    let start =
+        async |name| Result::Ok((name, join(&manager.address).cluster(cluster_name()?).name(name).start(Slow).await?));
+    let hosts = [start("a").await?, start("b").await?];
+    let back_and_forth = async |shard: u32| {
+        let (mut hosts, mut gaps) = (hosts.clone(), Vec::new());
+        sleep(Duration::from_secs(3) + Duration::from_millis(250) * shard).await;
+        for _ in 0..MOVES / AT_ONCE as usize {
+            let [(_, from), (to_name, to)] = hosts.clone();
+            manager.handle.steer(Steer::Move(ShardId(shard), to_name.parse()?), None).await?;
+            // Calls begin shortly before the switch, so that one caller runs at a time.
+            sleep(Duration::from_millis(1800)).await;
+            let served = Instant::now();
+            from.enter_shard(shard)?;
+            gaps.push(tokio::task::spawn_blocking(move || gap_ms(&from, &to, shard, served)).await??);
+            hosts.reverse();
+        }
+        Result::Ok(gaps)
+    };
+    let mut gaps = futures::future::try_join_all((0..AT_ONCE).map(back_and_forth)).await?.concat();
+    futures::future::try_join_all(hosts.iter().map(|(_, host)| host.leave())).await?;
+    manager.stop().await?;
+    gaps.sort_by(f64::total_cmp);
+    Ok(Measured { value: gaps[MOVES * 99 / 100 - 1], baseline: median(gaps) })
+}
+
 /// Calls both hosts, and measures from the last call that `from` served to the first that `to` serves.
-fn gap_ms(from: &Shards<Stateless>, to: &Shards<Stateless>, mut served: Instant) -> Result<f64> {
+fn gap_ms<H: Handler>(from: &Shards<H>, to: &Shards<H>, shard: u32, mut served: Instant) -> Result<f64> {
     let began = served;
     while began.elapsed() < PATIENCE {
         let now = Instant::now();
-        if from.enter("key").is_ok() {
+        if from.enter_shard(shard).is_ok() {
             served = now;
-        } else if to.enter("key").is_ok() {
+        } else if to.enter_shard(shard).is_ok() {
             return Ok(served.elapsed().as_secs_f64() * 1e3);
         }
         std::thread::sleep(CALL_PAUSE);

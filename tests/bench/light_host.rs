@@ -13,7 +13,8 @@ use leasehold_model::holder::{
     Attempt, Effect, Event, Holder, Identity, Life, Note, Purpose, Request, Settings, Token,
 };
 use leasehold_model::message::Push;
-use leasehold_model::protocol::Grant;
+use leasehold_model::progress::Progress;
+use leasehold_model::protocol::{Grant, Registration};
 use leasehold_model::quota::QuotaReport;
 use leasehold_model::{Address, ClusterName, ExecutorName, ManagerId, Tick};
 use leasehold_rpc::client::ManagerClient;
@@ -82,6 +83,7 @@ impl LightHost {
             call_deadline_floor: Duration::from_secs(1),
             registration_patience: Duration::from_secs(60),
             allowance: Default::default(),
+            stop_drain: std::time::Duration::ZERO,
             reuse_epochs: false,
             managers: "the benchmark's manager".to_owned(),
         };
@@ -196,10 +198,14 @@ impl LightHost {
 }
 
 async fn call(manager: ManagerClient, attempt: Attempt, request: Request, tally: SharedTally) -> Event {
+    let progress = Progress { number: attempt.number, ..Progress::default() };
     let granted = match request {
-        Request::Register(registration) => manager.register(*registration).await,
+        Request::Register(registration) => {
+            manager.register(Registration { progress: Some(progress), ..*registration }).await
+        }
         Request::Renew(mut renewal) => {
             renewal.quotas = Some(QuotaReport::default());
+            renewal.progress = Some(Progress { totals: vec![attempt.number; renewal.claim.shards.len()], ..progress });
             let granted = manager.renew(*renewal).await;
             tally.lock().renewals.extend(granted.is_ok().then(|| HolderClock.now().since(attempt.noted)));
             granted

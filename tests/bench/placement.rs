@@ -165,3 +165,25 @@ pub async fn excess_moves() -> Result<Measured> {
     }
     Ok(Measured { value: excess as f64, baseline: least as f64 })
 }
+
+/// `plan_by_load_ms`: the slowest of 20 rounds for 65,536 shards on 1,000 executors, with the commit of its first releases. New hot
+/// spots give every round work. The baseline is their median.
+pub async fn plan_by_load() -> Result<Measured> {
+    const SHARDS: u64 = 65_536;
+    const WARM_UP: usize = 5;
+    let (mut cluster, dice) = (leasehold_replay::Cluster::new(SHARDS as usize, 1000, 1), Dice::new(30));
+    let (mut load, mut took): (Vec<_>, _) = ((0..SHARDS).map(|_| 50 + dice.roll(100)).collect(), Vec::new());
+    let first = cluster.owners();
+    for _ in 0..WARM_UP + 20 {
+        (0..100).for_each(|_| load[dice.roll(SHARDS) as usize] = 3000);
+        cluster.report(&load);
+        let began = Instant::now();
+        cluster.plan();
+        took.push(began.elapsed().as_secs_f64() * 1e3);
+        cluster.finish_moves();
+    }
+    let moved = cluster.owners().iter().zip(first).filter(|(now, first)| *now != first).count();
+    assert!(moved >= 1000, "the rounds had work, and moved {moved} shards");
+    let took = took.split_off(WARM_UP);
+    Ok(Measured { value: took.iter().copied().fold(0.0, f64::max), baseline: crate::rounds::median(took) })
+}

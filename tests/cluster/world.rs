@@ -104,7 +104,7 @@ impl Node {
 
     /// As SIGTERM.
     pub async fn shut_down(&self) -> holder::Exit {
-        self.draining.begin();
+        self.draining.ask();
         self.lease_holder.do_send(Shutdown);
         self.exit.clone().ended().await
     }
@@ -201,6 +201,7 @@ impl World {
                 settle: self.terms.settle,
                 max_moves: self.terms.max_moves,
                 program: Default::default(),
+                placement: Default::default(),
                 membership: Default::default(),
             },
             quotas: Default::default(),
@@ -286,6 +287,7 @@ impl World {
             handoff_grace: self.terms.handoff_grace,
             call_deadline_floor: Duration::from_secs(10),
             registration_patience: 10 * LEASE,
+            stop_drain: std::time::Duration::ZERO,
             reuse_epochs: true,
             allowance: Allowance::default(),
             managers: "the manager".to_owned(),

@@ -4,6 +4,8 @@ use super::message::{Recover, Sweep};
 use futures::future::LocalBoxFuture;
 use leasehold_model::holder::Loss;
 use leasehold_model::message::Condition;
+use leasehold_model::progress::{Advice, Progress};
+use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId, Tick};
 
 /// The host has ended. The `LeaseHolder` closes the fence, gives its shards back and ends too.
@@ -39,6 +41,16 @@ pub trait ShardHost: Send + 'static {
 
     /// What renewals report about the host at `now`.
     fn condition(&self, now: Tick) -> Condition;
+
+    /// Adds what the host knows to the progress that goes with this claim: the shards that it is loading and preparing, and
+    /// its load. A host that admits a shard as soon as the fence does has nothing to load.
+    fn add_progress(&self, _claimed: &Holdings, _progress: &mut Progress) {}
+
+    /// What the leader said with a grant, after the shards of that grant were assigned. `None` from an older manager.
+    fn advise(&self, _advice: Option<&Advice>) {}
+
+    /// The process is on its way out: every shard that is left is being closed.
+    fn leaving(&self) {}
 
     /// Whether the host still runs. Asked before each registration and renewal, and at least once a second.
     fn is_alive(&self) -> bool;

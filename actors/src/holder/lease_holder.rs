@@ -12,6 +12,9 @@
 //! held is given back, and the process part ends.
 
 mod following;
+mod reporting;
+
+pub use reporting::Progressed;
 
 use super::change_log::{Change, ChangeLog};
 use super::host::{HostWork, ShardHost};
@@ -33,6 +36,7 @@ use leasehold_model::holder::{
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
 use leasehold_model::protocol::Grant;
+use leasehold_model::set::Holdings;
 use leasehold_model::{LeaseKeyHash, Tick};
 use leasehold_rpc::manager::Manager;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,7 +52,7 @@ pub const LONGEST_NAP: Duration = Duration::from_secs(1);
 /// The shortest, so that two clocks that disagree a little do not make it spin.
 const SHORTEST_NAP: Duration = Duration::from_millis(1);
 
-/// Stop: drain, deregister, end (R37). Sent a second time, it ends at once.
+/// Stop: let the leader drain the process (P5), close what is left, deregister, end (R37). Sent a second time, it ends at once.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Shutdown;
@@ -122,6 +126,7 @@ pub struct LeaseHolder {
     /// The answer to the push being handled.
     answer: Option<Result<PushAnswer, Refusal>>,
     changes: ChangeLog,
+    reporting: reporting::Reporting,
 }
 
 impl LeaseHolder {
@@ -155,6 +160,7 @@ impl LeaseHolder {
             tokens,
             answer,
             changes: ChangeLog::default(),
+            reporting: reporting::Reporting::default(),
         };
         (holder, ExitWatch(watch))
     }
@@ -273,7 +279,11 @@ impl LeaseHolder {
         ctx: &mut Context<Self>,
     ) {
         self.follow(&result, within, ctx);
+        let granted = result.is_ok();
         self.step(Event::Answered { attempt, result }, ctx);
+        if granted {
+            self.host.advise(self.core.advice());
+        }
     }
 
     /// Takes one step, and those that its effects bring about at once.
@@ -289,6 +299,9 @@ impl LeaseHolder {
                 None
             };
             self.core.step(self.clock.now(), event, &mut effects);
+            if self.core.is_leaving() && !std::mem::replace(&mut self.reporting.told_leaving, true) {
+                self.host.leaving();
+            }
             // Before the effects: whoever finds a shard closed finds the revision that closed it.
             self.keeper.know(self.core.applied());
             // Also before the effects: a renewal among them confirms this grant's allotments.
@@ -373,7 +386,12 @@ impl LeaseHolder {
                 return Some(Event::NewIdentity(life));
             }
             Effect::Exit(exit) => self.end(exit, ctx),
-            Effect::Note(note) => self.note(&note),
+            Effect::Note(note) => {
+                self.note(&note);
+                if matches!(note, Note::LeaseLive { .. }) && self.reporting.lapsed_at.take().is_some() {
+                    return self.report_soon();
+                }
+            }
         }
         None
     }
@@ -384,6 +402,7 @@ impl LeaseHolder {
         let gone = !self.host.is_alive();
         let handle = match request {
             Request::Register(mut registration) => {
+                registration.progress = Some(self.progress(attempt, &Holdings::default()));
                 registration.tunnel_hash = self.tunnel.hash(self.core.life());
                 let answer = timed(within, async move { manager.register(*registration).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
@@ -395,6 +414,7 @@ impl LeaseHolder {
                 }))
             }
             Request::Renew(mut renewal) => {
+                renewal.progress = Some(self.progress(attempt, &renewal.claim.shards));
                 renewal.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
                 let answer = timed(within, async move { manager.renew(*renewal).await });
@@ -460,6 +480,7 @@ impl LeaseHolder {
             }
             Note::LeaseLapsed { deadline } => {
                 self.metrics.lapses.inc();
+                self.reporting.lapsed_at = Some(*deadline);
                 let late_ms = u64::try_from(self.clock.now().since(*deadline).as_millis()).unwrap_or(u64::MAX);
                 tracing::warn!(%executor, late_ms, "lease lapsed: nothing is admitted until a manager grants again");
             }

@@ -5,4 +5,5 @@ pub mod host;
 pub mod lease_holder;
 pub mod lease_metrics;
 pub mod message;
+pub mod meter;
 pub mod tunnel;

@@ -11,12 +11,14 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{
     QuotaChange, ReservationAction, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::manager::{Manager, Pushes};
@@ -178,6 +180,14 @@ impl Manager for ManagerFront {
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
         self.leadership()?.handle.drain_life(id, by).await
+    }
+
+    async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
+        self.leadership()?.handle.steer(steer, by).await
+    }
+
+    async fn preview(&self, question: Question) -> Result<Preview, CallError> {
+        self.leadership()?.handle.preview(question).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

@@ -3,6 +3,7 @@
 use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway};
+use super::leader::placement::{AskPreviewer, SteerPlacement};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
@@ -20,10 +21,12 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::leader::{ClusterOverview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::blocking;
@@ -235,6 +238,17 @@ impl Manager for ManagerHandle {
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
         let _room = self.room()?;
         self.ask(|reply| DrainLife { id, by, reply }).await
+    }
+
+    async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| SteerPlacement { steer, by, reply }).await
+    }
+
+    async fn preview(&self, question: Question) -> Result<Preview, CallError> {
+        let _room = self.room()?;
+        let previewer = self.leader.send(AskPreviewer).await.map_err(closed)?;
+        Ok(blocking::if_large(self.executors(), move || previewer.answer(&question)).await?)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

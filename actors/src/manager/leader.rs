@@ -8,10 +8,11 @@
 pub(super) mod departures;
 pub(super) mod membership;
 mod notes;
+pub(super) mod placement;
 pub(super) mod quotas;
 
 use super::Settings;
-use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, PushAnswered, SessionContext};
+use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, Hint, PushAnswered, SessionContext};
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
 use super::members::MembersReader;
@@ -257,9 +258,15 @@ impl Leader {
                     self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
-                Effect::Hint(push) => self.hint(push),
+                Effect::Hint(push) => {
+                    self.metrics.quotas().hinted();
+                    self.prompt(push);
+                }
+                Effect::Prompt(push) => self.prompt(push),
+                Effect::Served { executor, applied, loading } => {
+                    self.persistence.do_send(Record::Served { executor, applied, loading, at: self.clock.now() });
+                }
                 Effect::Delivered(executor, revision) => {
-                    self.persistence.do_send(Record::Acknowledged(executor, revision, self.clock.now()));
                     if let Some(session) = self.sessions.get(&executor) {
                         session.do_send(Delivered(revision));
                     }
@@ -345,6 +352,15 @@ impl Leader {
         }
         if let Some(session) = self.sessions.get(&executor) {
             session.do_send(Deliver(push));
+        }
+    }
+
+    /// Asks an executor to renew at once. A follower does so after any set on its stream.
+    fn prompt(&self, push: Push) {
+        if let Some(session) = self.sessions.get(&push.executor) {
+            session.do_send(Hint(push));
+        } else {
+            self.followers.send(push);
         }
     }
 
@@ -438,7 +454,7 @@ impl Handler<Renewals> for Leader {
             }
             let request = self.request(ReplyTo::Renew(reply));
             let key_hash = key_hash(&renewal.lease_key);
-            self.step(Event::Renew { request, renewal, key_hash }, ctx);
+            self.step(Event::Renew { request, renewal: Box::new(renewal), key_hash }, ctx);
         }
     }
 }

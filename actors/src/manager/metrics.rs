@@ -44,6 +44,9 @@ struct Metrics {
     executors: Gauge,
     unfit: Gauge,
     refused: Gauge,
+    loading: Gauge,
+    preparing: Gauge,
+    failed_moves: Counter,
     members: MemberMetrics,
     shards: Family<State, Gauge>,
     renewals: Family<Outcome, Counter>,
@@ -72,6 +75,9 @@ impl ManagerMetrics {
             executors: Gauge::default(),
             unfit: Gauge::default(),
             refused: Gauge::default(),
+            loading: Gauge::default(),
+            preparing: Gauge::default(),
+            failed_moves: Counter::default(),
             members: MemberMetrics::register(registry),
             shards: Family::default(),
             renewals: Family::default(),
@@ -95,6 +101,9 @@ impl ManagerMetrics {
         registry.register("leasehold_executors", "Registered executors", m.executors);
         registry.register("leasehold_unfit_executors", "Executors that say they can serve nothing", m.unfit);
         registry.register("leasehold_refused_shards", "Shards that all who could take them have refused", m.refused);
+        registry.register("leasehold_loading_shards", "Shards that have an owner and are not served yet", m.loading);
+        registry.register("leasehold_preparing_shards", "Shards that their next owner prepares", m.preparing);
+        registry.register("leasehold_failed_moves", "Shards that a target failed to load or prepare", m.failed_moves);
         registry.register("leasehold_shards", "Shards by state", m.shards);
         registry.register("leasehold_renewals", "Renewals by outcome", m.renewals);
         registry.register("leasehold_registrations", "Registrations by outcome", m.registrations);
@@ -119,12 +128,22 @@ impl ManagerMetrics {
         self.0.is_leader.set_running(leads);
         // Reports last as long as a leadership.
         self.unable(0, 0);
+        self.moving(0, 0);
         self.0.quotas.show(&[]);
     }
 
     pub(super) fn unable(&self, unfit: usize, refused: usize) {
         self.0.unfit.set(i64::try_from(unfit).unwrap_or(i64::MAX));
         self.0.refused.set(i64::try_from(refused).unwrap_or(i64::MAX));
+    }
+
+    pub(super) fn moving(&self, loading: usize, preparing: usize) {
+        self.0.loading.set(i64::try_from(loading).unwrap_or(i64::MAX));
+        self.0.preparing.set(i64::try_from(preparing).unwrap_or(i64::MAX));
+    }
+
+    pub(super) fn move_failed(&self) {
+        self.0.failed_moves.inc();
     }
 
     /// This process counts as the leader only while `gate` is open.

@@ -136,6 +136,7 @@ impl Persistence {
                 let changes = Changes::clone(&due.changes);
                 let mut write = Transaction::new(rand::random(), due.expected, due.next, changes);
                 let (now, at_ms) = (self.clock.now(), self.clock.wall_ms());
+                self.recorder.set_remarks(due.remarks);
                 let prepared = self.recorder.prepare(now, at_ms, self.commits.committed(), &due.changes);
                 (write.oplog_store, write.history, write.records) =
                     (due.oplog_store, prepared.write.clone(), due.records);

@@ -167,7 +167,13 @@ impl ScriptedManager {
                 Conduct::Grant | Conduct::LoseAnswers | Conduct::Deaf | Conduct::Down | Conduct::Panic => {
                     script.seq += 1;
                     script.deadline = script.deadline.max(now.plus(script.ttl.as_duration()));
-                    Ok(Grant { set: script.set.clone(), ttl: script.ttl, seq: GrantSeq(script.seq), quotas: None })
+                    Ok(Grant {
+                        set: script.set.clone(),
+                        ttl: script.ttl,
+                        seq: GrantSeq(script.seq),
+                        quotas: None,
+                        advice: None,
+                    })
                 }
             };
             (answer, script.answer_takes)
@@ -267,6 +273,7 @@ pub fn settings(floor: Duration) -> Settings {
         handoff_grace: GRACE,
         call_deadline_floor: floor,
         registration_patience: secs(60),
+        stop_drain: std::time::Duration::ZERO,
         reuse_epochs: true,
         allowance: Allowance::default(),
         managers: "127.0.0.1:7000".to_owned(),

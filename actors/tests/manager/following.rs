@@ -54,6 +54,7 @@ pub fn holder_parts(name: &str) -> HolderParts {
             handoff_grace: LEASE / 6,
             call_deadline_floor: LEASE / 6,
             registration_patience: LEASE,
+            stop_drain: std::time::Duration::ZERO,
             reuse_epochs: false,
             allowance: Default::default(),
             managers: String::new(),

@@ -240,6 +240,7 @@ pub fn settings(shards: u32) -> Settings {
             settle: Duration::ZERO,
             max_moves: 10_000,
             program: Default::default(),
+            placement: Default::default(),
             membership: Default::default(),
         },
         quotas: Default::default(),

@@ -7,6 +7,7 @@ use crate::membership::SecretHash;
 use crate::message::{Condition, LeaseKey, Weight};
 use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
+use crate::progress::{Advice, Progress};
 use crate::protocol;
 use crate::quota::{QuotaGrant, QuotaReport};
 use crate::set::{Claim, ShardSet};
@@ -50,6 +51,8 @@ pub struct RegistrationExtras {
     pub program: Program,
     /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     pub tunnel_hash: Option<SecretHash>,
+    /// What it can do for moves.
+    pub progress: Option<Progress>,
 }
 
 /// `RenewShardLease`: an executor claims what it holds. Repeated, lost or doubled it is harmless (R12).
@@ -88,6 +91,8 @@ pub struct RenewalExtras {
     pub program: Program,
     /// What it uses and wants of quotas. `None` from an executor without quota support.
     pub quotas: Option<QuotaReport>,
+    /// What it is loading and preparing, and its load.
+    pub progress: Option<Progress>,
 }
 
 impl From<HostReport> for RenewalExtras {
@@ -115,13 +120,15 @@ pub struct Granted {
     pub grant: Grant,
     /// `None` if no resource is defined, the manager has no quotas, or the renewal had no report. Every name is unknown then.
     pub quotas: Option<QuotaGrant>,
+    /// What the leader says about moves.
+    pub advice: Option<Advice>,
 }
 
 impl Granted {
     /// Puts the two together.
     #[must_use]
     pub const fn new(grant: Grant, quotas: Option<QuotaGrant>) -> Self {
-        Self { grant, quotas }
+        Self { grant, quotas, advice: None }
     }
 }
 
@@ -135,7 +142,7 @@ impl From<(Registration, RegistrationExtras)> for protocol::Registration {
     fn from((registration, extras): (Registration, RegistrationExtras)) -> Self {
         let Registration { cluster, shard_count, hash_scheme, executor, name, address, zone, weight, lease_key } =
             registration;
-        let RegistrationExtras { oplog_store, previous_life, report, program, tunnel_hash } = extras;
+        let RegistrationExtras { oplog_store, previous_life, report, program, tunnel_hash, progress } = extras;
         let kind = kind_of(executor);
         Self {
             cluster,
@@ -153,6 +160,7 @@ impl From<(Registration, RegistrationExtras)> for protocol::Registration {
             report,
             program,
             tunnel_hash,
+            progress,
         }
     }
 }
@@ -161,41 +169,59 @@ impl From<protocol::Registration> for (Registration, RegistrationExtras) {
     fn from(it: protocol::Registration) -> Self {
         let protocol::Registration { cluster, shard_count, hash_scheme, executor, name, address, zone, .. } = it;
         let protocol::Registration {
-            weight, lease_key, oplog_store, previous_life, report, program, tunnel_hash, ..
+            weight,
+            lease_key,
+            oplog_store,
+            previous_life,
+            report,
+            program,
+            tunnel_hash,
+            progress,
+            ..
         } = it;
         (
             Registration { cluster, shard_count, hash_scheme, executor, name, address, zone, weight, lease_key },
-            RegistrationExtras { oplog_store, previous_life, report, program, tunnel_hash },
+            RegistrationExtras { oplog_store, previous_life, report, program, tunnel_hash, progress },
         )
     }
 }
 
 impl From<(Renewal, RenewalExtras)> for protocol::Renewal {
-    fn from((renewal, RenewalExtras { report, program, quotas }): (Renewal, RenewalExtras)) -> Self {
+    fn from((renewal, RenewalExtras { report, program, quotas, progress }): (Renewal, RenewalExtras)) -> Self {
         let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
-        Self { executor, lease_key, claim, heard, epoch_floors, condition, report, program, quotas }
+        Self { executor, lease_key, claim, heard, epoch_floors, condition, report, program, quotas, progress }
     }
 }
 
 impl From<protocol::Renewal> for (Renewal, RenewalExtras) {
     fn from(it: protocol::Renewal) -> Self {
-        let protocol::Renewal { executor, lease_key, claim, heard, epoch_floors, condition, report, program, quotas } =
-            it;
+        let protocol::Renewal {
+            executor,
+            lease_key,
+            claim,
+            heard,
+            epoch_floors,
+            condition,
+            report,
+            program,
+            quotas,
+            progress,
+        } = it;
         (
             Renewal { executor, lease_key, claim, heard, epoch_floors, condition },
-            RenewalExtras { report, program, quotas },
+            RenewalExtras { report, program, quotas, progress },
         )
     }
 }
 
 impl From<Granted> for protocol::Grant {
-    fn from(Granted { grant: Grant { set, ttl, seq }, quotas }: Granted) -> Self {
-        Self { set, ttl, seq, quotas }
+    fn from(Granted { grant: Grant { set, ttl, seq }, quotas, advice }: Granted) -> Self {
+        Self { set, ttl, seq, quotas, advice }
     }
 }
 
 impl From<protocol::Grant> for Granted {
-    fn from(protocol::Grant { set, ttl, seq, quotas }: protocol::Grant) -> Self {
-        Self { grant: Grant { set, ttl, seq }, quotas }
+    fn from(protocol::Grant { set, ttl, seq, quotas, advice }: protocol::Grant) -> Self {
+        Self { grant: Grant { set, ttl, seq }, quotas, advice }
     }
 }

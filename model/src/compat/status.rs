@@ -102,6 +102,8 @@ pub struct ClusterReport {
     pub programs: Vec<ProgramStatus>,
     /// What may be a mistake, one sentence each. A note is no trouble and blocks no restart.
     pub notes: Vec<String>,
+    /// Pins, the pause and the hottest shards. An older manager sends none.
+    pub placement: Option<status::PlacementStatus>,
     /// The only executor that takes shards, while nothing else blocks restarts. Known in the leader's process only.
     #[serde(skip)]
     pub(crate) only_taker: Option<ExecutorName>,
@@ -184,6 +186,9 @@ impl From<ExecutorStatus> for status::ExecutorStatus {
             condition: it.condition,
             registered_at_ms: it.registered_at_ms,
             kind: kind_of(it.id),
+            loading: 0,
+            preparing: 0,
+            load_per_min: None,
         }
     }
 }
@@ -214,6 +219,7 @@ impl From<ClusterReport> for status::ClusterStatus {
             version: it.version,
             programs: it.programs,
             notes: it.notes,
+            placement: it.placement,
             only_taker: it.only_taker,
             ..it.status.into()
         }
@@ -244,6 +250,7 @@ impl From<status::ClusterStatus> for ClusterReport {
             version: it.version,
             programs: it.programs,
             notes: it.notes,
+            placement: it.placement,
             only_taker: it.only_taker,
         }
     }
@@ -265,7 +272,7 @@ pub struct Overview {
 }
 
 impl From<ClusterOverview> for Overview {
-    fn from(ClusterOverview { status, state, lease_ms, doubts, reports }: ClusterOverview) -> Self {
+    fn from(ClusterOverview { status, state, lease_ms, doubts, reports, .. }: ClusterOverview) -> Self {
         Self { report: status.into(), state, lease_ms, doubts, reports }
     }
 }

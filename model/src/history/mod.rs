@@ -1,13 +1,16 @@
-//! The history of ownership: one entry for each commit that moved shards or removed an executor. No decision of the
+//! The history of ownership: one entry for each commit that moved shards, removed an executor or took an operator's request. No decision of the
 //! protocol depends on it.
 
+mod awaited;
+mod facts;
 mod recorder;
 
-pub use recorder::{History, HistoryWrite, LastWord, Prepared, Recorder};
+pub use facts::{Lapse, LastWord, Motive, Remark};
+pub use recorder::{History, HistoryWrite, Prepared, Recorder};
 
 use crate::ids::{ExecutorName, Revision, ShardId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How many entries are kept.
@@ -39,7 +42,7 @@ pub struct Run(pub u32, pub u32, pub u64);
 /// Shards that went from one owner to another for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Transfer {
-    /// How many.
+    /// How many. 0 for an operator's request, which moves nothing by itself.
     pub count: u32,
     /// Which, ascending. Incomplete if the entry has reached [`MAX_RUNS`].
     pub shards: Vec<Run>,
@@ -53,7 +56,7 @@ pub struct Transfer {
     pub asked_by: Option<String>,
     /// When the last owner was last known to serve them, in Unix milliseconds.
     pub since_ms: Option<i64>,
-    /// From then until the new owner acknowledged them. `None`: unknown.
+    /// From then until the new owner served them. `None`: unknown.
     pub not_served_ms: Option<u64>,
 }
 
@@ -89,7 +92,7 @@ impl Query {
         }
         let Some(ShardId(shard)) = self.shard else { return Some(transfer.clone()) };
         let Run(.., epoch) = transfer.shards.iter().find(|Run(first, last, _)| (*first..=*last).contains(&shard))?;
-        Some(Transfer { count: 1, shards: vec![Run(shard, shard, *epoch)], ..transfer.clone() })
+        Some(Transfer { count: transfer.count.min(1), shards: vec![Run(shard, shard, *epoch)], ..transfer.clone() })
     }
 
     /// The first selected entries that fit into one answer. Empty when there are no more.
@@ -123,4 +126,11 @@ pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorNa
         }
     }
     sums.into_iter().filter(|(_, (sum, _))| *sum > 0).map(|(name, (sum, _))| (name, sum)).collect()
+}
+
+/// The executors whose sum in [`not_served`] lacks a part, because its length is unknown.
+#[must_use]
+pub fn with_unknown_gaps(entries: &[Arc<Entry>], since_ms: i64) -> BTreeSet<&ExecutorName> {
+    let transfers = entries.iter().filter(|entry| entry.at_ms >= since_ms).flat_map(|entry| &entry.transfers);
+    transfers.filter(|it| it.to.is_some() && it.not_served_ms.is_none()).filter_map(|it| it.from.as_ref()).collect()
 }

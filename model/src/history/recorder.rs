@@ -1,6 +1,7 @@
 //! Turns commits into entries, and measures how long shards were not served.
 
-use super::{Entry, KEPT, MAX_RUNS, MAX_TRANSFERS, Run, Transfer};
+use super::awaited::Awaited;
+use super::{Entry, KEPT, LastWord, MAX_RUNS, MAX_TRANSFERS, Motive, Remark, Run, Transfer};
 use crate::command::{Cause, Changes, Move};
 use crate::ids::{ExecutorId, ExecutorName, Revision, ShardEpoch, ShardId};
 use crate::leader::millis;
@@ -14,6 +15,9 @@ use std::time::Duration;
 /// The most earlier entries that one write updates, and the most that it deletes.
 const CATCH_UP: usize = 4;
 
+/// The cause of a gap in which an owner had no lease by its own clock.
+const LAPSED: &str = "its owner had no answer from a manager";
+
 /// What a write changes of the stored history. No revision appears twice.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryWrite {
@@ -21,17 +25,6 @@ pub struct HistoryWrite {
     pub put: Vec<Arc<Entry>>,
     /// Entries to delete.
     pub delete: Vec<Revision>,
-}
-
-/// What only the leader knows of an executor that is about to lose shards.
-#[derive(Debug, Clone, Default)]
-pub struct LastWord {
-    /// When it was last heard.
-    pub heard_at: Option<Tick>,
-    /// Why it is unfit, if it is.
-    pub unfit: Option<String>,
-    /// The shards that it has refused.
-    pub refused: BTreeSet<ShardId>,
 }
 
 /// How a shard lost its owner.
@@ -43,12 +36,13 @@ struct Loss {
     since: Option<Tick>,
 }
 
-/// A transfer that its new owner has not acknowledged.
-#[derive(Debug)]
-struct Awaited {
-    revision: Revision,
-    transfer: usize,
-    since: Tick,
+/// What is known of one shard that loses its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Known<'a> {
+    refused: bool,
+    motive: Option<&'a Motive>,
+    /// Set if this owner never served it: when the one before did.
+    unserved_since: Option<Tick>,
 }
 
 /// The history's part of a write whose outcome is not known yet.
@@ -60,6 +54,9 @@ pub struct Prepared {
     losses: BTreeMap<ShardId, Option<Arc<Loss>>>,
     awaited: Vec<(ExecutorId, Awaited)>,
     removed: BTreeSet<ExecutorId>,
+    /// The shards that leave an owner before it has served them.
+    abandoned: BTreeMap<ExecutorId, BTreeSet<ShardId>>,
+    now: Tick,
 }
 
 type Groups = BTreeMap<(Option<Arc<Loss>>, Option<ExecutorId>), Vec<(ShardId, ShardEpoch)>>;
@@ -82,6 +79,7 @@ pub struct Recorder {
     awaited: BTreeMap<ExecutorId, Vec<Awaited>>,
     last_words: BTreeMap<ExecutorId, LastWord>,
     requesters: BTreeMap<ExecutorId, Option<String>>,
+    remarks: Vec<Remark>,
 }
 
 impl History {
@@ -123,6 +121,11 @@ impl Recorder {
         self.last_words.extend(words);
     }
 
+    /// Sets what the next write says besides its moves.
+    pub fn set_remarks(&mut self, remarks: Vec<Remark>) {
+        self.remarks = remarks;
+    }
+
     /// Notes who asked to drain a registered executor.
     pub fn drain_asked(&mut self, executor: ExecutorId, by: Option<String>) {
         self.requesters.insert(executor, by);
@@ -131,14 +134,15 @@ impl Recorder {
     /// What to store with `changes`, which follow `before`. Nothing changes here until [`Self::commit`].
     #[must_use]
     pub fn prepare(&self, now: Tick, at_ms: i64, before: &ClusterState, changes: &Changes) -> Prepared {
-        let mut prepared = Prepared { removed: changes.removed.clone(), ..Prepared::default() };
+        let mut prepared = Prepared { removed: changes.removed.clone(), now, ..Prepared::default() };
         let revision = before.revision.next();
         let name = |id| changes.executors.get(&id).or_else(|| before.executor(id)).map(|row| row.name.clone());
         let mut groups = self.group(now, before, changes, &mut prepared).into_iter();
         let (mut transfers, mut room) = (Vec::new(), MAX_RUNS);
         for ((loss, to), shards) in groups.by_ref().take(MAX_TRANSFERS) {
             let since = loss.as_ref().and_then(|loss| loss.since);
-            prepared.awaited.extend(to.zip(since.map(|since| Awaited { revision, transfer: transfers.len(), since })));
+            let awaited = since.map(|since| Awaited::new(revision, transfers.len(), since, shards.clone()));
+            prepared.awaited.extend(to.zip(awaited));
             transfers.push(Transfer {
                 from: loss.as_ref().map(|loss| loss.from.clone()),
                 to: to.and_then(name),
@@ -152,6 +156,8 @@ impl Recorder {
             rest.sort_unstable();
             transfers.push(transfer(&rest, "further moves, with too many owners to list", &mut room));
         }
+        let remarks = self.remarks.iter().take(MAX_TRANSFERS);
+        transfers.extend(remarks.map(|remark| remarked(remark, (now, at_ms), before, &mut room)));
         let gone = changes.removed.iter().filter_map(|id| before.executor(*id)).filter(|row| !row.superseded);
         let left: Vec<_> = gone.map(|row| row.name.clone()).take(MAX_TRANSFERS).collect();
         let HistoryWrite { put, delete } = &mut prepared.write;
@@ -174,9 +180,19 @@ impl Recorder {
         let (mut shared, mut new) = (BTreeMap::new(), BTreeMap::new());
         for step in changes.moves.iter().filter(|step| !self.history.losses.contains_key(&step.shard)) {
             let Some(id) = step.from.state.executor() else { continue };
-            let refused = self.last_words.get(&id).is_some_and(|word| word.refused.contains(&step.shard));
-            let key = (id, step.cause, refused, step.from.state.owner().is_some());
-            if let Some(loss) = shared.entry(key).or_insert_with(|| self.loss(now, before, step, refused)) {
+            let word = self.last_words.get(&id);
+            let unserved_since =
+                self.awaited.get(&id).and_then(|all| Some(all.iter().find(|it| it.awaits(step.shard))?.since));
+            if unserved_since.is_some() {
+                prepared.abandoned.entry(id).or_default().insert(step.shard);
+            }
+            let known = Known {
+                refused: word.is_some_and(|word| word.refused.contains(&step.shard)),
+                motive: word.and_then(|word| word.motives.get(&step.shard)),
+                unserved_since,
+            };
+            let key = (id, step.cause, known, step.from.state.owner().is_some());
+            if let Some(loss) = shared.entry(key).or_insert_with(|| self.loss(now, before, step, known)) {
                 new.entry(step.shard).or_insert_with(|| Arc::clone(loss));
             }
         }
@@ -194,36 +210,40 @@ impl Recorder {
         groups
     }
 
-    fn loss(&self, now: Tick, before: &ClusterState, step: &Move, refused: bool) -> Option<Arc<Loss>> {
+    fn loss(&self, now: Tick, before: &ClusterState, step: &Move, known: Known<'_>) -> Option<Arc<Loss>> {
         let id = step.from.state.executor()?;
         let (row, word) = (before.executor(id)?, self.last_words.get(&id));
-        let (heard_at, mut asked_by) = (word.and_then(|word| word.heard_at), None);
+        let (heard_at, lapsed_at) = (word.and_then(|word| word.heard_at), word.and_then(|word| word.lapsed_at));
+        let Motive { cause: planned, mut asked_by, cold } = known.motive.cloned().unwrap_or_default();
         let (cause, since) = match step.cause {
             Cause::Reaped => ("lease lapsed".to_owned(), heard_at),
             Cause::Replaced => ("restarted".to_owned(), heard_at),
             Cause::Deregistered => ("stopped".to_owned(), Some(now)),
+            Cause::EpochFloor if lapsed_at.is_some() => (LAPSED.to_owned(), None),
             Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
             Cause::Assign | Cause::Rebalance | Cause::Released => {
                 let cause = match word.and_then(|word| word.unfit.as_ref()) {
                     Some(why) => format!("unfit: {why}"),
                     None if row.superseded => "superseded".to_owned(),
+                    None if let Some(cause) = planned => cause.to_owned(),
                     None if row.draining => {
                         asked_by = self.requesters.get(&id).cloned().flatten();
                         "drained".to_owned()
                     }
-                    None if refused => "refused".to_owned(),
+                    None if word.is_some_and(|word| word.stopping) => "stopped".to_owned(),
+                    None if known.refused => "refused".to_owned(),
                     None => "rebalanced".to_owned(),
                 };
-                (cause, Some(now))
+                (if cold { format!("{cause}, cold: preparing took too long") } else { cause }, Some(now))
             }
         };
         // The start of a release that an earlier leader began is unknown.
-        let since = step.from.state.owner().and(since);
+        let since = step.from.state.owner().and(known.unserved_since.or(lapsed_at).or(since));
         Some(Arc::new(Loss { from: row.name.clone(), cause, asked_by, since }))
     }
 
     /// The write is stored.
-    pub fn commit(&mut self, Prepared { write, losses, awaited, removed }: Prepared) {
+    pub fn commit(&mut self, Prepared { write, losses, awaited, removed, abandoned, now }: Prepared) {
         for entry in write.put {
             self.history.version += 1;
             // It may have changed again during the write.
@@ -241,6 +261,9 @@ impl Recorder {
                 None => self.history.losses.remove(&shard),
             };
         }
+        for (owner, shards) in abandoned {
+            self.end_waits(now, owner, Revision::MAX, |shard| shards.contains(&shard));
+        }
         for (owner, awaited) in awaited {
             self.awaited.entry(owner).or_default().push(awaited);
         }
@@ -251,26 +274,68 @@ impl Recorder {
         }
     }
 
-    /// `owner` has acknowledged its set of revision `applied`. Returns whose shards are served again, and after how long.
-    pub fn acknowledge(&mut self, now: Tick, owner: ExecutorId, applied: Revision) -> Vec<(ExecutorName, Duration)> {
+    /// `owner` serves what it was granted up to `applied`, except the ascending shards that it is `loading`. Returns whose
+    /// shards are served again, and after how long.
+    pub fn served(
+        &mut self,
+        now: Tick,
+        owner: ExecutorId,
+        applied: Revision,
+        loading: &[ShardId],
+    ) -> Vec<(ExecutorName, Duration)> {
+        self.end_waits(now, owner, applied, |shard| loading.binary_search(&shard).is_err())
+    }
+
+    fn end_waits(
+        &mut self,
+        now: Tick,
+        owner: ExecutorId,
+        applied: Revision,
+        ended: impl Fn(ShardId) -> bool,
+    ) -> Vec<(ExecutorName, Duration)> {
         let Some(awaited) = self.awaited.get_mut(&owner) else { return Vec::new() };
         let mut gaps = Vec::new();
-        for Awaited { revision, transfer, since } in awaited.extract_if(.., |it| it.revision <= applied) {
-            let entry = self.history.entries.get_mut(&revision).map(Arc::make_mut);
-            let Some(transfer) = entry.and_then(|entry| entry.transfers.get_mut(transfer)) else { continue };
-            transfer.not_served_ms = Some(millis(now.since(since)));
-            gaps.extend(transfer.from.clone().map(|from| (from, now.since(since))));
-            self.unsaved.insert(revision);
+        awaited.retain_mut(|it| {
+            if it.revision > applied || !it.concerns(&ended) {
+                return true;
+            }
+            let Some(entry) = self.history.entries.get_mut(&it.revision).map(Arc::make_mut) else { return false };
+            gaps.extend(it.end(now, entry, &ended).from.clone().map(|from| (from, now.since(it.since))));
+            self.unsaved.insert(it.revision);
             self.history.version += 1;
-        }
+            !it.is_over()
+        });
         gaps
     }
 }
 
+/// The line for `remark`. `now` and `at_ms` are the same instant.
+fn remarked(remark: &Remark, (now, at_ms): (Tick, i64), state: &ClusterState, room: &mut usize) -> Transfer {
+    match remark {
+        Remark::Request(request) => request.remark(state),
+        Remark::Lapse(lapse) => {
+            let name = state.executor(lapse.executor).map(|row| row.name.clone());
+            let shards: Vec<_> = lapse.shards.iter().filter_map(|it| Some((*it, state.shard(*it)?.epoch))).collect();
+            Transfer {
+                from: name.clone(),
+                to: name,
+                since_ms: Some(at_ms.saturating_sub_unsigned(millis(now.since(lapse.since)))),
+                not_served_ms: Some(millis(lapse.until.since(lapse.since))),
+                ..transfer(&shards, LAPSED, room)
+            }
+        }
+    }
+}
+
+/// The ascending `shards` as runs.
+pub(super) fn runs(shards: &[(ShardId, ShardEpoch)]) -> impl Iterator<Item = Run> {
+    let runs = shards.chunk_by(|(one, epoch), (next, next_epoch)| one.0 + 1 == next.0 && epoch == next_epoch);
+    runs.map(|run| Run(run[0].0.0, run[run.len() - 1].0.0, run[0].1.get()))
+}
+
 /// Lists at most `room` runs of the ascending `shards`, and takes them off `room`.
 fn transfer(shards: &[(ShardId, ShardEpoch)], cause: &str, room: &mut usize) -> Transfer {
-    let runs = shards.chunk_by(|(one, epoch), (next, next_epoch)| one.0 + 1 == next.0 && epoch == next_epoch);
-    let runs: Vec<_> = runs.take(*room).map(|run| Run(run[0].0.0, run[run.len() - 1].0.0, run[0].1.get())).collect();
+    let runs: Vec<_> = runs(shards).take(*room).collect();
     *room -= runs.len();
     let count = u32::try_from(shards.len()).expect("at most 65,536 shards");
     Transfer { count, shards: runs, cause: cause.to_owned(), ..Transfer::default() }

@@ -79,6 +79,7 @@ impl Holder {
         };
         let within = if self.ttl.is_none() { self.first_deadline() } else { self.within() };
         out.push(Effect::Call { attempt, request, within });
+        self.await_answer(now, out);
     }
 
     pub(super) fn attempt(&mut self, now: Tick) -> Attempt {
@@ -198,6 +199,10 @@ impl Holder {
         let counts = self.lease.grant(attempt.noted, grant.ttl, self.settings.allowance);
         self.follow(grant, before, out);
         self.size_fence(set.shard_count, out);
+        if set.revision >= self.applied() {
+            self.advice.clone_from(&grant.advice);
+        }
+        self.continue_drain(out);
         // Admission of what is lost closes before the lease is made longer (R20).
         self.apply(set, out);
         if counts {
@@ -283,7 +288,7 @@ impl Holder {
         self.end_lease(out);
         self.tell_lost(Loss::Unregistered, |_, _| true, out);
         self.lose(Duration::ZERO, |_, _| Some(Loss::Unregistered), out);
-        self.following = None;
+        (self.following, self.advice) = (None, None);
         self.again = false;
         self.next_call = None;
         self.fenced.clear();
@@ -294,6 +299,9 @@ impl Holder {
         if let Phase::Leaving(leaving) = &mut self.phase {
             leaving.deregister = false;
             return self.finish(now, out);
+        }
+        if self.is_stopping() {
+            return self.leave(now, super::stopping::asked_to_stop(), Manner::at_once(false), out);
         }
         self.phase = Phase::Unborn;
         out.push(Effect::AskIdentity);

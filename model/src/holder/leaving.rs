@@ -1,6 +1,7 @@
 //! The ways out: asked to (R37), refused for good (R16, R23), nobody answers (R38), nobody left to serve.
 
 use super::event::{Attempt, Effect, Exit, Loss, Note, Purpose, Request};
+use super::stopping::asked_to_stop;
 use super::{Holder, Phase};
 use crate::error::{CallError, Refusal};
 use crate::lease::retry_pause;
@@ -49,15 +50,6 @@ pub(super) struct Leaving {
 }
 
 impl Holder {
-    /// R37. The lease is renewed while running invocations finish: their grace may be longer than it.
-    pub(super) fn shutdown(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        if self.is_leaving() {
-            return self.exit(Exit { code: 1, why: "asked a second time to stop".to_owned() }, out);
-        }
-        let manner = Manner::in_order(self.settings.handoff_grace);
-        self.leave(now, Exit { code: 0, why: "asked to stop".to_owned() }, manner, out);
-    }
-
     pub(super) fn leave(&mut self, now: Tick, exit: Exit, manner: Manner, out: &mut Vec<Effect>) {
         let Manner { grace, deregister, renewing } = manner;
         if let Phase::Leaving(leaving) = &mut self.phase {
@@ -65,6 +57,7 @@ impl Holder {
             leaving.deregister &= deregister;
             leaving.renewing = false;
         } else {
+            let exit = if self.is_stopping() { asked_to_stop() } else { exit };
             self.phase = Phase::Leaving(Leaving { exit, deregister, renewing });
         }
         if !renewing {
@@ -111,7 +104,7 @@ impl Holder {
         out.push(Effect::Call { attempt, request, within });
     }
 
-    fn wait_until(&mut self, at: Tick, out: &mut Vec<Effect>) {
+    pub(super) fn wait_until(&mut self, at: Tick, out: &mut Vec<Effect>) {
         self.leave_until = at;
         out.push(Effect::Arm { purpose: Purpose::Leave, at });
     }
@@ -198,7 +191,7 @@ impl Holder {
         self.finish(now, out);
     }
 
-    fn exit(&mut self, exit: Exit, out: &mut Vec<Effect>) {
+    pub(super) fn exit(&mut self, exit: Exit, out: &mut Vec<Effect>) {
         if self.phase == Phase::Gone {
             return;
         }

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! New ─Started─▶ Active ⇄ (registration gone: asks for a new life) Unborn
-//!                  │ Shutdown, or a refusal that is final
+//!                  │ Shutdown, after its drain; or a refusal that is final
 //!                  ▼
 //!               Leaving ─all swept─▶ Deregistering ─▶ Gone
 //! ```
@@ -16,6 +16,7 @@ mod host;
 mod leaving;
 mod receipt;
 mod shards;
+mod stopping;
 
 pub use event::{Attempt, Effect, Event, Exit, Identity, Ignored, Life, Loss, Note, Purpose, Request, Token, WorkId};
 pub use host::HostEvent;
@@ -26,6 +27,7 @@ use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use crate::lease::{Allowance, HolderLease, Jitter};
 use crate::message::{Condition, Inspection};
+use crate::progress::Advice;
 use crate::set::Claim;
 use crate::time::{Tick, Ttl};
 use shards::Shards;
@@ -37,6 +39,8 @@ use std::time::Duration;
 pub struct Settings {
     /// How long running invocations may take when a shard is given up (R20); zero stops them at once.
     pub handoff_grace: Duration,
+    /// How long a process that is asked to stop serves on while the leader drains it (P5); zero leaves at once.
+    pub stop_drain: Duration,
     /// The least time one call is given (R13).
     pub call_deadline_floor: Duration,
     /// How long a first registration is tried before the process gives up (R38).
@@ -105,6 +109,9 @@ pub struct Holder {
     /// The highest epoch at which each shard was closed, in any life. Empty with [`Settings::reuse_epochs`].
     used: BTreeMap<ShardId, ShardEpoch>,
     report: HostReport,
+    /// From the newest grant. `None` if that manager gives none.
+    advice: Option<Advice>,
+    stopping: Option<stopping::Stopping>,
     /// The call in flight: at most one.
     call: Option<Attempt>,
     attempts: u64,
@@ -148,6 +155,8 @@ impl Holder {
             fenced: BTreeMap::new(),
             used: BTreeMap::new(),
             report: HostReport::default(),
+            advice: None,
+            stopping: None,
             call: None,
             attempts: 0,
             failures: 0,
@@ -193,6 +202,7 @@ impl Holder {
             Event::HostGone => self.host_gone(now, out),
             Event::Shutdown => self.shutdown(now, out),
         }
+        self.end_drain_if_over(now, out);
         self.ask_for_unused_epochs(now, out);
         self.shards.check();
     }
@@ -247,6 +257,12 @@ impl Holder {
             draining: self.shards.draining(),
             condition,
         }
+    }
+
+    /// What the leader said about moves with its newest grant.
+    #[must_use]
+    pub const fn advice(&self) -> Option<&Advice> {
+        self.advice.as_ref()
     }
 
     /// The life in force.

@@ -53,6 +53,11 @@ impl Shards {
         closed.take(self.assigned.len().saturating_sub(self.open.len())).map(|(shard, epoch)| (*shard, *epoch))
     }
 
+    /// Whether nothing is claimed.
+    pub(super) fn is_empty(&self) -> bool {
+        self.assigned.is_empty() && self.draining.is_empty()
+    }
+
     pub(super) fn is_draining(&self) -> bool {
         !self.draining.is_empty()
     }

@@ -37,6 +37,7 @@ impl Leader {
             (record.lagging_since, record.awaited) =
                 if claim.applied < record.changed { (Some(now), record.changed) } else { (None, Revision(0)) };
             out.push(Effect::Delivered(id, claim.applied));
+            out.push(self.served_effect(id, claim.applied));
         }
         let mut proven = false;
         for shard in self.state.held_by(id).releasing.iter() {
@@ -61,7 +62,9 @@ impl Leader {
             record.reached = Some((true, now));
         }
         self.planner.wake(executor);
-        if claim.is_some_and(|claim| self.hear_claim(now, executor, claim, out)) {
+        // Agents admit a shard as soon as they have applied its set.
+        let served = claim.is_some_and(|claim| self.hear_served(now, (executor, claim), None, out));
+        if claim.is_some_and(|claim| self.hear_claim(now, executor, claim, out)) || served {
             self.want_pass(now, out);
         }
     }

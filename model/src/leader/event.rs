@@ -3,13 +3,14 @@
 use super::{GatewayCall, Note};
 use crate::command::{Changes, Command, Outcome};
 use crate::error::Refusal;
-use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, StoreMark};
+use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardId, StoreMark};
 use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
 use crate::set::Claim;
 use crate::state::ClusterState;
+use crate::steering::Steer;
 use crate::time::Tick;
 use std::sync::Arc;
 
@@ -83,7 +84,7 @@ pub enum Event {
         /// Who waits.
         request: RequestId,
         /// What it said.
-        renewal: Renewal,
+        renewal: Box<Renewal>,
         /// Hash of the key that was presented.
         key_hash: LeaseKeyHash,
     },
@@ -122,6 +123,15 @@ pub enum Event {
     },
     /// An operator drains this life only.
     DrainLife(RequestId, ExecutorId),
+    /// An operator moves, pins or unpins a shard, or pauses or resumes balancing.
+    Steer {
+        /// Who waits.
+        request: RequestId,
+        /// What.
+        steer: Steer,
+        /// Who asks, for the history.
+        by: Option<String>,
+    },
     /// An operator says that a name left on purpose.
     Forget {
         /// Who waits.
@@ -203,8 +213,19 @@ pub enum Effect {
     CloseSession(ExecutorId),
     /// The newest set of an executor: deliver it, whatever was to be delivered before (R27).
     Push(Push),
-    /// Ask an executor to renew at once, by pushing its set again. A lost hint costs only time.
+    /// There is news about quotas: ask an executor to renew at once, by pushing its set again. A lost hint costs only time.
     Hint(Push),
+    /// The same for new advice.
+    Prompt(Push),
+    /// For the history: an executor serves what it was granted up to this revision, except the shards that it is loading.
+    Served {
+        /// Who.
+        executor: ExecutorId,
+        /// The revision that it has applied.
+        applied: Revision,
+        /// Ascending.
+        loading: Vec<ShardId>,
+    },
     /// The executor has been seen to have applied this revision: nothing older need be repeated.
     Delivered(ExecutorId, Revision),
     /// Send [`Event::Timer`] at this time; replaces an earlier one.

@@ -5,6 +5,7 @@ use super::records::Records;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ShardId};
 use crate::plan::Hosts;
+use crate::progress::Progress;
 use crate::state::ClusterState;
 use crate::time::Tick;
 use std::time::Duration;
@@ -32,6 +33,10 @@ impl Hosts for Fleet<'_> {
 
     fn report(&self, id: ExecutorId) -> Option<&HostReport> {
         self.records.get(id)?.report()
+    }
+
+    fn progress(&self, id: ExecutorId) -> Option<&Progress> {
+        self.records.get(id)?.progress.as_deref()
     }
 
     fn is_gone(&self, id: ExecutorId) -> bool {
@@ -63,6 +68,10 @@ impl Fleet<'_> {
 
     fn has_refused(self, id: ExecutorId, shard: ShardId) -> bool {
         self.report(id).is_some_and(|report| report.refusals.contains_key(&shard))
+    }
+
+    pub fn is_stopping(self, id: ExecutorId) -> bool {
+        self.progress(id).is_some_and(|progress| progress.stopping)
     }
 
     pub fn is_unfit(self, id: ExecutorId) -> bool {

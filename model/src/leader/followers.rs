@@ -36,12 +36,8 @@ impl Leader {
     /// follower asks again with a higher report `number`. Copies of one request have the same number.
     pub(super) fn challenge(&mut self, registration: &Registration, predecessor: ExecutorId) -> Result<(), Refusal> {
         let (id, number) = (registration.executor, registration.report.number);
-        if let Some(record) = self.records.get_mut(predecessor) {
-            record.challenger.take_if(|challenger| challenger.0 != id);
-            let (_, first) = **record.challenger.get_or_insert_with(|| Box::new((id, number)));
-            if number > first {
-                return Ok(());
-            }
+        if self.records.get(predecessor).is_some() && number > self.registrations.challenge(predecessor, id, number) {
+            return Ok(());
         }
         let why = format!("executor {predecessor} has it; the next attempt takes it over");
         Err(Refusal::NameTaken { name: registration.name.to_string(), why })

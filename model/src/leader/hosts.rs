@@ -5,7 +5,7 @@ use super::{Effect, Leader, Note};
 use crate::backoff;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ShardId};
-use crate::plan::{Placement, Plan};
+use crate::plan::{Placement, Plan, Planner};
 use crate::program::Program;
 use crate::state::ClusterState;
 use crate::time::Tick;
@@ -75,8 +75,10 @@ impl Leader {
 
     /// Plans for `state`, and offers again the shards that all have refused when their time has come.
     pub(super) fn place(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) -> Plan {
+        let mut placement = self.with_planner(now, Some(state), Planner::plan);
+        self.announce(&mut placement, out);
+        let Placement { mut plan, refused, .. } = placement;
         let fleet = Fleet { now, settings: &self.settings, state: &self.state, records: &self.records };
-        let Placement { mut plan, refused } = self.planner.plan(state, &fleet, self.settings.max_moves);
         self.refused.offers.retain(|shard, _| !fleet.is_accepted(*shard));
         let unfit = self.records.reports().filter(|(_, report)| report.unfit.is_some()).count();
         let unable = (unfit, fleet.refused_by_all().len());

@@ -4,31 +4,45 @@ use super::Leader;
 use crate::command::Command;
 use crate::history::LastWord;
 use crate::ids::ExecutorId;
+use crate::state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Leader {
     /// For the history: what is known of the executors that `commands` take shards from.
     #[must_use]
     pub fn last_words(&self, commands: &[Command]) -> BTreeMap<ExecutorId, LastWord> {
-        let losers: BTreeSet<_> = commands.iter().flat_map(losers).collect();
+        let losers: BTreeSet<_> = commands.iter().flat_map(|command| losers(&self.state, command)).collect();
         let word = |id| {
             let record = self.records.get(id)?;
             let unfit = record.report().and_then(|report| report.unfit.clone());
             let refused = record.report().into_iter().flat_map(|report| report.refusals.keys().copied()).collect();
-            Some((id, LastWord { heard_at: record.heard_at, unfit, refused }))
+            let lapsed_at = self.planner.loading().at(id).filter(|(_, it)| it.lapsed).map(|(_, it)| it.since).min();
+            let stopping = record.progress.as_ref().is_some_and(|progress| progress.stopping);
+            Some((
+                id,
+                LastWord { heard_at: record.heard_at, lapsed_at, stopping, unfit, refused, ..LastWord::default() },
+            ))
         };
-        losers.into_iter().filter_map(word).collect()
+        let mut words: BTreeMap<_, _> = losers.into_iter().filter_map(word).collect();
+        let plans = commands.iter().filter_map(|it| if let Command::Plan(plan) = it { Some(plan) } else { None });
+        for (shard, from) in plans.flat_map(|plan| &plan.releases) {
+            if let Some((word, motive)) = words.get_mut(from).zip(self.planner.motive(&self.state, *shard)) {
+                word.motives.insert(*shard, motive);
+            }
+        }
+        words
     }
 }
 
-fn losers(command: &Command) -> Vec<ExecutorId> {
+fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
     match command {
         Command::Reap(ids) => ids.clone(),
         Command::Plan(plan) => plan.releases.iter().map(|(_, from)| *from).collect(),
         Command::Register { replaces, .. } => Vec::from_iter(*replaces),
-        Command::WithOplogStore(_, registration) => losers(registration),
+        Command::WithOplogStore(_, registration) => losers(state, registration),
+        Command::RaiseEpoch { shard, .. } => Vec::from_iter(state.shard(*shard).and_then(|row| row.state.owner())),
+        Command::Deregister(id) => vec![*id],
         Command::SetOplogStore(_)
-        | Command::Deregister(_)
         | Command::ConfirmRelease { .. }
         | Command::Members(_)
         | Command::Quota(_)
@@ -36,6 +50,7 @@ fn losers(command: &Command) -> Vec<ExecutorId> {
         | Command::SetDraining(..)
         | Command::DrainLife(_)
         | Command::Forget(_)
-        | Command::RaiseEpoch { .. } => Vec::new(),
+        | Command::Steer(_)
+        | Command::RecordLapse(_) => Vec::new(),
     }
 }

@@ -12,6 +12,7 @@ mod handovers;
 mod hosts;
 mod last_words;
 mod missing;
+mod moves;
 mod note;
 mod pass;
 mod quotas;
@@ -27,7 +28,7 @@ pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, 
 pub use gateways::GatewayCall;
 pub use note::Note;
 pub(crate) use views::millis;
-pub use views::{ClusterOverview, Published, View, routing_table};
+pub use views::{ClusterOverview, Previewer, Published, View, routing_table};
 
 use crate::command::{Command, Outcome};
 use crate::compat::follower_mark::kind_of;
@@ -35,12 +36,13 @@ use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
 use crate::membership::{self, Calendar};
-use crate::plan::Planner;
+use crate::plan::{self, Planner, Rules};
 use crate::program::Program;
 use crate::protocol::Registration;
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::state::{ClusterState, Executor};
+use crate::steering;
 use crate::time::{Tick, Ttl};
 use records::Records;
 use std::collections::BTreeMap;
@@ -56,6 +58,8 @@ pub struct Settings {
     pub settle: Duration,
     /// How many shards may be on their way at a time (R28).
     pub max_moves: u32,
+    /// What placement evens out, and when loading is a problem.
+    pub placement: plan::Settings,
     /// This manager's version, and `cluster.service`.
     pub program: Program,
     /// For gateways that take tunnels.
@@ -73,6 +77,17 @@ impl Settings {
     #[must_use]
     pub fn lag_after(&self) -> Duration {
         self.lease.as_duration() / 6
+    }
+
+    /// A shard that loads for this long is shown as trouble (P1).
+    #[must_use]
+    pub fn load_warning(&self) -> Duration {
+        self.placement.load_warning.unwrap_or(self.lease.as_duration())
+    }
+
+    fn rules(&self) -> Rules {
+        let (lease, load_warning) = (self.lease.as_duration(), self.load_warning());
+        Rules { max_moves: self.max_moves, lease, by: self.placement.by, load_warning }
     }
 
     /// An invocation that has been running for this long is shown as trouble (case 35): a sixth of a lease, at least 5 s.
@@ -97,6 +112,7 @@ struct Waiting {
 enum Purpose {
     Register(RequestId, Box<Registration>),
     Answer(RequestId),
+    Steer(RequestId, Box<steering::Request>),
     Gateway(RequestId, gateways::Answer),
     /// Ends the leases of these gateways, and purges old tunnel records.
     Expiry(Vec<(GatewayId, Address)>),
@@ -115,6 +131,7 @@ impl Purpose {
         match self {
             Self::Register(request, _)
             | Self::Answer(request)
+            | Self::Steer(request, _)
             | Self::Gateway(request, _)
             | Self::Reservation(request, ..) => Some(*request),
             Self::Expiry(_) | Self::Quota(_) | Self::Reap(_) | Self::Pass { .. } => None,
@@ -136,6 +153,8 @@ pub struct Leader {
     records: Records,
     gateways: gateways::Gateways,
     planner: Planner,
+    /// The numbers last given in [`Note::Moving`].
+    noted_moving: (usize, usize),
     missing: missing::Missing,
     registrations: registration::Registrations,
     /// Requests that wait for a confirmation that has not begun.
@@ -167,6 +186,7 @@ impl Leader {
     ) -> Self {
         let mut leader = Self {
             quotas: Allocator::take_over(now, settings.lease.as_duration(), &state),
+            planner: Planner::new(&state, settings.rules()),
             settings,
             manager,
             began: now,
@@ -175,7 +195,7 @@ impl Leader {
             state: Arc::clone(&state),
             records: Records::default(),
             gateways: gateways::Gateways::default(),
-            planner: Planner::new(&state),
+            noted_moving: (0, 0),
             missing: missing::Missing::default(),
             registrations: registration::Registrations::default(),
             waiting: Vec::new(),
@@ -214,7 +234,7 @@ impl Leader {
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
-            Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (renewal, key_hash), out),
+            Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (*renewal, key_hash), out),
             Event::Deregister { request, id, key_hash, quotas } => {
                 self.on_deregister(request, (id, key_hash), quotas, out)
             }
@@ -231,6 +251,7 @@ impl Leader {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
             }
             Event::DrainLife(request, id) => self.commit(Purpose::Answer(request), vec![Command::DrainLife(id)], out),
+            Event::Steer { request, steer, by } => self.steer(now, request, (steer, by), out),
             Event::Forget { request, name, in_history } => self.forget(request, name, in_history, out),
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
@@ -258,6 +279,7 @@ impl Leader {
             | Event::Deregister { request, .. }
             | Event::DrainLife(request, _)
             | Event::Forget { request, .. }
+            | Event::Steer { request, .. }
             | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {
                 out.push(Effect::Reply(request, Reply::Refused(Refusal::NotLeader { leader: None })));
@@ -383,6 +405,7 @@ impl Leader {
             (
                 Purpose::Register(request, ..)
                 | Purpose::Answer(request)
+                | Purpose::Steer(request, _)
                 | Purpose::Gateway(request, _)
                 | Purpose::Reservation(request, ..),
                 Some(refusal),
@@ -394,13 +417,11 @@ impl Leader {
                 if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
                     out.push(Effect::Note(Note::StaysDrained(id)));
                 }
-                if let Some(record) = self.records.get_mut(id) {
-                    record.heard_at = Some(now);
-                }
-                self.hear_program(id, &registration.program);
-                self.hear_report(id, registration.report, out);
-                self.settle_if_cold(now, out);
-                self.await_confirmation(request, id, Some(0), out);
+                self.registered(now, request, *registration, out);
+            }
+            (Purpose::Steer(request, asked), None) => {
+                self.steered(now, *asked);
+                out.push(Effect::Reply(request, Reply::Done));
                 self.want_pass(now, out);
             }
             (Purpose::Answer(request), None) => {
@@ -432,6 +453,7 @@ impl Leader {
         match purpose {
             Purpose::Register(request, ..)
             | Purpose::Answer(request)
+            | Purpose::Steer(request, _)
             | Purpose::Gateway(request, _)
             | Purpose::Reservation(request, ..) => {
                 // Who asked was told that it was not done, and repeats it; the manager must not.
@@ -462,9 +484,10 @@ impl Leader {
         self.track_missing(now, &committed.state, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
         self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
+        self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));
         let (before, changes) = (std::mem::replace(&mut self.state, Arc::clone(&committed.state)), &committed.changes);
         self.pass.observe(changes);
-        self.planner.observe(changes);
+        self.note_moving(out);
         for (id, ..) in self.state.members().tunnels.changes_since(&before.members().tunnels) {
             self.planner.touch(*id);
             if !self.state.lacks_tunnel(*id) {

@@ -1,7 +1,7 @@
 //! What the leader has to say to logs and metrics.
 
 use crate::error::Refusal;
-use crate::ids::{Address, ExecutorId, ShardEpoch, ShardId};
+use crate::ids::{Address, ExecutorId, ExecutorName, ShardEpoch, ShardId};
 use crate::quota::ResourceName;
 use std::time::Duration;
 
@@ -53,6 +53,15 @@ pub enum Note {
         /// Shards that every executor that could take them has refused.
         refused: usize,
     },
+    /// One of these totals has changed.
+    Moving {
+        /// Shards that have an owner and are not served yet.
+        loading: usize,
+        /// Shards that their next owner prepares.
+        preparing: usize,
+    },
+    /// A move to this name has failed, for this reason. Further moves to it pause.
+    MoveFailed(ExecutorName, String),
     /// The configured definition of this resource cannot be applied.
     QuotaRefused(ResourceName, Refusal),
     /// A cold cluster waits for more executors (R33).

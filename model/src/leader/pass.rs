@@ -4,6 +4,7 @@ use super::records::Phase;
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Changes, Command, Draft};
 use crate::deadlines::Deadlines;
+use crate::history::Lapse;
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
 use crate::plan::Plan;
 use crate::time::Tick;
@@ -31,6 +32,8 @@ pub(super) struct Pass {
     let_go: BTreeMap<ShardId, (ExecutorId, Revision)>,
     /// Executors whose stored lease length may differ from the configured one, and when to look again (R6).
     pub other_lengths: Deadlines<ExecutorId>,
+    /// Lapses that have ended and are not in the history yet.
+    pub lapses: Vec<Lapse>,
     /// What the store said when the last pass failed; `None` when it did not.
     pub trouble: Option<String>,
     /// What the store said when it last refused a write that somebody had asked for, and when; `None` once it took one.
@@ -124,6 +127,7 @@ impl Leader {
         let mut commands = self.lease_lengths(now);
         commands.extend(self.floors());
         commands.extend(self.pass.confirmed_releases());
+        commands.extend(self.pass.lapses.drain(..).map(Command::RecordLapse));
         let (mut released, mut granted) = (0, 0);
         if self.settled(now, out) {
             let plan = self.place_after(now, &commands, out);

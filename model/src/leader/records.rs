@@ -6,6 +6,7 @@ use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, GrantSeq, Revision};
 use crate::message::Condition;
 use crate::program::Program;
+use crate::progress::Progress;
 use crate::time::{Tick, Ttl};
 use imbl::{OrdMap, OrdSet};
 use std::hash::{Hash, Hasher};
@@ -50,8 +51,8 @@ pub(super) struct ExecutorRecord {
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
     pub program: Option<Box<Program>>,
-    /// The follower that last asked for its name, and the number of that registration's report.
-    pub challenger: Option<Box<(ExecutorId, u64)>>,
+    /// What it last said of its moves, without `loading` and `totals`. `None` for a host of an earlier release.
+    pub progress: Option<Box<Progress>>,
 }
 
 impl ExecutorRecord {

@@ -10,6 +10,7 @@ use crate::protocol::Registration;
 use crate::refusal::Mismatch;
 use crate::routing::HASH_SCHEME;
 use crate::state::Executor;
+use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A registration that is being decided on, with the row that it would become.
@@ -39,6 +40,8 @@ pub(super) struct Registrations {
     /// Lives that left under this leadership: a late copy of their registration must not bring them back.
     departed: BTreeSet<ExecutorId>,
     departure_order: VecDeque<ExecutorId>,
+    /// For a registered executor, the follower that last asked for its name, and the number of that registration's report.
+    challengers: BTreeMap<ExecutorId, (ExecutorId, u64)>,
 }
 
 impl Registrations {
@@ -54,6 +57,7 @@ impl Registrations {
     }
 
     pub fn depart(&mut self, id: ExecutorId) {
+        self.challengers.remove(&id);
         if self.departed.insert(id) {
             self.departure_order.push_back(id);
         }
@@ -62,6 +66,15 @@ impl Registrations {
         {
             self.departed.remove(&oldest);
         }
+    }
+
+    /// Notes that `id` asks for the name of `holder` with this report `number`. Returns the number of its first request.
+    pub fn challenge(&mut self, holder: ExecutorId, id: ExecutorId, number: u64) -> u64 {
+        let challenger = self.challengers.entry(holder).or_insert((id, number));
+        if challenger.0 != id {
+            *challenger = (id, number);
+        }
+        challenger.1
     }
 
     /// Gives up on those that wait for a probe.
@@ -211,6 +224,26 @@ impl Leader {
         let mut commands = self.after_last_totals(replaces.as_slice(), command);
         commands.extend(tunnel);
         self.store_registration(request, registration, commands, out);
+    }
+
+    /// The registration is stored.
+    pub(super) fn registered(
+        &mut self,
+        now: Tick,
+        request: RequestId,
+        registration: Registration,
+        out: &mut Vec<Effect>,
+    ) {
+        let id = registration.executor;
+        if let Some(record) = self.records.get_mut(id) {
+            record.heard_at = Some(now);
+        }
+        self.hear_program(id, &registration.program);
+        self.hear_report(id, registration.report, out);
+        self.hear_progress(now, (id, None), registration.progress, out);
+        self.settle_if_cold(now, out);
+        self.await_confirmation(request, id, Some(0), out);
+        self.want_pass(now, out);
     }
 
     fn store_registration(

@@ -31,6 +31,7 @@ impl Leader {
         }
         let catalog = self.hear_quotas(now, &renewal);
         self.note_mismatch(now, id, &renewal.claim, out);
+        let progressed = self.hear_progress(now, (id, Some(&renewal.claim)), renewal.progress, out);
         let released = self.hear_claim(now, id, &renewal.claim, out);
         let Some(record) = self.records.get_mut(id) else {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
@@ -49,7 +50,7 @@ impl Leader {
         let floors = self.hear_floors(id, &renewal.epoch_floors, out);
         let reported = self.hear_report(id, renewal.report, out);
         self.await_confirmation(request, id, catalog, out);
-        if released || woke || floors || reported {
+        if released || woke || floors || reported || progressed {
             self.want_pass(now, out);
         }
     }
@@ -194,7 +195,8 @@ impl Leader {
         let seq = record.granted;
         self.records.set_deadline(id, deadline);
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
-        out.push(Effect::Reply(request, Reply::Granted(Grant { set: self.set_of(id), ttl, seq, quotas })));
+        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice: self.advice_for(id) };
+        out.push(Effect::Reply(request, Reply::Granted(grant)));
         self.arm(deadline, out);
     }
 }

@@ -7,17 +7,103 @@
 //! An executor may be unable to fill its share, because it is silent or refuses shards. The others then even out among
 //! themselves: a shard moves if its owner is left with at least as much for its weight as the receiver then has.
 //!
+//! A move has a target, and lasts until the target serves: planned, preparing, releasing, loading. Each target has a window
+//! that starts at one shard. With [`By::Load`], load takes the place of counts.
+//!
 //! The leader keeps one `Planner`, whose cost follows what has changed. [`plan`] asks a new one once.
 
+mod homes;
+mod load;
+mod loading;
 mod planner;
+mod preview;
+mod queue;
 mod shares;
+mod windows;
 
-pub(crate) use planner::{Placement, Planner};
+pub(crate) use loading::Arrival;
+pub(crate) use planner::{Input, Placement, Planner, Rules, Snapshot};
+pub use preview::{Evenness, PlannedMoves, Preview, Question};
 
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, Revision, ShardId};
+use crate::progress::Progress;
 use crate::state::ClusterState;
+use crate::time::Tick;
+use serde::Serialize;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// What placement evens out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum By {
+    /// The number of shards.
+    #[default]
+    Count,
+    /// The calls and costs that hosts report.
+    Load,
+}
+
+impl By {
+    /// Its word in the configuration.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Count => "count",
+            Self::Load => "load",
+        }
+    }
+}
+
+impl std::str::FromStr for By {
+    type Err = crate::ids::InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = [Self::Count, Self::Load].into_iter().find(|by| by.as_str() == text);
+        found.ok_or_else(|| Self::Err::new("by", text, "count or load"))
+    }
+}
+
+/// `rebalance.by` and `rebalance.load_warning`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// What is evened out.
+    pub by: By,
+    /// A shard that loads for longer is a problem. `None`: one lease.
+    pub load_warning: Option<Duration>,
+}
+
+/// Why a shard that is served moves, from the most urgent down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reason {
+    Moved,
+    Pinned,
+    Drain,
+    Home,
+    Count,
+    Load,
+}
+
+impl Reason {
+    /// The cause that the history and a preview give.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Moved => "moved",
+            Self::Pinned => "pinned",
+            Self::Drain => "drained",
+            Self::Home => "returned",
+            Self::Count => "rebalanced",
+            Self::Load => "rebalanced for load",
+        }
+    }
+
+    /// Whether the pause stops it.
+    const fn is_balancing(self) -> bool {
+        matches!(self, Self::Home | Self::Count | Self::Load)
+    }
+}
 
 /// What placement wants done. Data: printable, comparable, and checked again against the state when it is carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -45,6 +131,9 @@ pub(crate) trait Hosts {
 
     /// What it has said that it cannot serve (E4).
     fn report(&self, id: ExecutorId) -> Option<&HostReport>;
+
+    /// What it last said of its moves, without `loading` and `totals`. `None` for a host of an earlier release.
+    fn progress(&self, id: ExecutorId) -> Option<&Progress>;
 
     /// Whether nobody can reach it. It gives up everything while another can take it.
     fn is_gone(&self, id: ExecutorId) -> bool;
@@ -80,6 +169,10 @@ impl Hosts for Limits {
         None
     }
 
+    fn progress(&self, _: ExecutorId) -> Option<&Progress> {
+        None
+    }
+
     fn is_gone(&self, _: ExecutorId) -> bool {
         false
     }
@@ -96,5 +189,6 @@ impl Hosts for Limits {
 /// could own it after.
 #[must_use]
 pub fn plan(state: &ClusterState, limits: &Limits) -> Plan {
-    Planner::new(state).plan(state, limits, limits.max_moves).plan
+    let rules = Rules { max_moves: limits.max_moves, ..Rules::default() };
+    Planner::new(state, rules).plan(&Input { state, hosts: limits, now: Tick::ZERO, now_ms: 0 }).plan
 }

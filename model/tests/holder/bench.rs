@@ -43,7 +43,7 @@ pub fn claim(manager: ManagerId, applied: u64, pairs: &[(u32, u64)]) -> Claim {
 }
 
 pub fn grant(seq: u64, set: ShardSet) -> Grant {
-    Grant { set, ttl: Ttl::from_ms(TTL_MS).unwrap(), seq: GrantSeq(seq), quotas: None }
+    Grant { set, ttl: Ttl::from_ms(TTL_MS).unwrap(), seq: GrantSeq(seq), quotas: None, advice: None }
 }
 
 pub fn life(number: u128) -> Life {
@@ -72,6 +72,7 @@ pub fn settings() -> Settings {
         handoff_grace: GRACE,
         call_deadline_floor: FLOOR,
         registration_patience: PATIENCE,
+        stop_drain: std::time::Duration::ZERO,
         reuse_epochs: true,
         allowance: Allowance::default(),
         managers: "127.0.0.1:7000".to_owned(),

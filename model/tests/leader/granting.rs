@@ -84,7 +84,7 @@ fn until_a_longer_lease_is_stored_the_stored_length_is_granted() {
     out.clear();
     let request = leasehold_model::leader::RequestId(1);
     let renewal = w.renewal(1, w.up_to_date_claim(1), 0);
-    core.step(now, Event::Renew { request, renewal, key_hash: key_hash(1) }, &mut out);
+    core.step(now, Event::Renew { request, renewal: Box::new(renewal), key_hash: key_hash(1) }, &mut out);
     core.step(now, Event::Confirmed(Confirmation::Leads), &mut out);
     let ttl = out.iter().find_map(|effect| match effect {
         leasehold_model::leader::Effect::Reply(_, Reply::Granted(grant)) => Some(grant.ttl.as_ms()),
@@ -177,7 +177,7 @@ fn without_the_lease_key_nobody_renews_or_deregisters_for_another() {
     let before = (w.deadline(1), Arc::clone(&w.stored));
     w.now = w.now.plus(Duration::from_secs(1));
     let (request, renewal) = (w.request(), w.renewal(1, w.up_to_date_claim(1), 0));
-    w.step(Event::Renew { request, renewal, key_hash: key_hash(2) });
+    w.step(Event::Renew { request, renewal: Box::new(renewal), key_hash: key_hash(2) });
     assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
     let request = leasehold_model::leader::RequestId(900);
     w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2), quotas: None });

@@ -29,6 +29,7 @@ pub fn settings() -> Settings {
         settle: Duration::ZERO,
         max_moves: 10_000,
         program: Default::default(),
+        placement: Default::default(),
         membership: Default::default(),
     }
 }
@@ -105,8 +106,8 @@ impl World {
 
     fn perform(&mut self, out: Vec<Effect>) {
         for effect in out {
-            if let Effect::Delivered(id, revision) = effect {
-                self.history.acknowledge(self.now, id, revision);
+            if let Effect::Served { executor, applied, loading } = &effect {
+                self.history.served(self.now, *executor, *applied, loading);
             }
             match effect {
                 Effect::Commit { batch, commands } => self.commits.push_back((batch, commands)),
@@ -147,6 +148,7 @@ impl World {
         let (batch, commands) = self.commits.pop_front().expect("a commit was asked for");
         let mut draft = Draft::on(&self.stored);
         let results = commands.iter().map(|command| draft.apply(command)).collect();
+        self.history.set_remarks(draft.remarks().to_vec());
         let (state, changes) = draft.finish();
         self.history.hear(self.core.last_words(&commands));
         self.history.commit(self.history.prepare(self.now, self.wall_ms(), &self.stored, &changes));
@@ -247,7 +249,7 @@ impl World {
 
     pub fn ask_to_renew(&mut self, renewal: Renewal) -> RequestId {
         let (request, key_hash) = (self.request(), key_hash(renewal.executor.0.as_u128()));
-        self.step(Event::Renew { request, renewal, key_hash });
+        self.step(Event::Renew { request, renewal: Box::new(renewal), key_hash });
         request
     }
 

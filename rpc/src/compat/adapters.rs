@@ -15,9 +15,11 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{RoutingTable, ShardExplanation};
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::quota::{QuotaChange, QuotaReport, ResourceName, ResourceStatus};
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::status::{self, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardId, StoreMark, error, protocol};
 use std::sync::Arc;
 
@@ -219,6 +221,14 @@ impl Manager for Released {
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), error::CallError> {
         Ok(self.0.drain_life(id, by).await?)
+    }
+
+    async fn steer(&self, _: Steer, _: Option<String>) -> Result<(), error::CallError> {
+        Err(crate::manager::no_steering())
+    }
+
+    async fn preview(&self, _: Question) -> Result<Preview, error::CallError> {
+        Err(crate::manager::no_steering())
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), error::CallError> {

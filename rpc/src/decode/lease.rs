@@ -1,8 +1,8 @@
 //! What executors and managers say to each other about leases.
 
 use super::{
-    Decoded, Path, bytes32, committed, condition, executor_id, holdings, host_report, membership, pairs, quota,
-    required, text, zone,
+    Decoded, Path, bytes32, committed, condition, executor_id, holdings, host_report, membership, pairs, placement,
+    quota, required, text, zone,
 };
 use crate::bounds::MAX_HASH_SCHEME;
 use crate::wire;
@@ -51,7 +51,8 @@ pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
     let decoded = || {
         let set = set(&required("set", wire.set)?).within("set")?;
         let quotas = wire.quotas.map(quota::grant).transpose().within("quotas")?;
-        Ok(Grant { set, ttl: ttl(wire.ttl_ms)?, seq: seq(wire.seq)?, quotas })
+        let advice = wire.advice.map(placement::advice).transpose().within("advice")?;
+        Ok(Grant { set, ttl: ttl(wire.ttl_ms)?, seq: seq(wire.seq)?, quotas, advice })
     };
     decoded().within("grant")
 }
@@ -75,6 +76,7 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
         previous_life: previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?,
         report: host_report(wire.report)?,
         program: program(wire.program)?,
+        progress: wire.progress.map(|it| placement::progress(it, 0)).transpose().within("progress")?,
         tunnel_hash: wire.tunnel_hash.as_deref().map(|hash| membership::hash("tunnel_hash", hash)).transpose()?,
     })
 }
@@ -97,7 +99,10 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
     let claim = claim(&required("claim", wire.claim)?).within("claim")?;
     let heard = GrantSeq::new(wire.heard_grant)?;
     let epoch_floors = pairs(&wire.floor_shards, &wire.floor_epochs, ShardCount::MAX).within("epoch_floors")?;
+    let progress =
+        wire.progress.map(|it| placement::progress(it, claim.shards.len())).transpose().within("progress")?;
     Ok(Renewal {
+        progress,
         executor,
         lease_key,
         claim,

@@ -7,6 +7,7 @@ mod follow;
 mod history;
 mod lease;
 pub(crate) mod membership;
+pub(crate) mod placement;
 pub(crate) mod quota;
 pub(crate) mod routing;
 mod status;

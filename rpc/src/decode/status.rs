@@ -33,6 +33,7 @@ pub(crate) fn status(wire: wire::GetClusterStatusResponse) -> Decoded<ClusterSta
         version: wire.version.map(Version::new).transpose()?,
         programs: list("programs", wire.programs, program_status)?,
         notes: list("notes", wire.notes, Ok)?,
+        placement: wire.placement.map(super::placement::status).transpose().within("placement")?,
         only_taker: None,
     })
 }
@@ -48,6 +49,9 @@ fn executor(wire: wire::ExecutorStatus) -> Decoded<ExecutorStatus> {
         weight: Weight::new(wire.weight)?,
         owned: wire.owned,
         releasing: wire.releasing,
+        loading: wire.loading,
+        preparing: wire.preparing,
+        load_per_min: wire.load_per_min,
         lease_remaining_ms: millis("lease_remaining_ms", wire.lease_remaining_ms)?,
         draining: wire.draining,
         superseded: wire.superseded,

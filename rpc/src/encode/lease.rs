@@ -1,6 +1,6 @@
 //! What executors and managers say to each other about leases.
 
-use super::{condition, holdings, host_report, pairs, quota};
+use super::{condition, holdings, host_report, pairs, placement, quota};
 use crate::wire;
 use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -31,6 +31,7 @@ pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
         set: Some(set(&grant.set)),
         ttl_ms,
         seq: grant.seq.0,
+        advice: grant.advice.as_ref().map(placement::advice),
         quotas: grant.quotas.as_ref().map(quota::grant),
     })
 }
@@ -52,6 +53,7 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
         previous_executor_id: registration.previous_life.map(|id| id.as_bytes().to_vec()),
         report: host_report(registration.report),
         program: program(registration.program),
+        progress: registration.progress.map(placement::progress),
     }
 }
 
@@ -78,6 +80,7 @@ pub(crate) fn renewal(renewal: Renewal) -> wire::RenewShardLeaseRequest {
         floor_epochs,
         report: host_report(renewal.report),
         program: program(renewal.program),
+        progress: renewal.progress.map(placement::progress),
         quotas: renewal.quotas.as_ref().map(quota::report),
     }
 }

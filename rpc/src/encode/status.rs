@@ -31,6 +31,7 @@ pub(crate) fn status(status: ClusterStatus) -> wire::GetClusterStatusResponse {
         version: status.version.map(Into::into),
         programs: status.programs.into_iter().map(program_status).collect(),
         notes: status.notes,
+        placement: status.placement.map(super::placement::status),
     }
 }
 
@@ -43,6 +44,9 @@ fn executor(executor: ExecutorStatus) -> wire::ExecutorStatus {
         weight: executor.weight.get(),
         owned: executor.owned,
         releasing: executor.releasing,
+        loading: executor.loading,
+        preparing: executor.preparing,
+        load_per_min: executor.load_per_min,
         lease_remaining_ms: executor.lease_remaining_ms,
         draining: executor.draining,
         superseded: executor.superseded,

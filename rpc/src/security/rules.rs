@@ -67,6 +67,7 @@ impl Rule {
             | "/leasehold.v1.MembershipService/GetPresence"
             | "/leasehold.v1.ManagerService/ExplainShard"
             | "/leasehold.v1.ManagerService/GetHistory"
+            | "/leasehold.v1.ManagerService/PreviewPlacement"
             | "/leasehold.v1.QuotaService/GetQuotas"
             | "/"
             | "/v1/status"
@@ -77,6 +78,7 @@ impl Rule {
             "/leasehold.v1.ManagerService/SetDraining"
             | "/leasehold.v1.ManagerService/DrainLife"
             | "/leasehold.v1.ManagerService/ForgetExecutor"
+            | "/leasehold.v1.ManagerService/SteerPlacement"
             | "/leasehold.v1.ManagerService/SetOplogStore"
             | "/leasehold.v1.QuotaService/ChangeQuota"
             | "/v1/drain" => Self::Admin,

@@ -189,6 +189,27 @@ impl ManagerService for Handlers {
         answered(requester.audit("drain", id, change).await, |()| wire::DrainLifeResponse {})
     }
 
+    async fn steer_placement(
+        &self,
+        request: Request<wire::SteerPlacementRequest>,
+    ) -> Result<Response<wire::SteerPlacementResponse>, Status> {
+        let _slot = self.call()?;
+        let requester = Requester::of(&request);
+        let steer = decode::placement::steer(request.into_inner()).map_err(invalid)?;
+        let (action, subject) = (steer.action(), steer.to_string());
+        let change = self.api.steer(steer, Some(requester.for_history()));
+        answered(requester.audit(action, subject, change).await, |()| wire::SteerPlacementResponse {})
+    }
+
+    async fn preview_placement(
+        &self,
+        request: Request<wire::PreviewPlacementRequest>,
+    ) -> Result<Response<wire::PreviewPlacementResponse>, Status> {
+        let _slot = self.call()?;
+        let question = decode::placement::question(request.into_inner()).map_err(invalid)?;
+        answered(self.api.preview(question).await, encode::placement::preview)
+    }
+
     async fn forget_executor(
         &self,
         request: Request<wire::ForgetExecutorRequest>,

@@ -113,11 +113,38 @@ fn set(g: &mut Gen) -> ShardSet {
     ShardSet { manager: manager(g), revision: Revision(signed(g).max(1)), shard_count, shards }
 }
 
+fn advice(g: &mut Gen) -> progress::Advice {
+    let prepare = some(g, ShardId::make).into_iter().collect();
+    progress::Advice { prepare, settled: bool::arbitrary(g), no_taker: bool::arbitrary(g) }
+}
+
+fn progress(g: &mut Gen, claimed: usize) -> progress::Progress {
+    use progress::Preparation::{Done, Failed, Running};
+    let preparation =
+        |g: &mut Gen| (ShardId::make(g), g.choose(&[Running, Done, Failed("no".into())]).unwrap().clone());
+    let shards = some(g, preparation).into_iter().collect();
+    progress::Progress {
+        number: u64::arbitrary(g),
+        loading: some(g, |g| (ShardId::make(g), u64::arbitrary(g))).into_iter().collect(),
+        lapsed: bool::arbitrary(g),
+        stopping: bool::arbitrary(g),
+        awaits_settling: bool::arbitrary(g),
+        preparations: progress::Preparations { slots: u32::arbitrary(g), within_ms: u64::arbitrary(g), shards },
+        totals: (0..claimed).map(|_| u64::arbitrary(g)).collect(),
+    }
+}
+
 impl Make for Grant {
     fn make(g: &mut Gen) -> Self {
         let any = u64::arbitrary(g) % Ttl::MAX_MS + 1;
         let ttl = *g.choose(&[1, Ttl::MAX_MS, any]).unwrap();
-        Self { set: set(g), ttl: Ttl::from_ms(ttl).unwrap(), seq: GrantSeq(signed(g).max(1)), quotas: None }
+        Self {
+            set: set(g),
+            ttl: Ttl::from_ms(ttl).unwrap(),
+            seq: GrantSeq(signed(g).max(1)),
+            quotas: None,
+            advice: maybe(g, advice),
+        }
     }
 }
 
@@ -139,6 +166,7 @@ impl Make for Registration {
             previous_life: maybe(g, executor),
             report: Default::default(),
             program: Default::default(),
+            progress: maybe(g, |g| progress(g, 0)),
             tunnel_hash: maybe(g, |g| LeaseKeyHash(bytes32(g))),
         }
     }
@@ -146,10 +174,12 @@ impl Make for Registration {
 
 impl Make for Renewal {
     fn make(g: &mut Gen) -> Self {
+        let claim = claim(g);
         Self {
+            progress: maybe(g, |g| progress(g, claim.shards.len())),
             epoch_floors: some(g, |g| (ShardId(u32::arbitrary(g) % 65_536), epoch(g))),
             condition: condition(g),
-            ..Self::new(executor(g), LeaseKey(bytes32(g)), claim(g), GrantSeq(signed(g)))
+            ..Self::new(executor(g), LeaseKey(bytes32(g)), claim, GrantSeq(signed(g)))
         }
     }
 }
@@ -214,6 +244,9 @@ fn executor_status(g: &mut Gen) -> ExecutorStatus {
         weight: weight(g),
         owned: u32::arbitrary(g),
         releasing: u32::arbitrary(g),
+        loading: u32::arbitrary(g),
+        preparing: u32::arbitrary(g),
+        load_per_min: maybe(g, signed),
         lease_remaining_ms: signed(g),
         draining: bool::arbitrary(g),
         superseded: bool::arbitrary(g),

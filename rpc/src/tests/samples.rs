@@ -51,7 +51,7 @@ pub(crate) fn set() -> ShardSet {
 }
 
 pub(crate) fn grant() -> Grant {
-    Grant { set: set(), ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None }
+    Grant { set: set(), ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None, advice: None }
 }
 
 pub(crate) fn registration() -> Registration {
@@ -108,6 +108,9 @@ pub(crate) fn status() -> ClusterStatus {
         lease_remaining_ms: 41_000,
         draining: true,
         superseded: true,
+        loading: 0,
+        preparing: 0,
+        load_per_min: None,
         lagging_ms: Some(0),
         condition: condition(),
         registered_at_ms: 1_764_666_000_000,

@@ -1678,6 +1678,181 @@ pub mod membership_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// What a host says about moves, with each registration and renewal.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Progress {
+    /// Rises with each call. A lower one is ignored.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The claimed shards that it does not admit.
+    #[prost(uint32, repeated, tag = "2")]
+    pub loading_shards: ::prost::alloc::vec::Vec<u32>,
+    /// For how long, in the order of `loading_shards` and as many.
+    #[prost(uint64, repeated, tag = "3")]
+    pub loading_ms: ::prost::alloc::vec::Vec<u64>,
+    /// Its lease has lapsed by its own clock.
+    #[prost(bool, tag = "4")]
+    pub lapsed: bool,
+    /// It is stopping, and asks to be drained first.
+    #[prost(bool, tag = "5")]
+    pub stopping: bool,
+    /// It waits for Advice.settled.
+    #[prost(bool, tag = "6")]
+    pub awaits_settling: bool,
+    /// How many shards it prepares at a time; 0 if it does not prepare.
+    #[prost(uint32, tag = "7")]
+    pub prepare_slots: u32,
+    /// How long the first attempt to prepare a shard may take.
+    #[prost(uint64, tag = "8")]
+    pub prepare_within_ms: u64,
+    /// The shards that it was told to prepare.
+    #[prost(message, repeated, tag = "9")]
+    pub preparations: ::prost::alloc::vec::Vec<Preparation>,
+    /// The running total of calls and costs for each claimed shard, ascending by shard. Empty if it does not count.
+    #[prost(uint64, repeated, tag = "10")]
+    pub totals: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Preparation {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// It is ready for the switch.
+    #[prost(bool, tag = "2")]
+    pub done: bool,
+    /// Why it failed: 1 to 200 bytes without control characters.
+    #[prost(string, optional, tag = "3")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// What the leader says about moves, with each grant.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Advice {
+    /// The shards that are coming. The host prepares these and discards all others.
+    #[prost(uint32, repeated, tag = "1")]
+    pub prepare: ::prost::alloc::vec::Vec<u32>,
+    /// The leader has planned with this process, and nothing is loading, failed or due to move to it.
+    #[prost(bool, tag = "2")]
+    pub settled: bool,
+    /// The process is stopping, and nobody can take its shards now.
+    #[prost(bool, tag = "3")]
+    pub no_taker: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SteerPlacementRequest {
+    #[prost(oneof = "steer_placement_request::Action", tags = "1, 2, 3, 4")]
+    pub action: ::core::option::Option<steer_placement_request::Action>,
+}
+/// Nested message and enum types in `SteerPlacementRequest`.
+pub mod steer_placement_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        Move(super::ShardMove),
+        #[prost(message, tag = "2")]
+        Pin(super::ShardPin),
+        /// The shard whose pin ends.
+        #[prost(uint32, tag = "3")]
+        Unpin(u32),
+        /// True pauses balancing, false resumes it.
+        #[prost(bool, tag = "4")]
+        Paused(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardMove {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// A registered executor that takes shards.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardPin {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// A registered executor. The pin stays with its name.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// How long it lasts, or what is left of that: 1 to 2^63-1. Absent: until it is unpinned.
+    #[prost(uint64, optional, tag = "3")]
+    pub for_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SteerPlacementResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreviewPlacementRequest {
+    /// "count" or "load". Absent: as the manager is configured.
+    #[prost(string, optional, tag = "1")]
+    pub by: ::core::option::Option<::prost::alloc::string::String>,
+    /// Supposes that this executor is drained, or undrained, first.
+    #[prost(string, optional, tag = "2")]
+    pub executor: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub draining: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreviewPlacementResponse {
+    /// "count" or "load".
+    #[prost(string, tag = "1")]
+    pub by: ::prost::alloc::string::String,
+    /// Whether there is load to speak of. Without it, counts decide.
+    #[prost(bool, tag = "2")]
+    pub has_load: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub moves: ::prost::alloc::vec::Vec<PlannedMoves>,
+    #[prost(message, optional, tag = "4")]
+    pub before: ::core::option::Option<Evenness>,
+    #[prost(message, optional, tag = "5")]
+    pub after: ::core::option::Option<Evenness>,
+}
+/// Shards that would go from one executor to another for one reason.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedMoves {
+    /// Absent if they have no owner.
+    #[prost(string, optional, tag = "1")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+    #[prost(uint32, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct Evenness {
+    #[prost(uint32, tag = "1")]
+    pub fewest_shards: u32,
+    #[prost(uint32, tag = "2")]
+    pub most_shards: u32,
+    /// The greatest load for its weight, divided by the mean; absent if no load is known.
+    #[prost(double, optional, tag = "3")]
+    pub busiest_to_mean: ::core::option::Option<f64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlacementStatus {
+    /// "count" or "load".
+    #[prost(string, tag = "1")]
+    pub by: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub paused: bool,
+    /// Moves that are decided while their shards are still served.
+    #[prost(uint32, tag = "3")]
+    pub planned_moves: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub pins: ::prost::alloc::vec::Vec<ShardPin>,
+    /// The hottest first.
+    #[prost(message, repeated, tag = "5")]
+    pub hottest: ::prost::alloc::vec::Vec<HotShard>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HotShard {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(string, optional, tag = "2")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Its calls and costs in a minute.
+    #[prost(uint64, tag = "3")]
+    pub load_per_min: u64,
+}
 /// A set and the time for which it may be used. Only Register and RenewShardLease answer with one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Grant {
@@ -1690,6 +1865,9 @@ pub struct Grant {
     /// Numbers this manager's grants to this executor: 1 to 2^63-1. The next renewal names it.
     #[prost(uint64, tag = "3")]
     pub seq: u64,
+    /// Absent if the host reports no progress.
+    #[prost(message, optional, tag = "4")]
+    pub advice: ::core::option::Option<Advice>,
     /// Absent if no resource is defined, or the renewal had no quota report.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaGrant>,
@@ -1723,6 +1901,9 @@ pub struct RegisterRequest {
     /// Its secret: 32 bytes. Later calls carry it.
     #[prost(bytes = "vec", tag = "9")]
     pub lease_key: ::prost::alloc::vec::Vec<u8>,
+    /// What it can do for moves. Absent: its shards count as served once granted, and move cold.
+    #[prost(message, optional, tag = "10")]
+    pub progress: ::core::option::Option<Progress>,
     /// The oplog store that it uses. The cluster remembers the first and refuses others. Absent: not checked.
     #[prost(message, optional, tag = "20")]
     pub oplog_store: ::core::option::Option<OplogStore>,
@@ -1787,6 +1968,9 @@ pub struct RenewShardLeaseRequest {
     /// The recorded epoch of each, 1 to 2^63-1, in the order of `floor_shards` and as many.
     #[prost(uint64, repeated, tag = "7")]
     pub floor_epochs: ::prost::alloc::vec::Vec<u64>,
+    /// What it is loading and preparing at the instant of the claim, and its load.
+    #[prost(message, optional, tag = "8")]
+    pub progress: ::core::option::Option<Progress>,
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
@@ -2017,6 +2201,9 @@ pub struct GetClusterStatusResponse {
     /// What may be a mistake but is no trouble, one sentence each.
     #[prost(string, repeated, tag = "32")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Pins, the pause and the hottest shards.
+    #[prost(message, optional, tag = "33")]
+    pub placement: ::core::option::Option<PlacementStatus>,
     /// How the cluster is, in short.
     #[prost(message, optional, tag = "50")]
     pub summary: ::core::option::Option<Summary>,
@@ -2096,7 +2283,7 @@ pub struct ExecutorStatus {
     /// Milliseconds left on its lease by the leader's clock, at most 2^63-1.
     #[prost(uint64, tag = "8")]
     pub lease_remaining_ms: u64,
-    /// Whether it was asked to leave.
+    /// Whether it was asked to leave, or is stopping.
     #[prost(bool, tag = "9")]
     pub draining: bool,
     /// Whether a newer life has its name.
@@ -2111,6 +2298,15 @@ pub struct ExecutorStatus {
     /// When it registered, Unix milliseconds; for showing only.
     #[prost(int64, tag = "13")]
     pub registered_at_ms: i64,
+    /// How many of its shards it does not serve yet.
+    #[prost(uint32, tag = "14")]
+    pub loading: u32,
+    /// How many shards of others it is preparing.
+    #[prost(uint32, tag = "15")]
+    pub preparing: u32,
+    /// The calls and costs of its shards in a minute; absent if unknown.
+    #[prost(uint64, optional, tag = "16")]
+    pub load_per_min: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainShardRequest {
@@ -2223,7 +2419,7 @@ pub struct HistoryEntry {
 /// Shards that went from one owner to another for one cause.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Transfer {
-    /// How many.
+    /// How many. 0 for an operator's request, which moves nothing by itself.
     #[prost(uint32, tag = "1")]
     pub count: u32,
     /// Which. An entry lists at most 8192 runs.
@@ -2242,7 +2438,7 @@ pub struct Transfer {
     /// When the last owner was last known to serve them, in Unix milliseconds.
     #[prost(int64, optional, tag = "7")]
     pub since_ms: ::core::option::Option<i64>,
-    /// From then until the new owner acknowledged them; absent if unknown.
+    /// From then until the new owner served them; absent if unknown.
     #[prost(uint64, optional, tag = "8")]
     pub not_served_ms: ::core::option::Option<u64>,
 }
@@ -2797,6 +2993,60 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Moves, pins or unpins a shard, or pauses or resumes balancing. Committed before it is answered, and safe to repeat.
+        pub async fn steer_placement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SteerPlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SteerPlacementResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/SteerPlacement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.ManagerService", "SteerPlacement"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// What placement would do. Changes nothing.
+        pub async fn preview_placement(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PreviewPlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewPlacementResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/PreviewPlacement",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.ManagerService", "PreviewPlacement"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
         pub async fn set_oplog_store(
             &mut self,
@@ -2949,6 +3199,22 @@ pub mod manager_service_server {
             request: tonic::Request<super::ForgetExecutorRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ForgetExecutorResponse>,
+            tonic::Status,
+        >;
+        /// Moves, pins or unpins a shard, or pauses or resumes balancing. Committed before it is answered, and safe to repeat.
+        async fn steer_placement(
+            &self,
+            request: tonic::Request<super::SteerPlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SteerPlacementResponse>,
+            tonic::Status,
+        >;
+        /// What placement would do. Changes nothing.
+        async fn preview_placement(
+            &self,
+            request: tonic::Request<super::PreviewPlacementRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PreviewPlacementResponse>,
             tonic::Status,
         >;
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
@@ -3569,6 +3835,98 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForgetExecutorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/SteerPlacement" => {
+                    #[allow(non_camel_case_types)]
+                    struct SteerPlacementSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::SteerPlacementRequest>
+                    for SteerPlacementSvc<T> {
+                        type Response = super::SteerPlacementResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SteerPlacementRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::steer_placement(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SteerPlacementSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/PreviewPlacement" => {
+                    #[allow(non_camel_case_types)]
+                    struct PreviewPlacementSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::PreviewPlacementRequest>
+                    for PreviewPlacementSvc<T> {
+                        type Response = super::PreviewPlacementResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PreviewPlacementRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::preview_placement(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PreviewPlacementSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -13,6 +13,8 @@ pub const FOREVER: Duration = Duration::from_secs(86_400);
 pub enum Step {
     Begin,
     Loaded,
+    /// `on_promoted` took a prepared state. `Loaded` follows.
+    Promoted,
     Refused,
     Revoked,
     /// `on_revoked` ended with a write that the database accepted.
@@ -58,6 +60,10 @@ impl Journal {
 #[derive(Debug, Clone, Default)]
 pub struct Script {
     pub load: Duration,
+    /// `None`: it does not prepare.
+    pub prepare: Option<Duration>,
+    /// Every load and preparation fails.
+    pub refuse_all: bool,
     pub flush: Duration,
     pub refuse: Option<(u32, &'static str)>,
     pub panic: Option<(u32, Step)>,
@@ -95,7 +101,8 @@ impl Handler for Service {
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
         let script = self.log(lease, Step::Begin);
-        if let Some((_, why)) = script.refuse.filter(|(shard, _)| *shard == lease.shard()) {
+        let refused = script.refuse.filter(|(shard, _)| *shard == lease.shard()).map(|(_, why)| why);
+        if let Some(why) = refused.or(script.refuse_all.then_some("no database")) {
             self.log(lease, Step::Refused);
             return Err(Refusal::elsewhere(why));
         }
@@ -103,6 +110,19 @@ impl Handler for Service {
         sleep(script.load).await;
         self.log(lease, Step::Loaded);
         Ok(Mutex::default())
+    }
+
+    async fn on_prepare(&self, _: u32) -> Result<Self::State, Refusal> {
+        let script = self.script().clone();
+        sleep(script.prepare.ok_or(Refusal(crate::handler::Objection::DoesNotPrepare))?).await;
+        if script.refuse_all { Err(Refusal::elsewhere("no database")) } else { Ok(Mutex::default()) }
+    }
+
+    async fn on_promoted(&self, lease: &Lease, state: Self::State) -> Result<Self::State, Refusal> {
+        self.log(lease, Step::Promoted);
+        self.write(lease).map_err(Refusal::fenced)?;
+        self.log(lease, Step::Loaded);
+        Ok(state)
     }
 
     async fn on_revoked(&self, lease: &Lease, _: Self::State) {

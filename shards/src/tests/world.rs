@@ -6,7 +6,8 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{self, ExecutorLinks, ManagerHandle, ManagerMetrics};
-use leasehold_model::status::Detail;
+use leasehold_model::plan::{self, By};
+use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, ClusterName, ShardCount, ShardId, Ttl, leader};
 use leasehold_persistence::cluster::MemoryClusterStore;
 use leasehold_rpc::api::ExecutorApi;
@@ -36,6 +37,8 @@ impl ExecutorLinks for NeverDialled {
 pub struct World {
     pub manager: ManagerHandle,
     pub journal: Arc<Journal>,
+    pub shards: u32,
+    hosts: Mutex<Vec<Arc<crate::host::Host<Service>>>>,
     connections: mpsc::UnboundedSender<DuplexStream>,
 }
 
@@ -55,6 +58,10 @@ impl Process {
 
     pub async fn holds(&self, count: usize, within: Duration) {
         until(&format!("{:?} holds {count} shards", self.shards), within, || self.held().len() == count).await;
+    }
+
+    pub async fn settles(&self) {
+        until(&format!("{:?} settles", self.shards), 20 * LEASE, || self.shards.settled()).await;
     }
 
     pub async fn kill(self) {
@@ -86,6 +93,12 @@ async fn pausable(paused: watch::Sender<bool>, work: impl Future) {
 
 /// Runs `test` in a cluster of `shards` shards.
 pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
+    cluster_by(shards, By::Count, test);
+}
+
+pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
+    let mut placement = plan::Settings::default();
+    placement.by = by;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
         let lease = Ttl::from_duration(LEASE).unwrap();
@@ -97,6 +110,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
                 settle: Duration::ZERO,
                 max_moves: 1024,
                 program: Default::default(),
+                placement,
                 membership: Default::default(),
             },
             quotas: Default::default(),
@@ -112,7 +126,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
         let (connections, incoming) = mpsc::unbounded();
         let api = Arc::new(manager.clone());
         spawn_local(serve_manager_with_incoming(incoming.map(Ok), api, Limits::default(), std::future::pending()));
-        let world = World { manager, journal: Arc::default(), connections };
+        let world = World { manager, journal: Arc::default(), shards, hosts: Mutex::default(), connections };
         tokio::time::timeout(1000 * LEASE, test(&world)).await.expect("the test hangs");
     });
 }
@@ -140,6 +154,7 @@ impl World {
         let builder = options(join("manager.invalid:1").name(name).grace(GRACE));
         let thread = builder.prepare(service, dialer, Arc::new(VirtualClock::start()), Default::default()).await?;
         let host = Arc::clone(&thread.host);
+        self.hosts.lock().unwrap().push(Arc::clone(&host));
         let thread = spawn_local(pausable(frozen.clone(), async { LocalSet::new().run_until(thread.run()).await }));
         Ok(Process { shards: Shards::joined(host).await?, cut, frozen, thread })
     }
@@ -157,6 +172,19 @@ impl World {
     /// `shard-manager status` exits with 1 unless this is empty.
     pub async fn troubles(&self) -> String {
         self.manager.status(Detail::Brief).await.unwrap().troubles.join("\n")
+    }
+
+    pub async fn status(&self) -> ClusterStatus {
+        self.manager.status(Detail::Full).await.unwrap()
+    }
+
+    /// Of the shards that admit calls, on any host.
+    pub fn leases(&self) -> Vec<Lease> {
+        self.hosts.lock().unwrap().iter().flat_map(|host| host.entries()).map(|entry| entry.lease().clone()).collect()
+    }
+
+    pub fn served(&self) -> Vec<u32> {
+        self.leases().iter().map(Lease::shard).collect()
     }
 
     pub async fn explain(&self, shard: u32) -> String {

@@ -23,7 +23,7 @@ pub(super) struct DrainArgs {
     /// End the drain with the running process, however that ends
     #[arg(long)]
     until_exit: bool,
-    /// Wait until others own its shards, for at most this long [default: 5m]; exit code 75 after that
+    /// Wait until others serve its shards, for at most this long [default: 5m]; exit code 75 after that
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
     wait: Option<Duration>,
@@ -108,7 +108,7 @@ impl Drain<'_> {
         }
     }
 
-    /// Requests the drain, and waits until the executor holds no shard and no shard is unassigned. Managers may be away at any
+    /// Requests the drain, and waits until the executor holds no shard and every shard is served. Managers may be away at any
     /// time. Fails with 75 when `within` has passed, and with 1 when waiting cannot help.
     async fn wait(&mut self, within: Duration) -> Result<(), Failure> {
         let began = Instant::now();
@@ -150,7 +150,7 @@ impl Drain<'_> {
             return Err(Failure::new(Exit::Failed, format!("{name} is not draining any more; drain it again")));
         }
         match (lives().map(|life| life.owned + life.releasing).sum::<u32>(), status.totals.unassigned) {
-            (0, 0) => Ok(None),
+            (0, 0) => Ok((status.loading() > 0).then(|| format!("{} shards are still loading", status.loading()))),
             _ if status.nobody_takes() => {
                 Err(Failure::new(Exit::Failed, format!("{name} cannot hand off: {NOBODY_TAKES}")))
             }

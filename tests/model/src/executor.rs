@@ -37,6 +37,7 @@ pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId, reuse_epochs: 
         handoff_grace: UNIT,
         call_deadline_floor: UNIT,
         registration_patience: UNIT * 1000,
+        stop_drain: std::time::Duration::ZERO,
         reuse_epochs,
         allowance: Allowance::default(),
         managers: "managers".to_owned(),

@@ -65,6 +65,7 @@ impl State {
             settle: Duration::ZERO,
             max_moves: 2,
             program: Default::default(),
+            placement: Default::default(),
             membership: Default::default(),
         };
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
@@ -418,7 +419,11 @@ impl State {
                 let key_hash = key_hash(renewal.executor);
                 let renewal =
                     Renewal { claim: taken(protocol.bug, &manager, renewal.claim.clone()), ..(**renewal).clone() };
-                Event::Renew { request: self.wait(to, Waits::Renewal(from, attempt, heard)), renewal, key_hash }
+                Event::Renew {
+                    request: self.wait(to, Waits::Renewal(from, attempt, heard)),
+                    renewal: Box::new(renewal),
+                    key_hash,
+                }
             }
             Request::Deregister(call) => {
                 let request = self.wait(to, Waits::Departure(from, attempt));
@@ -515,6 +520,8 @@ impl State {
             | Effect::Delivered(..)
             | Effect::Publish(..)
             | Effect::Hint(_)
+            | Effect::Prompt(_)
+            | Effect::Served { .. }
             | Effect::Note(_) => {}
         }
         Ok(())

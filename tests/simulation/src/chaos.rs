@@ -5,10 +5,12 @@ mod gateways;
 use crate::cluster::{CALLERS, Cluster, EXECUTORS, MANAGERS, SPARE};
 use crate::coverage;
 use crate::invariants::Violation;
-use crate::process::Orders;
-use crate::process::callers::Drain;
+use crate::process::callers::Request;
+use crate::process::{Orders, Prepares};
 use crate::storage::{Cut, Weather};
 use crate::world::{ELECTION_TTL, LEASE};
+use leasehold_model::ShardId;
+use leasehold_model::steering::Steer;
 use leasehold_persistence::cluster::memory::Snapshot;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -21,6 +23,9 @@ const CHAOS: Duration = Duration::from_secs(24);
 const RESTORES: u64 = 8;
 /// One seed in so many loses what the executors' store acknowledged last, again and again.
 const FORGETS: u64 = 8;
+
+/// The shard that operators pin.
+const PINNED: ShardId = ShardId(3);
 
 /// What ends a fault.
 #[derive(Debug, Clone)]
@@ -40,6 +45,7 @@ enum Undo {
     Grants(String),
     Undrain(String),
     MendHost(String),
+    Steer(Steer),
     Latency,
     FailOver,
 }
@@ -110,6 +116,7 @@ impl Chaos {
         }
         // What was asked for before a restore is not in the restored store.
         EXECUTORS.iter().for_each(|name| drain(cluster, (*name).to_owned(), false));
+        [Steer::Unpin(PINNED), Steer::Resume].into_iter().for_each(|undo| steer(cluster, undo));
         if cluster.runs(SPARE) {
             cluster.crash(SPARE);
         }
@@ -161,8 +168,10 @@ impl Chaos {
             Undo::Grants(host) => order(cluster, &host, |orders| orders.unheard = false),
             Undo::MendHost(host) => order(cluster, &host, |orders| {
                 (orders.unfit, orders.lets_go_late, orders.refused) = (false, false, 0);
+                (orders.load_time, orders.prepares) = Default::default();
             }),
             Undo::Undrain(name) => drain(cluster, name, false),
+            Undo::Steer(undo) => steer(cluster, undo),
             Undo::FailOver => cluster.storage.fail_over(),
             Undo::Latency => cluster.sim.set_max_message_latency(Duration::from_millis(8)),
         }
@@ -196,6 +205,9 @@ impl Chaos {
         if cluster.has_followers() && self.rng.random_bool(0.5) {
             self.trouble_host(cluster);
         }
+        if self.rng.random_bool(0.15) {
+            self.steer(cluster, span);
+        }
         if !cluster.gateways().is_empty() {
             self.trouble_tunnel(cluster);
         }
@@ -217,7 +229,24 @@ impl Chaos {
         let span = self.while_();
         cluster.trace.say(&format!("for {span:?} {host} is unfit: {unfit}, late: {late}, refuses: {refused:03b}"));
         order(cluster, &host, |orders| (orders.unfit, orders.lets_go_late, orders.refused) = (unfit, late, refused));
+        let load_time = self.span(Duration::ZERO, LEASE + LEASE / 2);
+        let prepares =
+            [Prepares::Quickly, Prepares::NotAtAll, Prepares::Hangs, Prepares::Fails][self.rng.random_range(0..4)];
+        cluster.trace.say(&format!("meanwhile {host} loads in {load_time:?}, prepares: {prepares:?}"));
+        order(cluster, &host, |orders| (orders.load_time, orders.prepares) = (load_time, prepares));
         self.later(cluster, span, Undo::MendHost(host));
+    }
+
+    /// An operator pins a shard, or pauses balancing.
+    fn steer(&mut self, cluster: &Cluster<'_>, span: Duration) {
+        let to = EXECUTORS[self.rng.random_range(0..EXECUTORS.len())].parse().expect("a plain name");
+        let pins = self.rng.random_bool(0.7);
+        let (asked, undo) =
+            if pins { (Steer::Pin(PINNED, to, None), Steer::Unpin(PINNED)) } else { (Steer::Pause, Steer::Resume) };
+        cluster.trace.say(&format!("for {span:?} {asked}"));
+        cluster.world.reach(format!("operator asks: {}", asked.action()));
+        steer(cluster, asked);
+        self.later(cluster, span, Undo::Steer(undo));
     }
 
     fn pair(&mut self, cluster: &Cluster<'_>) -> Option<(String, String)> {
@@ -455,5 +484,9 @@ pub fn order(cluster: &Cluster<'_>, host: &str, change: impl FnOnce(&mut Orders)
 
 fn drain(cluster: &Cluster<'_>, name: String, draining: bool) {
     // The callers' host lives as long as the simulation.
-    let _ = cluster.drains.send(Drain { name, draining });
+    let _ = cluster.drains.send(Request::Drain(name.parse().expect("a plain name"), draining));
+}
+
+fn steer(cluster: &Cluster<'_>, steer: Steer) {
+    cluster.drains.send(Request::Steer(steer)).expect("the operator's host lives to the end");
 }

@@ -2,7 +2,7 @@
 
 use crate::clock;
 use crate::invariants::{Invariants, Violation};
-use crate::process::callers::{self, Drain, Inbox, Load};
+use crate::process::callers::{self, Inbox, Load, Request};
 use crate::process::{Machine, Orders, Site, executor, gateway, manager};
 use crate::quotas;
 use crate::storage::{STORE, Storage};
@@ -50,7 +50,7 @@ pub struct Cluster<'a> {
     /// The callers.
     pub load: Load,
     /// What operators ask for.
-    pub drains: mpsc::UnboundedSender<Drain>,
+    pub drains: mpsc::UnboundedSender<Request>,
     /// Registrations that arrive now, whenever they were sent.
     pub late: mpsc::UnboundedSender<Registration>,
     /// The invariants.

@@ -19,6 +19,8 @@ const HEALED_WITHIN: Duration =
     Duration::from_millis(ELECTION_TTL.as_millis() as u64 + 3 * LEASE.as_millis() as u64 + 4_000);
 /// A call of a process that ended for good may still arrive, within its deadline and a stall, and registers it once more: for one lease.
 const LAST_OF_THE_DEAD: Duration = Duration::from_millis(LEASE.as_millis() as u64 + 2_000);
+/// Moves to a host that has failed wait for this long at most (P2). Service does not.
+const LONGEST_PAUSE: Duration = LEASE.saturating_mul(2);
 /// A failover alone.
 const TAKEN_OVER_WITHIN: Duration = Duration::from_millis(ELECTION_TTL.as_millis() as u64 + 2_000);
 /// The callers' last answers.
@@ -46,11 +48,14 @@ fn owned(state: &ClusterState) -> BTreeMap<ExecutorId, u32> {
     owned
 }
 
+fn unserved(cluster: &Cluster<'_>) -> Vec<ShardId> {
+    let processes = cluster.world.processes();
+    shards().filter(|shard| !processes.iter().any(|process| process.admits(*shard).is_some())).collect()
+}
+
 /// What is still missing, if anything.
 fn missing(cluster: &Cluster<'_>, executors: usize) -> Option<String> {
-    let processes = cluster.world.processes();
-    let unserved: Vec<_> =
-        shards().filter(|shard| !processes.iter().any(|process| process.admits(*shard).is_some())).collect();
+    let unserved = unserved(cluster);
     if !unserved.is_empty() {
         return Some(format!("shards {unserved:?} are served by nobody"));
     }
@@ -89,10 +94,22 @@ fn stands_still(cluster: &mut Cluster<'_>, span: Duration) -> Result<(), Violati
 
 /// After the chaos.
 pub fn after_faults(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
-    let took = healed(cluster, EXECUTORS.len(), HEALED_WITHIN)?;
+    let began = cluster.now();
+    while let unserved @ [_, ..] = unserved(cluster).as_slice() {
+        if cluster.now() - began > HEALED_WITHIN {
+            return violated(
+                "L1",
+                format!("shards {unserved:?} are served by nobody, {HEALED_WITHIN:?} after the last fault"),
+            );
+        }
+        cluster.step()?;
+    }
+    let left = (HEALED_WITHIN + LONGEST_PAUSE).saturating_sub(cluster.now() - began);
+    healed(cluster, EXECUTORS.len(), left)?;
+    let took = cluster.now() - began;
     cluster.trace.say(&format!("healed after {took:?}"));
     // What was under way when the last fault ended may still be refused, and then asked for again.
-    cluster.pass(LAST_OF_THE_DEAD)?;
+    cluster.pass(LAST_OF_THE_DEAD + LONGEST_PAUSE)?;
     healed(cluster, EXECUTORS.len(), Duration::ZERO)?;
     stands_still(cluster, LEASE + LEASE / 2)
 }
@@ -145,16 +162,17 @@ pub fn slow_store(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
 /// L3: a join moves what the new balance requires and no more.
 pub fn join(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     cluster.trace.say(&format!("{JOINER} joins, and nothing else happens"));
-    joins(cluster, JOINER, EXECUTORS.len() + 1)
+    let executors = EXECUTORS.len() + 1;
+    joins(cluster, JOINER, executors, u64::from(SHARDS) / executors as u64)
 }
 
-fn joins(cluster: &mut Cluster<'_>, host: &str, executors: usize) -> Result<(), Violation> {
+fn joins(cluster: &mut Cluster<'_>, host: &str, executors: usize, due: u64) -> Result<(), Violation> {
     let Some(before) = state(cluster) else { return Ok(()) };
     cluster.begin(host);
     healed(cluster, executors, LEASE + Duration::from_secs(2))?;
     cluster.pass(LEASE)?;
     let Some(after) = state(cluster) else { return Ok(()) };
-    let (moved, due) = (moves(&before, &after), u64::from(SHARDS) / executors as u64);
+    let moved = moves(&before, &after);
     if moved != due {
         return violated("L3", format!("{moved} shards moved where {due} were enough"));
     }
@@ -166,7 +184,7 @@ fn moves(before: &ClusterState, after: &ClusterState) -> u64 {
     before.shards().zip(after.shards()).map(|((_, old), (_, new))| new.epoch.get() - old.epoch.get()).sum()
 }
 
-/// L1: what a crashed executor served is served elsewhere within a lease and a second. L3: nothing else moves, then and when it returns.
+/// L1: what a crashed executor served is served elsewhere within a lease and a second. L3: nothing else moves, and they go home when it returns (P6).
 pub fn crash(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     let Some(before) = state(cluster) else { return Ok(()) };
     let [victim, others @ ..] = EXECUTORS;
@@ -180,7 +198,7 @@ pub fn crash(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     if moved != orphans {
         return violated("L3", format!("{moved} shards moved when the owner of {orphans} had died"));
     }
-    joins(cluster, victim, EXECUTORS.len())
+    joins(cluster, victim, EXECUTORS.len(), orphans)
 }
 
 /// The callers get their last answers, and the counts agree.

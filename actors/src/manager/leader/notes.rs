@@ -1,8 +1,8 @@
 //! Turns the core's notes into log lines and metrics.
 
 use super::Leader;
-use leasehold_model::ExecutorId;
 use leasehold_model::leader::Note;
+use leasehold_model::{ExecutorId, ExecutorName};
 
 /// What is said of a standstill; `in_full` counts those heard since the last one.
 const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
@@ -12,6 +12,11 @@ impl Leader {
     fn whereabouts(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
         let row = self.core.state().executor(executor);
         (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
+    }
+
+    fn move_failed(&self, name: &ExecutorName, why: &str) {
+        self.metrics.move_failed();
+        tracing::warn!(%name, why, "a move failed; further moves to this executor pause");
     }
 
     pub(super) fn note(&mut self, note: &Note) {
@@ -77,6 +82,8 @@ impl Leader {
                 tracing::info!(%executor, name, unfit, refusals, "a host reports what it cannot serve");
             }
             Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),
+            Note::Moving { loading, preparing } => self.metrics.moving(*loading, *preparing),
+            Note::MoveFailed(name, why) => self.move_failed(name, why),
             Note::QuotaRefused(resource, refusal) => {
                 tracing::error!(%resource, %refusal, "a configured quota was not applied; correct the configuration");
             }

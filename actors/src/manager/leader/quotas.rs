@@ -1,11 +1,9 @@
-//! The `Leader`'s messages about quotas, its hints, and the timer of the quota gauges.
+//! The `Leader`'s messages about quotas, and the timer of the quota gauges.
 
 use super::{DoneReply, Leader, ReplyTo};
-use crate::manager::executor_session::Hint;
 use actix::prelude::*;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::leader::{Event, Reply, RequestId};
-use leasehold_model::message::Push;
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -36,16 +34,6 @@ struct Withdraw(RequestId, ResourceName);
 pub struct AskQuotas(pub Option<ResourceName>);
 
 impl Leader {
-    /// A follower renews after any set on its stream.
-    pub(super) fn hint(&self, push: Push) {
-        self.metrics.quotas().hinted();
-        if let Some(session) = self.sessions.get(&push.executor) {
-            session.do_send(Hint(push));
-        } else {
-            self.followers.send(push);
-        }
-    }
-
     /// Refreshes the gauges now and from now on, unless that is under way or there is nothing to show.
     pub(super) fn watch_quotas(&mut self, ctx: &mut Context<Self>) {
         if self.quota_gauges.is_some() || self.core.state().quotas().resources().next().is_none() {

@@ -4,7 +4,7 @@ use super::Persistence;
 use crate::manager::history::SharedHistory;
 use actix::prelude::*;
 use leasehold_model::history::LastWord;
-use leasehold_model::{ExecutorId, Revision, Tick};
+use leasehold_model::{ExecutorId, Revision, ShardId, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,17 @@ pub enum Record {
     LastWords(BTreeMap<ExecutorId, LastWord>),
     /// Who asked to drain a registered executor.
     DrainAsked(ExecutorId, Option<String>),
-    /// An executor acknowledged its set of this revision, at this time.
-    Acknowledged(ExecutorId, Revision, Tick),
+    /// An executor serves what it was granted up to `applied`, except the shards that it is `loading`.
+    Served {
+        /// Who.
+        executor: ExecutorId,
+        /// The revision that it has applied.
+        applied: Revision,
+        /// Ascending.
+        loading: Vec<ShardId>,
+        /// When the leader heard it.
+        at: Tick,
+    },
 }
 
 impl Persistence {
@@ -61,8 +70,8 @@ impl Handler<Record> for Persistence {
         match record {
             Record::LastWords(words) => self.recorder.hear(words),
             Record::DrainAsked(executor, by) => self.recorder.drain_asked(executor, by),
-            Record::Acknowledged(executor, revision, at) => {
-                for (from, gap) in self.recorder.acknowledge(at, executor, revision) {
+            Record::Served { executor, applied, loading, at } => {
+                for (from, gap) in self.recorder.served(at, executor, applied, &loading) {
                     self.metrics.not_served().add(from, at, gap);
                 }
                 self.publish_history();

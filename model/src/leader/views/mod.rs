@@ -2,12 +2,14 @@
 
 mod gateways;
 mod overview;
+mod placement;
 mod programs;
 mod reports;
 mod routing;
 mod status;
 
 pub use overview::ClusterOverview;
+pub use placement::Previewer;
 pub use routing::{Published, routing_table};
 
 use super::fleet::Fleet;
@@ -17,6 +19,7 @@ use super::records::Records;
 use super::{Leader, Settings};
 use crate::ids::{ExecutorId, ManagerId, ShardId};
 use crate::message::ShardExplanation;
+use crate::plan::{self, Input};
 use crate::state::ClusterState;
 use crate::status::ClusterStatus;
 use crate::time::Tick;
@@ -32,6 +35,8 @@ pub(crate) fn millis(span: Duration) -> u64 {
 #[derive(Debug, Clone)]
 pub struct View {
     now: Tick,
+    now_ms: i64,
+    placement: plan::Snapshot,
     settings: Settings,
     manager: ManagerId,
     began: Tick,
@@ -76,6 +81,8 @@ impl Leader {
     pub fn view(&self, now: Tick) -> View {
         View {
             now,
+            now_ms: self.unix_ms(now),
+            placement: self.planner.snapshot(),
             settings: self.settings.clone(),
             manager: self.manager,
             began: self.began,
@@ -101,6 +108,8 @@ impl Leader {
     pub fn explain(&self, now: Tick, shard: ShardId) -> Option<ShardExplanation> {
         let view = self.view(now);
         let mut explanation = view.explain(shard)?;
+        let input = Input { state: &self.state, hosts: &view.fleet(), now, now_ms: view.now_ms };
+        explanation.because.extend(self.planner.explain(&input, shard));
         let offered = self.refused.next_offer(shard).filter(|due| now < *due && !self.fleet(now).is_accepted(shard));
         explanation.because.extend(offered.map(|due| format!("it is offered again in {} ms", millis(due.since(now)))));
         explanation.because.extend(self.handovers.explain(shard));

@@ -31,6 +31,8 @@ pub struct ClusterOverview {
     pub doubts: BTreeMap<ExecutorId, String>,
     /// What hosts say that they cannot do.
     pub reports: BTreeMap<ExecutorId, String>,
+    /// The snapshot that it was made of.
+    pub view: View,
 }
 
 impl View {
@@ -45,8 +47,12 @@ impl View {
         let in_doubt = self.in_doubt(&status, &doubts, asking);
         let mut parts = Vec::new();
         parts.extend(self.unserved(&status, history).map(|text| (Level::NotServed, text)));
+        let (stuck, loading): (Vec<_>, Vec<_>) =
+            self.loading_part().into_iter().partition(|it| it.0 == Level::NotServed);
+        parts.extend(stuck);
         parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
         parts.extend(self.moving(&status, history).map(|text| (Level::Moving, text)));
+        parts.extend(loading);
         let absent = absent(&self.state, wall_ms, history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
@@ -63,7 +69,7 @@ impl View {
             None => (id, format!("refused shards: {}", report.refusals.len())),
         });
         let (state, lease_ms) = (Arc::clone(&self.state), self.settings.lease.as_ms());
-        ClusterOverview { status, state, lease_ms, doubts, reports: reports.collect() }
+        ClusterOverview { status, state, lease_ms, doubts, reports: reports.collect(), view: self.clone() }
     }
 
     fn missed_renewal(&self, executor: &ExecutorStatus) -> bool {
@@ -95,7 +101,7 @@ impl View {
     }
 
     /// `3 of 64 shards are`
-    fn subject(&self, count: usize) -> String {
+    pub(super) fn subject(&self, count: usize) -> String {
         format!("{count} of {} shards {}", self.state.shard_count, if count == 1 { "is" } else { "are" })
     }
 
@@ -167,7 +173,13 @@ fn unsettled(status: &ClusterStatus, level: Level, doubts: &BTreeMap<ExecutorId,
         // The troubles about missing executors come last, and `absent` decides on those.
         troubles.first().cloned()
     } else if level != Level::Served {
-        Some("not every shard is served".to_owned())
+        let loader = executors.iter().find(|it| it.loading > 0);
+        Some(
+            loader
+                .map_or_else(|| "not every shard is served".to_owned(), |it| format!("{} is loading shards", it.name)),
+        )
+    } else if let Some(moves @ 1..) = status.placement.as_ref().map(|it| it.planned_moves) {
+        Some(format!("{moves} moves are planned or being prepared"))
     } else {
         let behind = executors.iter().find(|it| it.lagging_ms.is_some());
         behind.map(|it| format!("{} has not acknowledged its shards yet", it.name))

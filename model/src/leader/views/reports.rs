@@ -6,7 +6,7 @@ use crate::ids::{ExecutorName, ShardId};
 use crate::state::ShardState;
 
 /// How many shards, ranges of shards or reasons `status` lists in one place.
-const LISTED: usize = 8;
+pub(super) const LISTED: usize = 8;
 
 impl View {
     fn named_reports(&self) -> Vec<(&ExecutorName, &HostReport)> {
@@ -61,7 +61,7 @@ impl View {
     }
 }
 
-fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
+pub(super) fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
     let shards: Vec<ShardId> = ascending.collect();
     let range = |run: &[ShardId]| match run {
         [first, .., last] => format!("{first}-{last}"),

@@ -34,6 +34,7 @@ enum Severity {
     Store,
     NobodyTakes,
     Reported,
+    Loading,
     NotFound,
     NoTunnel,
     Silent,
@@ -59,7 +60,12 @@ impl View {
     /// The same with the executors ascending by id. In that order, looking each of them up is several times as fast.
     pub(super) fn status_by_id(&self) -> ClusterStatus {
         let totals = self.state.totals();
-        let executors = self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
+        let mut executors: Vec<_> = self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
+        for (_, id) in self.preparing_shards() {
+            if let Ok(at) = executors.binary_search_by_key(&id, |it| it.id) {
+                executors[at].preparing += 1;
+            }
+        }
         let mut status = ClusterStatus {
             totals,
             unassigned_because: (totals.unassigned > 0)
@@ -72,7 +78,7 @@ impl View {
         status
     }
 
-    /// Adds the oplog store, the programs and the missing executors.
+    /// Adds the oplog store, the programs, placement and the missing executors.
     pub(super) fn add_details(&self, status: &mut ClusterStatus) {
         status.oplog_store = self.state.oplog_store().cloned();
         for (name, address, _, at) in self.missing.iter().filter(|(.., at)| self.now.since(*at) < MISSING_REPORTED_FOR)
@@ -86,6 +92,7 @@ impl View {
             status.missing_executors.push(missing);
         }
         self.add_programs(status);
+        self.add_placement(status);
     }
 
     fn executor_status(&self, id: ExecutorId, row: &Executor) -> ExecutorStatus {
@@ -99,8 +106,11 @@ impl View {
             weight: row.weight,
             owned: count(held.owned.len()),
             releasing: count(held.releasing.len()),
+            loading: count(self.placement.loading.count(id)),
+            preparing: 0,
+            load_per_min: self.load_of(id),
             lease_remaining_ms: record.map_or(0, |record| millis(record.deadline().since(self.now))),
-            draining: row.draining,
+            draining: row.draining || record.and_then(|it| it.progress.as_ref()).is_some_and(|it| it.stopping),
             superseded: row.superseded,
             lagging_ms: record.and_then(|record| record.lagging_since).map(|since| millis(self.now.since(since))),
             condition: record.map(|record| record.condition()).unwrap_or_default(),
@@ -154,6 +164,7 @@ impl View {
             );
             troubles.push((Severity::NoTunnel, told));
         }
+        troubles.extend(self.stuck_loading(*id).map(|told| (Severity::Loading, told)));
         troubles.extend(self.lease_trouble(executor));
         if condition.oplog_failing_ms > 0 {
             troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, *condition)));

@@ -42,6 +42,7 @@ impl Manager {
                 settle: Duration::ZERO,
                 max_moves: 1,
                 program: Default::default(),
+                placement: Default::default(),
                 membership: Default::default(),
             },
             Arc::new(state),
@@ -97,7 +98,9 @@ impl Cluster {
         let (executor, key_hash) = (caller.1.executor, key_hash(caller.1.executor));
         self.tell_leader(match call {
             Request::Register(registration) => Event::Register { request, registration, key_hash, at_ms: 0 },
-            Request::Renew(renewal) => Event::Renew { request, renewal: Renewal { quotas, ..*renewal }, key_hash },
+            Request::Renew(renewal) => {
+                Event::Renew { request, renewal: Box::new(Renewal { quotas, ..*renewal }), key_hash }
+            }
             Request::Deregister(_) => Event::Deregister { request, id: executor, key_hash, quotas },
         });
     }

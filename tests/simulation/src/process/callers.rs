@@ -8,6 +8,7 @@ use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_model::error::CallError;
 use leasehold_model::message::Invocation;
 use leasehold_model::protocol::Registration;
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::api::Invoker;
 use leasehold_rpc::client::ExecutorClient;
@@ -30,14 +31,15 @@ const COUNTERS: usize = 8;
 
 /// What an operator asks for.
 #[derive(Debug, Clone)]
-pub struct Drain {
-    pub name: String,
-    pub draining: bool,
+pub enum Request {
+    /// Drains, or undrains, a name.
+    Drain(ExecutorName, bool),
+    Steer(Steer),
 }
 
 /// What arrives on the callers' host from outside.
 pub struct Inbox {
-    pub drains: mpsc::UnboundedReceiver<Drain>,
+    pub drains: mpsc::UnboundedReceiver<Request>,
     /// Registrations that were on their way for long.
     pub late: mpsc::UnboundedReceiver<Registration>,
 }
@@ -109,16 +111,19 @@ pub async fn run(site: Site, load: Load, seed: u64, Inbox { mut drains, late }: 
     }
     tokio::spawn(deliver(managers(&site), late));
     let operator = managers(&site);
-    while let Some(Drain { name, draining }) = drains.recv().await {
-        let name = ExecutorName::new(name).expect("a plain name");
+    while let Some(request) = drains.recv().await {
         for _ in 0..ATTEMPTS {
-            let Err(error) = operator.set_draining(name.clone(), draining, None).await else {
-                tracing::info!(%name, draining, "an operator's request is done");
+            let answer = match request.clone() {
+                Request::Drain(name, draining) => operator.set_draining(name, draining, None).await,
+                Request::Steer(steer) => operator.steer(steer, None).await,
+            };
+            let Err(error) = answer else {
+                tracing::info!(?request, "an operator's request is done");
                 break;
             };
             site.world.reach(format!("operator hears {}", error.reason()));
-            tracing::info!(%name, draining, %error, "an operator's request failed");
-            if error.reason() == "UNKNOWN_EXECUTOR" {
+            tracing::info!(?request, %error, "an operator's request failed");
+            if ["UNKNOWN_EXECUTOR", "INVALID_FIELD"].contains(&error.reason()) {
                 // Nobody of that name is registered.
                 break;
             }

@@ -67,6 +67,7 @@ fn holder_settings(site: &Site) -> holder::Settings {
         handoff_grace: GRACE,
         call_deadline_floor: Duration::from_millis(500),
         registration_patience: Duration::from_secs(60),
+        stop_drain: Duration::from_millis(400),
         // Followers without a tunnel stand for library hosts.
         reuse_epochs: !site.followers || site.tunnels,
         allowance: Allowance::from_ppm(if bugs::is(Around::NoAllowance) { 0 } else { ALLOWANCE_PPM })
@@ -94,7 +95,13 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
     let process = site.world.begin(machine, clock.clone(), keeper.fence(), life.clone());
     let name = ExecutorName::new(crate::world::lock(&machine.name).as_str()).expect("a plain name");
     let (orders, world) = (machine.orders.subscribe(), Arc::clone(&site.world));
-    let faults = Faults { orders, process: Arc::clone(&process), world, gained: Arc::default() };
+    let faults = Faults {
+        orders,
+        process: Arc::clone(&process),
+        world,
+        gained: Arc::default(),
+        pace: site.followers.then(Arc::default),
+    };
     let reporter = faults.clone();
     let parts = ExecutorParts {
         settings: holder_settings(site),
@@ -123,6 +130,7 @@ fn start(site: &Site, machine: &Machine, life: CurrentLife) -> Executor {
     };
     let executor = parts.start_on_this_thread(&mut Registry::default(), managers(site, machine));
     if site.followers {
+        tokio::task::spawn_local(reporter.clone().report_progress(executor.holder.clone().recipient()));
         tokio::task::spawn_local(reporter.report_to(executor.holder.clone().recipient()));
     }
     if site.quotas {

@@ -1,14 +1,19 @@
-//! The host of a follower: the shipped agents behind a layer that refuses shards, is unfit or lets go late when it is told to.
+//! The host of a follower: the shipped agents behind a layer that refuses shards, is unfit, loads slowly or lets go late when it is told to.
 
+use super::pace::Pace;
 use super::{Orders, told};
 use crate::world::{Process, World, lock};
 use actix::Recipient;
 use leasehold_actors::holder::host::{HostWork, ShardHost};
+use leasehold_actors::holder::lease_holder::Progressed;
 use leasehold_actors::holder::message::{FromHost, Recover, Sweep};
 use leasehold_model::Tick;
 use leasehold_model::holder::{HostEvent, WorkId};
 use leasehold_model::message::Condition;
-use std::sync::Arc;
+use leasehold_model::progress::{Advice, Progress};
+use leasehold_model::set::Holdings;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// What the layer knows.
@@ -19,9 +24,26 @@ pub struct Faults {
     pub world: Arc<World>,
     /// Notified when shards are assigned.
     pub gained: Arc<Notify>,
+    /// `None` for a host that is dialled.
+    pub pace: Option<Arc<Mutex<Pace>>>,
 }
 
 impl Faults {
+    fn progress(&self) -> Option<Progress> {
+        Some(lock(self.pace.as_ref()?).progress(*self.orders.borrow()))
+    }
+
+    /// Tells `holder` whenever a load or a preparation has ended.
+    pub async fn report_progress(self, holder: Recipient<Progressed>) {
+        let mut told = self.progress();
+        loop {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            if std::mem::replace(&mut told, self.progress()) != told {
+                holder.do_send(Progressed);
+            }
+        }
+    }
+
     /// Tells `holder` what the host can serve, after each assignment and each change of orders.
     pub async fn report_to(mut self, holder: Recipient<FromHost>) {
         loop {
@@ -57,6 +79,11 @@ pub struct FaultyHost {
 impl ShardHost for FaultyHost {
     fn recover(&self, gained: Recover) -> HostWork {
         self.faults.gained.notify_one();
+        for (shard, _) in &gained.shards {
+            if self.faults.pace.as_ref().is_some_and(|pace| lock(pace).assign(*shard)) {
+                self.faults.world.reach("host is given a shard that it has prepared");
+            }
+        }
         self.agents.recover(gained)
     }
 
@@ -81,6 +108,26 @@ impl ShardHost for FaultyHost {
 
     fn condition(&self, now: Tick) -> Condition {
         self.agents.condition(now)
+    }
+
+    fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
+        self.agents.add_progress(claimed, progress);
+        let Some(own) = self.faults.progress() else { return };
+        for (shard, age) in own.loading.into_iter().filter(|(shard, _)| claimed.contains(*shard)) {
+            self.faults.world.reach("host loads slowly");
+            progress.loading.entry(shard).or_insert(age);
+        }
+        progress.preparations = own.preparations;
+    }
+
+    fn advise(&self, advice: Option<&Advice>) {
+        if let Some((pace, advice)) = self.faults.pace.as_ref().zip(advice) {
+            lock(pace).advise(advice);
+        }
+    }
+
+    fn leaving(&self) {
+        self.agents.leaving();
     }
 
     fn is_alive(&self) -> bool {

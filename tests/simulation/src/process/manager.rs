@@ -66,6 +66,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             settle: Duration::from_millis(300),
             max_moves: 1024,
             program: Default::default(),
+            placement: Default::default(),
             membership: super::gateway::MEMBERSHIP,
         },
         quotas: crate::quotas::configured(site),

@@ -6,7 +6,10 @@ pub mod gateway;
 mod host;
 pub mod manager;
 mod observed;
+mod pace;
 mod watched;
+
+pub use pace::Prepares;
 
 use crate::clock::MachineClock;
 use crate::freeze::Freezer;
@@ -31,6 +34,10 @@ pub struct Orders {
     pub lets_go_late: bool,
     /// The shards that its host refuses, one bit each.
     pub refused: u16,
+    /// How long its host says that it loads a shard.
+    pub load_time: std::time::Duration,
+    /// What becomes of its host's preparations.
+    pub prepares: Prepares,
 }
 
 impl Orders {

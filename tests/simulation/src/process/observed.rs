@@ -10,10 +10,12 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
+use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ResourceName, ResourceStatus};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId};
 use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::channel::Dialer;
@@ -157,6 +159,14 @@ impl<M: Manager> Manager for HeardManager<M> {
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         self.inner.explain(shard).await
+    }
+
+    async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
+        self.inner.steer(steer, by).await
+    }
+
+    async fn preview(&self, question: Question) -> Result<Preview, CallError> {
+        self.inner.preview(question).await
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {

@@ -1,0 +1,58 @@
+//! The progress that goes with each registration and renewal, and the early renewal when it has changed.
+
+use super::LeaseHolder;
+use actix::{Context, Handler, Message};
+use leasehold_model::Tick;
+use leasehold_model::holder::{Attempt, Event};
+use leasehold_model::progress::Progress;
+use leasehold_model::set::Holdings;
+
+/// Host to `LeaseHolder`: a load or a preparation has ended, or was dropped. The leader is told at once.
+#[derive(Debug, Clone, Copy, Message)]
+#[rtype(result = "()")]
+pub struct Progressed;
+
+#[derive(Debug, Default)]
+pub(super) struct Reporting {
+    /// A renewal with the news is due already. So many shards that load together cost one step.
+    due: bool,
+    /// When the lease lapsed, until there is another.
+    pub lapsed_at: Option<Tick>,
+    /// Whether the host was told that the process leaves.
+    pub told_leaving: bool,
+}
+
+impl LeaseHolder {
+    /// The progress at this instant, to go with a claim of these shards.
+    pub(super) fn progress(&mut self, attempt: Attempt, claimed: &Holdings) -> Progress {
+        self.reporting.due = false;
+        let (now, fence) = (self.clock.now(), self.keeper.fence());
+        let lapsed_for =
+            self.reporting.lapsed_at.map(|at| u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX));
+        let closed = claimed.iter().filter(|(shard, _)| fence.admit(now, *shard).is_err());
+        let mut progress = Progress {
+            number: attempt.number,
+            loading: closed.map(|(shard, _)| (shard, lapsed_for.unwrap_or(0))).collect(),
+            lapsed: lapsed_for.is_some(),
+            stopping: self.core.is_stopping() || self.core.is_leaving(),
+            ..Progress::default()
+        };
+        self.host.add_progress(claimed, &mut progress);
+        progress
+    }
+
+    /// The event that brings an early renewal about, unless one is due or the leader would not listen.
+    pub(super) fn report_soon(&mut self) -> Option<Event> {
+        (self.core.advice().is_some() && !std::mem::replace(&mut self.reporting.due, true)).then_some(Event::RenewNow)
+    }
+}
+
+impl Handler<Progressed> for LeaseHolder {
+    type Result = ();
+
+    fn handle(&mut self, _: Progressed, ctx: &mut Context<Self>) {
+        if let Some(event) = self.report_soon() {
+            self.step(event, ctx);
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! A stop is a drain first (P5): the process serves each shard until the leader takes it. Then it leaves with what is left.
+
+use super::Holder;
+use super::event::{Effect, Exit};
+use super::leaving::Manner;
+use crate::time::Tick;
+use std::time::Duration;
+
+/// A drain ends when no manager has answered a call for this long.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The drain of a process that was asked to stop.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Stopping {
+    until: Tick,
+    /// Whether a manager has answered since it began.
+    answered: bool,
+}
+
+pub(super) fn asked_to_stop() -> Exit {
+    Exit { code: 0, why: "asked to stop".to_owned() }
+}
+
+impl Holder {
+    /// Whether it was asked to stop, and wants to be drained first.
+    #[must_use]
+    pub const fn is_stopping(&self) -> bool {
+        self.stopping.is_some()
+    }
+
+    pub(super) fn shutdown(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if self.is_leaving() || self.is_stopping() {
+            return self.exit(Exit { code: 1, why: "asked a second time to stop".to_owned() }, out);
+        }
+        if self.settings.stop_drain.is_zero() || self.failures > 0 || !self.can_drain() {
+            return self.stop_in_order(now, out);
+        }
+        self.stopping = Some(Stopping { until: now.plus(self.settings.stop_drain), answered: false });
+        self.await_answer(now, out);
+        self.call_at_once(now, out);
+    }
+
+    /// R37. The lease is renewed while running invocations finish: their grace may be longer than it.
+    fn stop_in_order(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        self.leave(now, asked_to_stop(), Manner::in_order(self.settings.handoff_grace), out);
+    }
+
+    /// Whether there is something to drain, under a leader that knows how.
+    fn can_drain(&self) -> bool {
+        self.live && self.advice.as_ref().is_some_and(|advice| !advice.no_taker) && !self.shards.is_empty()
+    }
+
+    /// A call is on its way. A drain does not wait long for its answer.
+    pub(super) fn await_answer(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if let Some(Stopping { until, .. }) = self.stopping.filter(|_| !self.is_leaving()) {
+            self.wait_until(until.min(now.plus(PATIENCE)).min(self.leave_until), out);
+        }
+    }
+
+    /// A manager has answered, so the drain has all of its time.
+    pub(super) fn continue_drain(&mut self, out: &mut Vec<Effect>) {
+        if let Some(stopping) = self.stopping.filter(|_| !self.is_leaving()) {
+            self.stopping = Some(Stopping { answered: true, ..stopping });
+            self.wait_until(stopping.until, out);
+        }
+    }
+
+    pub(super) fn end_drain_if_over(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let Some(Stopping { answered, .. }) = self.stopping.filter(|_| !self.is_leaving()) else { return };
+        if now >= self.leave_until || !self.can_drain() || (self.failures > 0 && !answered) {
+            self.stop_in_order(now, out);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The leader's side of moves: it hears the progress of hosts, advises them, and takes the operator's requests.
+
+use super::fleet::Fleet;
+use super::{Effect, Leader, Note, Purpose, RequestId};
+use crate::command::Command;
+use crate::error::Refusal;
+use crate::history::Lapse;
+use crate::ids::{ExecutorId, InvalidValue, Revision};
+use crate::message::Push;
+use crate::plan::{Input, Placement, Planner};
+use crate::progress::{Advice, Progress};
+use crate::set::Claim;
+use crate::state::ClusterState;
+use crate::steering::{Request, Steer};
+use crate::time::Tick;
+
+impl Leader {
+    /// `now` in Unix milliseconds.
+    pub(super) fn unix_ms(&self, now: Tick) -> i64 {
+        self.gateways.calendar.map_or(0, |calendar| calendar.unix_ms(now))
+    }
+
+    /// Lends the planner what it must know of `state` and of the executors at `now`.
+    pub(super) fn with_planner<T>(
+        &mut self,
+        now: Tick,
+        state: Option<&ClusterState>,
+        work: impl FnOnce(&mut Planner, &Input<'_>) -> T,
+    ) -> T {
+        let now_ms = self.unix_ms(now);
+        let fleet = Fleet { now, settings: &self.settings, state: &self.state, records: &self.records };
+        work(&mut self.planner, &Input { state: state.unwrap_or(&self.state), hosts: &fleet, now, now_ms })
+    }
+
+    /// Takes in the progress of a registration or a renewal, unless a newer one is known. Returns whether a pass should see it.
+    pub(super) fn hear_progress(
+        &mut self,
+        now: Tick,
+        (id, claim): (ExecutorId, Option<&Claim>),
+        progress: Option<Progress>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let known = self.records.get(id).and_then(|record| record.progress.as_deref());
+        let Some(progress) = progress.filter(|it| known.is_none_or(|known| known.number < it.number)) else {
+            return false;
+        };
+        let is_first = known.is_none();
+        let differs =
+            known.is_none_or(|it| (it.stopping, &it.preparations) != (progress.stopping, &progress.preparations));
+        let served = claim.is_some_and(|claim| self.hear_served(now, (id, claim), Some(&progress), out));
+        let progress = Progress { loading: Default::default(), totals: Vec::new(), ..progress };
+        // After a change of leader, most hosts have nothing to say that a plan needs.
+        let is_plain = !(progress.stopping || progress.awaits_settling) && progress.preparations.shards.is_empty();
+        let first = is_first.then(|| progress.clone());
+        if let Some(record) = self.records.get_mut(id) {
+            **record.progress.get_or_insert_default() = progress;
+        }
+        if let Some(progress) = first {
+            self.with_planner(now, None, |planner, input| planner.meet(input, id, &progress));
+        }
+        if differs {
+            self.planner.touch(id);
+        }
+        self.arm_planner(out);
+        served || (differs && !(is_first && is_plain))
+    }
+
+    /// Takes in which shards `id` admits (P1). Returns whether any has come into service.
+    pub(super) fn hear_served(
+        &mut self,
+        now: Tick,
+        (id, claim): (ExecutorId, &Claim),
+        progress: Option<&Progress>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        // The revisions of another manager say nothing about this one's grants.
+        let applied = if claim.manager == self.manager { claim.applied } else { Revision(0) };
+        let claim = Claim { applied, ..claim.clone() };
+        let served = self.with_planner(now, None, |planner, input| planner.hear_claim(input, id, &claim, progress));
+        self.note_moving(out);
+        if served.is_empty() {
+            return false;
+        }
+        out.push(self.served_effect(id, applied));
+        let lapsed = || served.iter().filter(|(_, arrival)| arrival.lapsed);
+        if let Some(since) = lapsed().map(|(_, arrival)| arrival.since).min() {
+            let shards = lapsed().map(|(shard, _)| *shard).collect();
+            self.pass.lapses.push(Lapse { executor: id, shards, since, until: now });
+        }
+        true
+    }
+
+    pub(super) fn served_effect(&self, executor: ExecutorId, applied: Revision) -> Effect {
+        let loading = self.planner.loading().at(executor).map(|(shard, _)| shard).collect();
+        Effect::Served { executor, applied, loading }
+    }
+
+    pub(super) fn advice_for(&self, id: ExecutorId) -> Option<Advice> {
+        self.records.get(id)?.progress.as_ref().map(|_| self.planner.advice(id))
+    }
+
+    /// Asks those whose advice a plan has changed to renew, and so to fetch it.
+    pub(super) fn announce(&mut self, placement: &mut Placement, out: &mut Vec<Effect>) {
+        for executor in std::mem::take(&mut placement.advised) {
+            if let Some(row) = self.state.executor(executor) {
+                out.push(Effect::Prompt(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
+            }
+        }
+        out.extend(placement.failures.drain(..).map(|(name, why)| Effect::Note(Note::MoveFailed(name, why))));
+        self.note_moving(out);
+        self.arm_planner(out);
+    }
+
+    /// An alarm that has passed is seen by the plan that is due anyway.
+    fn arm_planner(&mut self, out: &mut Vec<Effect>) {
+        let alarm = self.planner.next_alarm();
+        if self.active < alarm {
+            self.arm(alarm, out);
+        }
+    }
+
+    pub(super) fn note_moving(&mut self, out: &mut Vec<Effect>) {
+        let (loading, preparing) = (self.planner.loading().total(), self.planner.count_preparing());
+        if std::mem::replace(&mut self.noted_moving, (loading, preparing)) != (loading, preparing) {
+            out.push(Effect::Note(Note::Moving { loading, preparing }));
+        }
+    }
+
+    /// P9. A move to an executor that cannot take the shard is refused, where a pin would yield.
+    pub(super) fn steer(
+        &mut self,
+        now: Tick,
+        request: RequestId,
+        (steer, by): (Steer, Option<String>),
+        out: &mut Vec<Effect>,
+    ) {
+        if let Steer::Move(_, to) = &steer
+            && let Some((id, row)) = self.state.named(to)
+            && (row.draining || self.fleet(now).is_stopping(id) || self.fleet(now).is_unfit(id))
+        {
+            let accepted = "an executor that takes shards; this one is draining, stopping or unfit";
+            return Self::refuse(request, Refusal::InvalidField(InvalidValue::new("to", to, accepted)), out);
+        }
+        let asked = Request { steer, by, at_ms: self.unix_ms(now) };
+        self.commit(Purpose::Steer(request, Box::new(asked.clone())), vec![Command::Steer(asked)], out);
+    }
+
+    /// The request is in the history. A move begins only now, so that a refused one has no effect.
+    pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request) {
+        if let Steer::Move(shard, to) = steer {
+            self.planner.wish(now, shard, to, by);
+        }
+    }
+}

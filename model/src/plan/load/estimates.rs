@@ -1,0 +1,131 @@
+//! Each shard's share of the load, and how sure that is. Shares ignore a rise or fall of all traffic.
+
+use crate::ids::ShardId;
+use std::time::Duration;
+
+/// The most rounds that an average covers.
+const MEMORY: u8 = 16;
+/// Rounds with load before any shard moves for it.
+const WARM_UP: u32 = 3;
+/// With fewer calls for each executor in a round, there is no load to speak of.
+const LEAST_CALLS: f64 = 10.0;
+/// A share has changed for good if it is off by this many times its usual noise, plus [`CHANGE_AT_LEAST`] of the load.
+const CHANGE_NOISES: f32 = 2.0;
+const CHANGE_AT_LEAST: f32 = 0.02;
+/// Counting alone must not explain the change either: it is beyond this many standard deviations of a Poisson count.
+const CHANGE_DEVIATIONS: f32 = 6.0;
+/// How many of the hottest shards are listed.
+const HOTTEST: usize = 10;
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Estimate {
+    /// The mean since its last change.
+    share: f32,
+    /// The mean difference between two rounds.
+    noise: f32,
+    /// Its share in the last round that had a reading.
+    last: f32,
+    /// The rounds in `share`. 0: the load is unknown.
+    age: u8,
+    /// The rounds in `noise`.
+    seen: u8,
+}
+
+impl Estimate {
+    fn update(&mut self, share: f32, one_call: f32) {
+        let counting = CHANGE_DEVIATIONS * ((self.share + one_call) * one_call).sqrt();
+        let changed = (share - self.share).abs() > counting.max(CHANGE_NOISES * self.noise + CHANGE_AT_LEAST);
+        if self.age > 0 {
+            self.seen = MEMORY.min(self.seen + 1);
+            self.noise += ((share - self.last).abs() - self.noise) / f32::from(self.seen);
+        }
+        self.age = if changed { 1 } else { MEMORY.min(self.age + 1) };
+        self.share += (share - self.share) / f32::from(self.age);
+        self.last = share;
+    }
+}
+
+/// A shard's share of the load, with the variance of that estimate.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Share {
+    pub mean: f64,
+    pub variance: f64,
+    /// For how many rounds it has been so.
+    pub age: u8,
+}
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Estimates {
+    shards: Vec<Estimate>,
+    /// Calls a second in the last round, and in the whole of it.
+    rate: f64,
+    calls: f64,
+    rounds: u32,
+    /// What a shard of unknown load is taken to have: the mean of the others.
+    usual: f64,
+    /// The hottest first.
+    pub hottest: Vec<ShardId>,
+}
+
+impl Estimates {
+    /// Takes in one round. A shard without a rate keeps its estimate.
+    pub(super) fn update(&mut self, rates: &[Option<f32>], length: Duration) {
+        if rates.iter().all(Option::is_none) {
+            return;
+        }
+        self.shards.resize(rates.len(), Estimate::default());
+        let rate_of = |(rate, it): (&Option<f32>, &Estimate)| rate.map_or(f64::from(it.share) * self.rate, f64::from);
+        self.rate = rates.iter().zip(&self.shards).map(rate_of).sum();
+        self.calls = self.rate * length.as_secs_f64();
+        if rates.iter().flatten().all(|rate| *rate == 0.0) {
+            return;
+        }
+        let (total, one_call) = (self.rate as f32, self.one_call() as f32);
+        let (mut known, mut sum) = (0_u32, 0.0);
+        for (estimate, rate) in self.shards.iter_mut().zip(rates) {
+            rate.inspect(|rate| estimate.update(rate / total, one_call));
+            known += u32::from(estimate.age > 0);
+            sum += f64::from(estimate.share);
+        }
+        (self.usual, self.rounds) = (sum / f64::from(known), self.rounds.saturating_add(1));
+        self.hottest.clear();
+        for (shard, estimate) in (0..).map(ShardId).zip(&self.shards).filter(|(_, it)| it.share > 0.0) {
+            let is_hotter = |other: &ShardId| self.shards[other.index()].share >= estimate.share;
+            if !self.hottest.get(HOTTEST - 1).is_some_and(is_hotter) {
+                self.hottest.insert(self.hottest.partition_point(is_hotter), shard);
+                self.hottest.truncate(HOTTEST);
+            }
+        }
+    }
+
+    fn one_call(&self) -> f64 {
+        1.0 / self.calls.max(1.0)
+    }
+
+    /// Whether there is load to speak of, for so many executors.
+    pub fn is_significant(&self, executors: usize) -> bool {
+        self.rounds >= WARM_UP && self.calls >= LEAST_CALLS * executors as f64
+    }
+
+    /// Unknown is not zero: such a shard counts as an average one, give or take as much again.
+    pub fn share(&self, shard: ShardId) -> Share {
+        match self.shards.get(shard.index()).filter(|it| it.age > 0) {
+            Some(&Estimate { share, noise, age, .. }) => {
+                let (mean, noise) = (f64::from(share), f64::from(noise));
+                Share { mean, variance: (noise * noise).max(mean * self.one_call()) / f64::from(age), age }
+            }
+            None => Share { mean: self.usual, variance: self.usual * self.usual, age: 0 },
+        }
+    }
+
+    /// Calls and costs a second, if that is known.
+    pub fn rate(&self, shard: ShardId) -> Option<f64> {
+        self.shards.get(shard.index()).filter(|it| it.age > 0).map(|it| f64::from(it.share) * self.rate)
+    }
+
+    /// Counts the rounds that had load.
+    pub const fn rounds(&self) -> u32 {
+        self.rounds
+    }
+}

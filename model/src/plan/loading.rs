@@ -1,0 +1,111 @@
+//! The shards that have an owner and are not served yet (P1). Placement, views and the history all read this one fact.
+//!
+//! It covers the hosts that report their progress. A shard of an older host counts as served once it is granted.
+
+use crate::ids::{ExecutorId, Revision, ShardId};
+use crate::progress::Progress;
+use crate::set::Claim;
+use crate::state::ClusterState;
+use crate::time::Tick;
+use imbl::OrdMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// One shard that its owner does not admit.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Arrival {
+    pub since: Tick,
+    /// The commit that granted it. 0 if this leader knows of it from the host.
+    granted: Revision,
+    /// It was served under this epoch, until the owner's lease lapsed.
+    pub lapsed: bool,
+}
+
+/// By owner. A copy shares all of it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Loading {
+    by_owner: OrdMap<ExecutorId, Arc<BTreeMap<ShardId, Arrival>>>,
+    total: usize,
+}
+
+impl Loading {
+    pub const fn total(&self) -> usize {
+        self.total
+    }
+
+    pub fn count(&self, owner: ExecutorId) -> usize {
+        self.by_owner.get(&owner).map_or(0, |shards| shards.len())
+    }
+
+    pub fn get(&self, owner: ExecutorId, shard: ShardId) -> Option<Arrival> {
+        self.by_owner.get(&owner)?.get(&shard).copied()
+    }
+
+    pub fn owners(&self) -> impl Iterator<Item = ExecutorId> {
+        self.by_owner.keys().copied()
+    }
+
+    /// Ascending by shard.
+    pub fn at(&self, owner: ExecutorId) -> impl Iterator<Item = (ShardId, Arrival)> {
+        self.by_owner.get(&owner).into_iter().flat_map(|shards| shards.iter()).map(|(shard, it)| (*shard, *it))
+    }
+
+    /// When the longest load at `owner` began.
+    pub fn oldest(&self, owner: ExecutorId) -> Option<Tick> {
+        self.at(owner).filter(|(_, it)| !it.lapsed).map(|(_, it)| it.since).min()
+    }
+
+    pub(super) fn grant(&mut self, now: Tick, owner: ExecutorId, shard: ShardId, granted: Revision) {
+        self.insert(owner, shard, Arrival { since: now, granted, lapsed: false });
+    }
+
+    fn insert(&mut self, owner: ExecutorId, shard: ShardId, arrival: Arrival) {
+        let shards = Arc::make_mut(self.by_owner.entry(owner).or_default());
+        self.total += usize::from(shards.insert(shard, arrival).is_none());
+    }
+
+    pub(super) fn remove(&mut self, owner: ExecutorId, shard: ShardId) -> Option<Arrival> {
+        self.get(owner, shard)?;
+        let shards = Arc::make_mut(self.by_owner.get_mut(&owner)?);
+        let arrival = shards.remove(&shard);
+        if shards.is_empty() {
+            self.by_owner.remove(&owner);
+        }
+        self.total -= 1;
+        arrival
+    }
+
+    /// Adds the shards that `owner` says it does not admit. Returns whether any is new.
+    pub(super) fn add(&mut self, now: Tick, state: &ClusterState, owner: ExecutorId, progress: &Progress) -> bool {
+        let before = self.total;
+        for (&shard, &for_ms) in &progress.loading {
+            if state.held_by(owner).owned.contains(shard) && self.get(owner, shard).is_none() {
+                let since = now.minus(Duration::from_millis(for_ms));
+                self.insert(owner, shard, Arrival { since, granted: Revision(0), lapsed: progress.lapsed });
+            }
+        }
+        self.total > before
+    }
+
+    /// Removes and returns the shards that `claim` shows as served. A claim without `progress` answers a push, and so
+    /// speaks only of what was granted.
+    pub(super) fn take_served(
+        &mut self,
+        state: &ClusterState,
+        owner: ExecutorId,
+        claim: &Claim,
+        progress: Option<&Progress>,
+    ) -> Vec<(ShardId, Arrival)> {
+        let is_served = |(shard, arrival): &(ShardId, Arrival)| {
+            arrival.granted <= claim.applied
+                && claim.shards.epoch_of(*shard) == state.shard(*shard).map(|row| row.epoch)
+                && progress.map_or(arrival.granted > Revision(0), |it| !it.loading.contains_key(shard))
+        };
+        let served: Vec<_> = self.at(owner).filter(is_served).collect();
+        for (shard, _) in &served {
+            self.remove(owner, *shard);
+        }
+        served
+    }
+}

@@ -1,0 +1,163 @@
+//! What the leader tells the planner between plans: commits, and the progress of hosts.
+
+use super::{Departure, Input, Planner};
+use crate::command::{Cause, Changes, Move};
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::plan::queue::{Intent, Stage};
+use crate::plan::shares::Availability;
+use crate::plan::{Arrival, Reason};
+use crate::progress::{Preparation, Progress};
+use crate::set::Claim;
+use crate::state::ClusterState;
+use std::time::Duration;
+
+impl Planner {
+    /// Notes what a write changes, or may change.
+    pub fn observe(&mut self, changes: &Changes) {
+        let owners = changes.moves.iter().flat_map(|step| [step.from, step.to]).filter_map(|row| row.state.owner());
+        self.changed_executors.extend(owners.chain(changes.executors.keys().chain(&changes.removed).copied()));
+        self.changed_shards.extend(changes.shards.keys());
+    }
+
+    /// Notes that the hosts say something else about `id`.
+    pub fn touch(&mut self, id: ExecutorId) {
+        self.changed_executors.insert(id);
+    }
+
+    /// `id` may be able to gain shards again. Returns whether a plan has passed it over, so that another is due.
+    pub fn wake(&mut self, id: ExecutorId) -> bool {
+        let waits = self.shares.availability(id) == Some(Availability::Waiting);
+        self.changed_executors.extend(waits.then_some(id));
+        waits
+    }
+
+    pub fn wake_all(&mut self) {
+        self.changed_executors.extend(self.shares.waiting());
+    }
+
+    /// Takes in a commit that led from `input.state` to `after`.
+    pub fn committed(&mut self, input: &Input<'_>, after: &ClusterState, changes: &Changes) {
+        self.observe(changes);
+        for step in &changes.moves {
+            if let Some(owner) = step.from.state.owner() {
+                self.note_loss(input, after, owner, step);
+            }
+            if let Some(owner) = step.to.state.owner() {
+                self.homes.note_grant(after.shard_count, step.shard, after.revision);
+                if input.hosts.progress(owner).is_some() {
+                    self.loading.grant(input.now, owner, step.shard, after.revision);
+                } else {
+                    self.note_served(after, step.shard);
+                }
+            }
+        }
+        for (id, row) in changes.executors.iter().filter(|(_, row)| row.superseded) {
+            for (shard, _) in Vec::from_iter(self.loading.at(*id).filter(|(_, it)| !it.lapsed)) {
+                self.fail_load(input, (*id, &row.name), shard, "its process was replaced");
+            }
+        }
+        self.note_steering(input.state, after);
+    }
+
+    fn note_loss(&mut self, input: &Input<'_>, after: &ClusterState, owner: ExecutorId, step: &Move) {
+        let unserved = self.loading.remove(owner, step.shard);
+        self.loads.restart(step.shard);
+        let Some(row) = input.state.executor(owner).filter(|_| step.cause != Cause::EpochFloor) else { return };
+        let stopping = row.draining || input.hosts.progress(owner).is_some_and(|it| it.stopping);
+        let ended = after.executor(owner).is_none();
+        if ended && !stopping && unserved.is_some_and(|it| !it.lapsed) {
+            self.fail_load(input, (owner, &row.name), step.shard, "its process ended");
+        }
+        let unfit = input.hosts.report(owner).is_some_and(|report| report.unfit.is_some());
+        let leaves = ended || stopping || row.superseded || unfit || input.hosts.is_gone(owner);
+        if leaves && (unserved.is_none() || self.homes.of(step.shard).is_none()) {
+            self.homes.remember(input.now, step.shard, &row.name);
+        }
+    }
+
+    /// P2: `shard` is out of service because this host could not load it. Failing it again before anybody has served it is no news.
+    pub(super) fn fail_load(
+        &mut self,
+        input: &Input<'_>,
+        host: (ExecutorId, &ExecutorName),
+        shard: ShardId,
+        why: &str,
+    ) {
+        if let Some(Departure { from, .. }) = self.departures.remove(&shard).filter(|it| it.from != host.0) {
+            self.fallbacks.insert(shard, from);
+        }
+        if !self.windows.has_failed(host.1, shard) {
+            self.fail(input, host, format!("shard {shard} did not load: {why}"));
+            self.windows.charge(input.now, host.1, shard);
+        }
+    }
+
+    pub(super) fn fail(&mut self, input: &Input<'_>, (id, name): (ExecutorId, &ExecutorName), why: String) {
+        self.windows.reset(id);
+        self.windows.fail(input.now, self.rules.lease, name, why.clone());
+        self.out.failures.push((name.clone(), why));
+    }
+
+    fn note_served(&mut self, state: &ClusterState, shard: ShardId) {
+        self.departures.remove(&shard);
+        self.fallbacks.remove(&shard);
+        let relieved = self.windows.discharge(shard);
+        self.changed_executors.extend(relieved.iter().filter_map(|name| Some(state.named(name)?.0)));
+    }
+
+    /// Takes in what `id` admits. Returns the shards that have come into service.
+    pub fn hear_claim(
+        &mut self,
+        input: &Input<'_>,
+        id: ExecutorId,
+        claim: &Claim,
+        progress: Option<&Progress>,
+    ) -> Vec<(ShardId, Arrival)> {
+        let served = self.loading.take_served(input.state, id, claim, progress);
+        served.iter().for_each(|(shard, _)| self.note_served(input.state, *shard));
+        if !served.is_empty() {
+            self.touch(id);
+            if input.name(id).is_some_and(|name| !self.windows.is_paused(input.now, name)) {
+                self.windows.grow(id, served.len());
+            }
+        }
+        let Some(progress) = progress else { return served };
+        if self.loading.add(input.now, input.state, id, progress) {
+            self.touch(id);
+        }
+        for ((shard, _), total) in claim.shards.iter().zip(&progress.totals) {
+            let owns = input.state.shard(shard).is_some_and(|row| row.state.owner() == Some(id));
+            if owns && self.loading.get(id, shard).is_none() {
+                self.loads.read(input.now, input.state.shard_count, shard, *total);
+            }
+        }
+        served
+    }
+
+    /// Takes in the first progress of `id` under this leader. What it has prepared for the leader before stays on its way.
+    pub fn meet(&mut self, input: &Input<'_>, id: ExecutorId, progress: &Progress) {
+        self.unsettled.extend(progress.awaits_settling.then_some(id));
+        let preparations = &progress.preparations;
+        if preparations.shards.is_empty() {
+            return;
+        }
+        self.read_executor(input, id);
+        let until = input.now.plus(Duration::from_millis(preparations.within_ms));
+        for (&shard, preparation) in preparations.shards.iter().take(preparations.slots as usize) {
+            let Some(row) = input.state.shard(shard).filter(|_| self.shares.contains(id)) else { continue };
+            match (row.state.owner(), preparation) {
+                (Some(from), Preparation::Running | Preparation::Done) if from != id => {
+                    let leaves = input.state.executor(from).is_some_and(|row| !row.takes_shards());
+                    let reason = if leaves { Reason::Drain } else { Reason::Count };
+                    self.call_off(shard);
+                    if self.is_spare(input, from, shard) && (leaves || input.state.pause().is_none()) {
+                        self.count_move(from, id);
+                        self.queue.put(shard, Intent { from, to: id, reason, stage: Stage::Preparing(until) });
+                    }
+                }
+                (None, Preparation::Done) => self.aim_at_prepared(shard, id),
+                (Some(_) | None, _) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! When a planned move begins: its target prepares the shard (P4), and it is released once the window has room (P2).
+
+use super::{Departure, Input, Planner};
+use crate::ids::{ExecutorId, ShardId};
+use crate::plan::Reason;
+use crate::plan::queue::{Intent, Stage};
+use crate::plan::shares::Availability;
+use crate::progress::Preparation;
+use crate::report::span;
+use crate::time::Tick;
+use std::time::Duration;
+
+/// After this many pauses of its target, a drain does not wait for it to prepare.
+const PAUSES_BEFORE_COLD: u32 = 3;
+
+impl Planner {
+    /// How many more shards may be taken out of service in the whole cluster (R28).
+    fn releases_left(&self, input: &Input<'_>) -> usize {
+        let releasing = input.state.totals().releasing as usize + self.out.plan.releases.len();
+        (self.rules.max_moves as usize).saturating_sub(self.departures.len().max(releasing))
+    }
+
+    /// How many more moves balancing may begin.
+    pub(super) fn budget(&self, input: &Input<'_>) -> usize {
+        self.releases_left(input).saturating_sub(self.queue.preparing.len())
+    }
+
+    /// How many more shards may be out of service on their way to `id`.
+    fn window_room(&self, input: &Input<'_>, id: ExecutorId) -> usize {
+        let Some((_, name)) = input.paced(id) else { return usize::MAX };
+        let released = self.shares.incoming(id).saturating_sub(self.queue.count_to(id));
+        self.windows.size(id).saturating_sub(released + self.loading.count(id) + self.windows.charged(input.now, name))
+    }
+
+    fn slots(input: &Input<'_>, id: ExecutorId) -> usize {
+        input.hosts.progress(id).map_or(0, |progress| progress.preparations.slots as usize)
+    }
+
+    /// How many more moves to `id` could begin now.
+    pub(super) fn room(&self, input: &Input<'_>, id: ExecutorId) -> usize {
+        let queued = self.queue.count_to(id);
+        match Self::slots(input, id) {
+            0 => self.window_room(input, id).saturating_sub(queued),
+            slots => slots.saturating_sub(queued),
+        }
+    }
+
+    /// When the longest load at `id` becomes a problem.
+    pub(super) fn stalls_at(&self, id: ExecutorId) -> Option<Tick> {
+        self.loading.oldest(id).map(|since| since.plus(self.rules.load_warning))
+    }
+
+    /// Judges a taker again, and sets its alarm. One that is held loses its queued moves.
+    pub(super) fn update_availability(&mut self, input: &Input<'_>, id: ExecutorId) {
+        if self.shares.availability(id).is_none_or(|it| it == Availability::Waiting) {
+            return;
+        }
+        let (now, name) = (input.now, input.paced(id).map(|(_, name)| name));
+        let stalls_at = self.stalls_at(id);
+        let held = name.is_some_and(|name| {
+            let blocked = self.windows.charged(now, name) > 0 && self.window_room(input, id) == 0;
+            blocked || self.windows.is_paused(now, name) || stalls_at.is_some_and(|at| at <= now)
+        });
+        let availability = if held {
+            self.call_off_moves_to(id);
+            Availability::Held
+        } else if self.returning.contains(&id) || self.room(input, id) == 0 {
+            Availability::Busy
+        } else {
+            Availability::Open
+        };
+        self.shares.set_availability(id, availability);
+        let Some(name) = name else { return };
+        let refusals = self.restricted.get(&id).into_iter().flatten().map(|shard| self.refusals[shard][&id].until);
+        let deadline = |(_, it): (_, Intent)| if let Stage::Preparing(until) = it.stage { Some(until) } else { None };
+        let deadlines = self.queue.preparing_at(id).filter_map(deadline);
+        let changes = self.windows.changes_at(name).chain(stalls_at).chain(refusals).chain(deadlines);
+        match changes.filter(|at| now < *at && *at < Tick::NEVER).min() {
+            Some(at) => self.alarms.set(id, at),
+            None => self.alarms.remove(&id),
+        }
+    }
+
+    pub(super) fn call_off_moves_to(&mut self, id: ExecutorId) {
+        for (shard, _) in Vec::from_iter(self.queue.waiting_for(id).chain(self.queue.preparing_at(id))) {
+            self.call_off(shard);
+        }
+    }
+
+    pub(super) fn is_prepared(&self, input: &Input<'_>, id: ExecutorId, shard: ShardId) -> bool {
+        input.hosts.progress(id).is_some_and(|it| it.preparations.shards.get(&shard) == Some(&Preparation::Done))
+    }
+
+    /// Acts on the preparations at `id` that have failed or are out of time. Neither costs any service.
+    pub(super) fn review_preparations(&mut self, input: &Input<'_>, id: ExecutorId) {
+        let Some((progress, name)) = input.paced(id) else { return };
+        let mut timed_out = None;
+        for (shard, intent) in Vec::from_iter(self.queue.preparing_at(id)) {
+            let is_over = matches!(intent.stage, Stage::Preparing(until) if until <= input.now);
+            match progress.preparations.shards.get(&shard) {
+                _ if progress.preparations.slots == 0 => {
+                    self.queue.put(shard, Intent { stage: Stage::Planned, ..intent })
+                }
+                Some(Preparation::Failed(why)) => {
+                    self.fail(input, (id, name), format!("shard {shard} could not be prepared: {why}"));
+                }
+                Some(Preparation::Done) => {}
+                _ if !is_over => {}
+                _ if self.shares.contains(intent.from) => timed_out = Some(shard),
+                _ => {
+                    self.queue.put(shard, Intent { stage: Stage::Late, ..intent });
+                    self.out.advised.insert(id);
+                }
+            }
+        }
+        if let Some(shard) = timed_out {
+            let within = span(crate::leader::millis(self.time_to_prepare(input, id)));
+            self.fail(input, (id, name), format!("shard {shard} was not prepared within {within}"));
+            self.windows.note_timeout(name);
+        }
+    }
+
+    fn time_to_prepare(&self, input: &Input<'_>, id: ExecutorId) -> Duration {
+        input.paced(id).map_or(Duration::ZERO, |(progress, name)| {
+            self.windows.time_to_prepare(name, Duration::from_millis(progress.preparations.within_ms))
+        })
+    }
+
+    /// Begins the queued moves whose turn it is.
+    pub(super) fn start_moves(&mut self, input: &Input<'_>) {
+        let mut after = None;
+        while self.releases_left(input) > 0
+            && let Some(to) = self.queue.next_target(after)
+        {
+            after = Some(to);
+            if self.shares.may_gain(input.hosts, to) {
+                self.start_moves_to(input, to);
+                self.update_availability(input, to);
+            } else {
+                self.call_off_moves_to(to);
+            }
+        }
+    }
+
+    fn start_moves_to(&mut self, input: &Input<'_>, to: ExecutorId) {
+        let may_release = |planner: &Self| planner.releases_left(input) > 0 && planner.window_room(input, to) > 0;
+        for (shard, intent) in Vec::from_iter(self.queue.preparing_at(to)) {
+            if self.is_prepared(input, to, shard) && may_release(self) {
+                self.release(shard, intent);
+            }
+        }
+        let pauses = input.name(to).and_then(|name| self.windows.failures.get(name)).map_or(0, |it| it.pauses);
+        loop {
+            let Some((shard, intent)) = self.queue.waiting_for(to).next() else { return };
+            let gave_up =
+                intent.stage == Stage::Late || (intent.reason == Reason::Drain && pauses >= PAUSES_BEFORE_COLD);
+            if Self::slots(input, to) > 0 && !gave_up {
+                if !self.make_slot(input, intent) {
+                    return;
+                }
+                let until = input.now.plus(self.time_to_prepare(input, to));
+                self.queue.put(shard, Intent { stage: Stage::Preparing(until), ..intent });
+                self.out.advised.insert(to);
+            } else if may_release(self) {
+                self.release(shard, intent);
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// Whether the target of `intent` can begin to prepare. An urgent move takes the slot of one for balance.
+    fn make_slot(&mut self, input: &Input<'_>, Intent { to, reason, .. }: Intent) -> bool {
+        let is_full = self.queue.count_preparing(to) >= Self::slots(input, to);
+        if reason.is_balancing() {
+            return !is_full && self.budget(input) > 0;
+        }
+        let yields = |(shard, it): &(ShardId, Intent)| it.reason.is_balancing() && !self.is_prepared(input, to, *shard);
+        let yielding = self.queue.preparing_at(to).find(yields).filter(|_| is_full);
+        if let Some((shard, _)) = yielding {
+            self.call_off(shard);
+        }
+        !is_full || yielding.is_some()
+    }
+
+    /// The first commit of a hand-over (R25). The shard stays counted at its target.
+    fn release(&mut self, shard: ShardId, Intent { from, to, reason, stage }: Intent) {
+        let prepared = matches!(stage, Stage::Preparing(_));
+        self.queue.remove(shard);
+        self.targets.insert(shard, to);
+        self.prepared.extend(prepared.then_some((to, shard)));
+        self.departures.insert(shard, Departure { from, reason, late: stage == Stage::Late });
+        self.out.plan.releases.push((shard, from));
+    }
+}

@@ -1,0 +1,106 @@
+//! The operator's moves and pins (P9).
+
+use super::{Input, Planner};
+use crate::deadlines::Deadlines;
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::plan::Reason;
+use crate::state::ClusterState;
+use crate::time::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long an operator's move is tried, and how long balancing then leaves the shard alone.
+const HONOURED: Duration = Duration::from_secs(600);
+
+/// An operator's move.
+#[derive(Debug, Clone)]
+pub(super) struct Wish {
+    pub to: ExecutorName,
+    pub by: Option<String>,
+}
+
+/// The operator's recent moves. They are not stored.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Wishes {
+    all: BTreeMap<ShardId, Wish>,
+    /// Those whose shard has not arrived.
+    pub pending: BTreeSet<ShardId>,
+    pub until: Deadlines<ShardId>,
+}
+
+impl Wishes {
+    pub fn get(&self, shard: ShardId) -> Option<&Wish> {
+        self.all.get(&shard)
+    }
+
+    fn forget(&mut self, shard: ShardId) {
+        self.all.remove(&shard);
+        self.pending.remove(&shard);
+        self.until.remove(&shard);
+    }
+
+    pub fn forget_old(&mut self, now: Tick) {
+        for shard in Vec::from_iter(self.until.due(now).copied()) {
+            self.forget(shard);
+        }
+    }
+}
+
+impl Planner {
+    /// An operator sends `shard` to a name.
+    pub fn wish(&mut self, now: Tick, shard: ShardId, to: ExecutorName, by: Option<String>) {
+        self.call_off(shard);
+        self.wishes.all.insert(shard, Wish { to, by });
+        self.wishes.pending.insert(shard);
+        self.wishes.until.set(shard, now.plus(HONOURED));
+    }
+
+    /// Calls off the queued moves that a change of the pins or the pause makes wrong.
+    pub(super) fn note_steering(&mut self, before: &ClusterState, after: &ClusterState) {
+        for (shard, ..) in after.records.pins.changes_since(&before.records.pins) {
+            self.wishes.forget(*shard);
+            self.call_off(*shard);
+        }
+        if before.pause().is_none() && after.pause().is_some() {
+            self.call_off_all(|intent| intent.reason.is_balancing());
+        }
+    }
+
+    /// The executor to which a pin or a pending move sends `shard`, whether or not it can take it.
+    pub(super) fn operators_target(&self, input: &Input<'_>, shard: ShardId) -> Option<(ExecutorId, Reason)> {
+        let pinned = input.state.pin(shard, input.now_ms).map(|pin| (&pin.to, Reason::Pinned));
+        let wished = || self.wishes.get(shard).filter(|_| self.wishes.pending.contains(&shard));
+        let (name, reason) = pinned.or_else(|| Some((&wished()?.to, Reason::Moved)))?;
+        Some((input.state.named(name)?.0, reason))
+    }
+
+    /// Whether balancing must leave `shard` with `owner`. A pin that yields holds nothing.
+    pub(super) fn is_held_by_operator(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
+        self.wishes.get(shard).is_some() || self.operators_target(input, shard).is_some_and(|(to, _)| to == owner)
+    }
+
+    /// Plans the moves that pins and wishes ask for, unless they must yield.
+    pub(super) fn follow_operator(&mut self, input: &Input<'_>) {
+        let pinned =
+            input.state.pins(input.now_ms).map(|(shard, _)| shard).filter(|it| input.state.shard(*it).is_some());
+        for shard in Vec::from_iter(pinned.chain(self.wishes.pending.iter().copied())) {
+            let Some(((to, reason), from)) = self.operators_target(input, shard).zip(input.row(shard).state.owner())
+            else {
+                continue;
+            };
+            if self.refuses(input.now, to, shard) {
+                self.wishes.forget(shard);
+            } else if from == to {
+                if self.loading.get(to, shard).is_none() && self.wishes.pending.remove(&shard) {
+                    self.wishes.until.set(shard, input.now.plus(HONOURED));
+                }
+            } else if self.queue.get(shard).is_none_or(|intent| intent.to != to) && self.can_receive(input, to) {
+                self.call_off(shard);
+                if self.is_at_rest(input, from, shard) {
+                    self.count_move(from, to);
+                    self.enqueue(shard, from, to, reason);
+                }
+            }
+        }
+    }
+}

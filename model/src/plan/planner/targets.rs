@@ -1,0 +1,215 @@
+//! Choosing targets for the shards that must go somewhere: those without an owner, and those of an owner that leaves.
+
+use super::{Input, Planner, is_movable};
+use crate::ids::{ExecutorId, ShardId};
+use crate::plan::load::{Bin, Spread};
+use crate::plan::shares::Availability;
+use crate::plan::{By, Reason};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl Planner {
+    pub(super) fn drop_target(&mut self, shard: ShardId) {
+        if let Some(to) = self.targets.remove(&shard) {
+            self.prepared.remove(&(to, shard));
+            self.shares.add_incoming(to, -1);
+            self.homeless.insert(shard);
+        }
+    }
+
+    /// `shard` has no owner, and the taker `to` has prepared it.
+    pub(super) fn aim_at_prepared(&mut self, shard: ShardId, to: ExecutorId) {
+        self.drop_target(shard);
+        self.homeless.remove(&shard);
+        self.targets.insert(shard, to);
+        self.prepared.insert((to, shard));
+        self.shares.add_incoming(to, 1);
+    }
+
+    fn has_receiver(&mut self, input: &Input<'_>, worst: Availability) -> bool {
+        self.shares.receiver(input.hosts, worst, |_| true).is_some()
+    }
+
+    /// Releases the shards that their owners cannot serve. Windows and the limit on moves protect shards that are served, so
+    /// they do not apply.
+    pub(super) fn release_unservable(&mut self, input: &Input<'_>) {
+        let can_move = !self.restricted.is_empty() && self.has_receiver(input, Availability::Held);
+        let mut releases = Vec::new();
+        for &id in self.restricted.keys() {
+            let superseded = input.state.executor(id).is_some_and(|row| row.superseded);
+            let (report, gone) = (input.hosts.report(id), can_move && (superseded || input.hosts.is_gone(id)));
+            if !gone && report.is_none_or(|report| report.is_clear()) {
+                continue;
+            }
+            let is_lost = |shard: &ShardId| {
+                let row = input.row(*shard);
+                is_movable(row) && (gone || report.is_some_and(|report| report.rules_out(*shard, row.epoch)))
+            };
+            releases.extend(input.state.held_by(id).owned.iter().filter(is_lost).map(|shard| (shard, id)));
+        }
+        for &(shard, _) in &releases {
+            let prepared = self.queue.get(shard).filter(|intent| self.is_prepared(input, intent.to, shard));
+            self.call_off(shard);
+            self.homeless.insert(shard);
+            if let Some(intent) = prepared {
+                self.aim_at_prepared(shard, intent.to);
+            }
+        }
+        self.out.plan.releases.extend(releases);
+    }
+
+    /// Unassigned shards choose first: they are granted now, the others only once they are released.
+    pub(super) fn place_homeless(&mut self, input: &Input<'_>) {
+        if self.homeless.is_empty() || !self.has_receiver(input, Availability::Held) {
+            return;
+        }
+        let (free, held): (Vec<_>, Vec<_>) = self.homeless.iter().copied().partition(|shard| input.is_free(*shard));
+        let mut receivers = BTreeSet::new();
+        for shards in [free, held] {
+            for (shard, to) in self.choose_targets(input, shards, Availability::Held) {
+                self.homeless.remove(&shard);
+                self.targets.insert(shard, to);
+                receivers.insert(to);
+            }
+        }
+        receivers.into_iter().for_each(|id| self.update_availability(input, id));
+    }
+
+    /// Plans a move for each shard of those that leave, and notes who is left with shards that nobody takes.
+    pub(super) fn drain(&mut self, input: &Input<'_>) {
+        let leavers: Vec<_> = self.restricted.keys().copied().filter(|id| !self.shares.contains(*id)).collect();
+        let has_receiver = !leavers.is_empty() && self.has_receiver(input, Availability::Busy);
+        let mut owners = BTreeMap::new();
+        for &id in leavers.iter().filter(|_| has_receiver) {
+            let owned = &input.state.held_by(id).owned;
+            if owned.len() > self.queue.count_from(id) {
+                owners.extend(owned.iter().filter(|shard| self.is_at_rest(input, id, *shard)).map(|shard| (shard, id)));
+            }
+        }
+        for (shard, to) in self.choose_targets(input, owners.keys().copied().collect(), Availability::Busy) {
+            self.enqueue(shard, owners[&shard], to, Reason::Drain);
+        }
+        let is_stranded = |id: &ExecutorId| {
+            let held = input.state.held_by(*id);
+            input.hosts.progress(*id).is_some_and(|it| it.stopping)
+                && held.releasing.is_empty()
+                && self.queue.count_from(*id) == 0
+                && !held.owned.is_empty()
+                && held.owned.iter().all(|shard| !self.targets.contains_key(&shard))
+        };
+        let stranded: BTreeSet<_> = leavers.into_iter().filter(is_stranded).collect();
+        self.out.advised.extend(stranded.difference(&self.stranded));
+        self.stranded = stranded;
+    }
+
+    /// Finds targets no less available than `worst`, and counts the shards there. [`Availability::Held`] is for shards that
+    /// nobody serves. Those avoid every host that has refused them, however long ago.
+    fn choose_targets(
+        &mut self,
+        input: &Input<'_>,
+        shards: Vec<ShardId>,
+        worst: Availability,
+    ) -> Vec<(ShardId, ExecutorId)> {
+        let (mut chosen, mut rest) = (Vec::new(), Vec::new());
+        for shard in shards {
+            match self.preferred_target(input, shard, worst) {
+                Some(to) => {
+                    self.shares.add_incoming(to, 1);
+                    chosen.push((shard, to));
+                }
+                None => rest.push(shard),
+            }
+        }
+        if !rest.is_empty() && self.goes_by_load() {
+            self.choose_by_load(input, &mut rest, worst, &mut chosen);
+        }
+        // Those that some takers refuse have fewer places to go.
+        rest.sort_by_key(|shard| !self.refusals.contains_key(shard));
+        let by_count = rest.into_iter().filter_map(|shard| Some((shard, self.choose_by_count(input, shard, worst)?)));
+        let by_count = by_count.collect();
+        chosen.extend(self.in_ranges(by_count));
+        chosen
+    }
+
+    fn avoids(&self, input: &Input<'_>, id: ExecutorId, shard: ShardId, worst: Availability) -> bool {
+        if worst == Availability::Held { self.has_refused(id, shard) } else { self.refuses(input.now, id, shard) }
+    }
+
+    /// Its former owner after a failed move, else where the operator wants it, else its home.
+    fn preferred_target(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
+        if let Some(former) = self.fallbacks.remove(&shard)
+            && !self.has_refused(former, shard)
+            && self.shares.may_gain(input.hosts, former)
+        {
+            return Some(former);
+        }
+        let home = self.homes.of(shard).and_then(|name| input.state.named(name)).map(|(id, _)| id);
+        let has_room = |id: &ExecutorId| {
+            self.rules.by == By::Load || self.shares.load_of(input.hosts, *id).is_some_and(|load| load.has_room())
+        };
+        let wanted = [self.operators_target(input, shard).map(|(id, _)| id), home.filter(has_room)];
+        wanted.into_iter().flatten().find(|id| !self.avoids(input, *id, shard, worst) && self.can_receive(input, *id))
+    }
+
+    fn choose_by_count(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
+        let refusers = self.refusals.get(&shard).into_iter().flat_map(BTreeMap::keys).copied();
+        let avoided: BTreeSet<_> = refusers.filter(|id| self.avoids(input, *id, shard, worst)).collect();
+        let mut find = |worst| self.shares.receiver(input.hosts, worst, |id| !avoided.contains(&id));
+        let to = find(Availability::Busy).or_else(|| find(worst))?.id;
+        self.shares.add_incoming(to, 1);
+        Some(to)
+    }
+
+    /// Places the hottest first. Leaves in `shards` what no executor has room for.
+    fn choose_by_load(
+        &mut self,
+        input: &Input<'_>,
+        shards: &mut Vec<ShardId>,
+        worst: Availability,
+        chosen: &mut Vec<(ShardId, ExecutorId)>,
+    ) {
+        let estimates = Arc::clone(&self.loads.estimates);
+        let mut spread = Spread::new(&estimates, self.bins(input, chosen), input.state.shard_count.get());
+        shards.sort_by(|one, other| estimates.share(*other).mean.total_cmp(&estimates.share(*one).mean));
+        shards.retain(|&shard| {
+            let Some(to) = spread.place(shard, |id| !self.avoids(input, id, shard, worst)) else { return true };
+            self.shares.add_incoming(to, 1);
+            chosen.push((shard, to));
+            false
+        });
+    }
+
+    /// Whether load decides, and not counts.
+    pub(super) fn goes_by_load(&self) -> bool {
+        self.rules.by == By::Load && self.loads.estimates.is_significant(self.shares.len())
+    }
+
+    /// Every taker with its shards. Moves under way, and those just `chosen`, count as made.
+    pub(super) fn bins(&mut self, input: &Input<'_>, chosen: &[(ShardId, ExecutorId)]) -> Vec<Bin> {
+        let mut moving = vec![false; input.state.shard_count.get() as usize];
+        let mut coming = BTreeMap::<_, Vec<_>>::new();
+        let queued = self.queue.iter().map(|(shard, intent)| (shard, intent.to));
+        for (shard, to) in
+            queued.chain(self.targets.iter().map(|(shard, to)| (*shard, *to))).chain(chosen.iter().copied())
+        {
+            moving[shard.index()] = true;
+            coming.entry(to).or_default().push(shard);
+        }
+        let bin = |(id, weight): (ExecutorId, u32)| {
+            let mut shards = coming.remove(&id).unwrap_or_default();
+            shards.extend(input.state.held_by(id).owned.iter().filter(|shard| !moving[shard.index()]));
+            let available = self.shares.availability(id) <= Some(Availability::Busy);
+            Bin { id, weight: weight.into(), receives: available && input.hosts.may_gain(id), shards }
+        };
+        self.shares.weights().map(bin).collect()
+    }
+
+    /// Shards that nobody has refused are interchangeable. They are dealt out in ranges, which logs and the history write briefly.
+    pub(super) fn in_ranges(&self, chosen: Vec<(ShardId, ExecutorId)>) -> Vec<(ShardId, ExecutorId)> {
+        let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.refusals.contains_key(&it.0));
+        let (mut shards, mut targets): (Vec<_>, Vec<_>) = free.into_iter().unzip();
+        shards.sort_unstable();
+        targets.sort_unstable();
+        shards.into_iter().zip(targets).chain(fixed).collect()
+    }
+}

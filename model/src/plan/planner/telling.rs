@@ -1,0 +1,170 @@
+//! What the planner tells hosts, the history and people.
+
+use super::{Input, Planner};
+use crate::history::Motive;
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::leader::millis;
+use crate::plan::load::Estimates;
+use crate::plan::loading::Loading;
+use crate::plan::queue::Stage;
+use crate::plan::shares::Availability;
+use crate::plan::windows::Failures;
+use crate::plan::{By, Reason};
+use crate::progress::Advice;
+use crate::report::span;
+use crate::state::ClusterState;
+use imbl::OrdMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What views show of placement. Taking it costs little.
+#[derive(Debug, Clone)]
+pub(crate) struct Snapshot {
+    pub loading: Loading,
+    /// Who prepares which shard.
+    pub preparing: OrdMap<ShardId, ExecutorId>,
+    /// How many moves are decided and have not begun their hand-over.
+    pub queued: usize,
+    pub failures: OrdMap<ExecutorName, Failures>,
+    pub estimates: Arc<Estimates>,
+}
+
+impl Planner {
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            loading: self.loading.clone(),
+            preparing: self.queue.preparing.clone(),
+            queued: self.queue.len(),
+            failures: self.windows.failures.clone(),
+            estimates: Arc::clone(&self.loads.estimates),
+        }
+    }
+
+    pub const fn loading(&self) -> &Loading {
+        &self.loading
+    }
+
+    pub fn count_preparing(&self) -> usize {
+        self.queue.preparing.len()
+    }
+
+    pub fn advice(&self, id: ExecutorId) -> Advice {
+        let released = self.prepared.range((id, ShardId(0))..=(id, ShardId(u32::MAX))).map(|(_, shard)| *shard);
+        Advice {
+            prepare: self.queue.preparing_at(id).map(|(shard, _)| shard).chain(released).collect(),
+            settled: !self.unsettled.contains(&id),
+            no_taker: self.stranded.contains(&id),
+        }
+    }
+
+    /// The end of a plan: finds the executors to which nothing is on its way any more. Their series of moves is over.
+    pub(super) fn conclude(&mut self, input: &Input<'_>, mut read: BTreeSet<ExecutorId>) {
+        if self.queue.len() == 0 && self.targets.is_empty() && self.loading.total() == 0 {
+            read.extend(&self.unsettled);
+        }
+        for id in read {
+            if self.shares.incoming(id) + self.loading.count(id) > 0 {
+                continue;
+            }
+            self.windows.reset(id);
+            if self.newcomers.contains(&id) && !self.goes_by_load() && !self.lacks_shards(input, id) {
+                self.newcomers.remove(&id);
+            }
+            if self.unsettled.contains(&id) && self.has_settled(input, id) {
+                self.unsettled.remove(&id);
+                self.out.advised.insert(id);
+            }
+        }
+    }
+
+    /// P1, for an executor to which nothing is on its way: nothing has failed there, and nothing is due.
+    fn has_settled(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
+        let Some(availability) = self.shares.availability(id) else {
+            return input.state.executor(id).is_some_and(|row| row.draining);
+        };
+        let refuses = self.restricted.get(&id).is_some_and(|all| all.iter().any(|it| self.refuses(input.now, id, *it)));
+        let is_due = |planner: &mut Self| match planner.rules.by {
+            _ if availability == Availability::Busy || !input.hosts.all_reported() => true,
+            By::Count => planner.lacks_shards(input, id),
+            By::Load => planner.newcomers.contains(&id),
+        };
+        availability <= Availability::Busy && !refuses && (input.state.pause().is_some() || !is_due(self))
+    }
+
+    /// Why the last plan has released `shard`, where the rows alone do not say it.
+    pub fn motive(&self, state: &ClusterState, shard: ShardId) -> Option<Motive> {
+        let departure = self.departures.get(&shard)?;
+        let asked_by = match departure.reason {
+            Reason::Moved => self.wishes.get(shard).and_then(|wish| wish.by.clone()),
+            Reason::Pinned => state.records.pins.get(&shard).and_then(|pin| pin.by.clone()),
+            Reason::Drain | Reason::Home | Reason::Count | Reason::Load => None,
+        };
+        let cause = (departure.reason != Reason::Drain).then(|| departure.reason.as_str());
+        Some(Motive { cause, asked_by, cold: departure.late })
+    }
+
+    /// Every move that is decided and not granted: the shard, its target and why.
+    pub fn moves(&self) -> BTreeMap<ShardId, (ExecutorId, &'static str)> {
+        let why = |shard| self.departures.get(shard).map_or("has no owner that serves it", |it| it.reason.as_str());
+        let released = self.targets.iter().map(|(shard, to)| (*shard, (*to, why(shard))));
+        released.chain(self.queue.iter().map(|(shard, it)| (shard, (it.to, it.reason.as_str())))).collect()
+    }
+
+    /// Becomes a planner that places `by` counts or load, and has no limit on moves.
+    pub fn plan_everything(&mut self, input: &Input<'_>, by: By, most_for_load: usize) {
+        if by != self.rules.by {
+            self.call_off_all(|intent| intent.reason.is_balancing());
+        }
+        (self.rules.by, self.rules.max_moves) = (by, u32::MAX);
+        self.changed_executors.extend(input.state.executors().map(|(id, _)| id));
+        self.loading = Loading::default();
+        self.plan(input);
+        if self.goes_by_load() {
+            self.move_for_load(input, most_for_load);
+        }
+    }
+
+    /// Sentences about the move of `shard`, what the operator wants of it, and its load.
+    pub fn explain(&self, input: &Input<'_>, shard: ShardId) -> Vec<String> {
+        let name = |id| input.name(id).map(ToString::to_string).unwrap_or_default();
+        let by = |by: &Option<String>| by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
+        let mut lines = Vec::new();
+        if let Some(owner) = input.row(shard).state.owner()
+            && let Some(arrival) = self.loading.get(owner, shard)
+        {
+            let age = span(millis(input.now.since(arrival.since)));
+            lines.push(format!("it is not served: {} has been loading it for {age}", name(owner)));
+        }
+        lines.extend(self.queue.get(shard).map(|intent| {
+            let stage = match intent.stage {
+                Stage::Planned => "it waits for its turn".to_owned(),
+                Stage::Preparing(_) if self.is_prepared(input, intent.to, shard) => "it is prepared there".to_owned(),
+                Stage::Preparing(until) => {
+                    format!("it is being prepared there, for {} more at most", span(millis(until.since(input.now))))
+                }
+                Stage::Late => "preparing took too long, so it moves cold".to_owned(),
+            };
+            format!("it is to move to {} ({}): {stage}", name(intent.to), intent.reason.as_str())
+        }));
+        lines.extend(self.targets.get(&shard).map(|to| format!("it goes to {} next", name(*to))));
+        if let Some(pin) = input.state.pin(shard, input.now_ms) {
+            let left = pin.until_ms.map(|until| format!(" for {} more", span(until.abs_diff(input.now_ms))));
+            let target = self.operators_target(input, shard).map(|(id, _)| id);
+            let takes = |id| {
+                self.shares.availability(id).is_some_and(|it| it <= Availability::Busy)
+                    && !self.refuses(input.now, id, shard)
+            };
+            let holds = target.is_some_and(|id| takes(id) || input.row(shard).state.owner() == Some(id));
+            let yields =
+                if holds { String::new() } else { format!("; the pin yields while {} cannot take it", pin.to) };
+            lines.push(format!("it is pinned to {}{}{}{yields}", pin.to, left.unwrap_or_default(), by(&pin.by)));
+        }
+        if let Some((wish, until)) = self.wishes.get(shard).zip(self.wishes.until.get(&shard)) {
+            let left = span(millis(until.since(input.now)));
+            lines.push(format!("it was sent to {}{}; balancing leaves it alone for {left}", wish.to, by(&wish.by)));
+        }
+        lines.extend(input.state.pause().map(|pause| format!("balancing is paused{}", by(&pause.by))));
+        lines.extend(self.loads.estimates.rate(shard).map(|rate| format!("its load is {rate:.1} a second")));
+        lines
+    }
+}

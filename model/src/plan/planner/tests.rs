@@ -1,0 +1,85 @@
+use super::*;
+use crate::command::{Command, Draft, Outcome};
+use crate::host_report::HostReport;
+use crate::message::Weight;
+use crate::state::Executor;
+use crate::{Address, ClusterName, ExecutorName, LeaseKeyHash, ShardCount, Ttl};
+use std::cell::Cell;
+
+/// Healthy hosts that count how often the planner asks about one.
+#[derive(Default)]
+struct Counted(Cell<u32>);
+
+impl Hosts for Counted {
+    fn may_gain(&self, _: ExecutorId) -> bool {
+        self.0.update(|asked| asked + 1);
+        true
+    }
+
+    fn report(&self, _: ExecutorId) -> Option<&HostReport> {
+        self.0.update(|asked| asked + 1);
+        None
+    }
+
+    fn progress(&self, _: ExecutorId) -> Option<&Progress> {
+        None
+    }
+
+    fn is_gone(&self, _: ExecutorId) -> bool {
+        false
+    }
+
+    fn all_reported(&self) -> bool {
+        true
+    }
+}
+
+fn register(number: u32) -> Command {
+    let executor = Executor {
+        name: ExecutorName::new(format!("host-{number}")).unwrap(),
+        address: Address::new("localhost:1").unwrap(),
+        zone: None,
+        weight: Weight::new(100).unwrap(),
+        lease_length: Ttl::from_ms(60_000).unwrap(),
+        key_hash: LeaseKeyHash([0; 32]),
+        draining: false,
+        superseded: false,
+        registered_at_ms: 0,
+    };
+    Command::Register { id: ExecutorId::from_u128(number.into()), executor, replaces: None }
+}
+
+fn commit(state: &mut ClusterState, planner: &mut Planner, commands: impl IntoIterator<Item = Command>) {
+    let mut draft = Draft::on(state);
+    for command in commands {
+        assert_eq!(draft.apply(&command), Ok(Outcome::Changed));
+    }
+    let (next, changes) = draft.finish();
+    planner.observe(&changes);
+    *state = next;
+}
+
+/// How often the plan after one host has left asks about a host, in a cluster of `hosts` with six shards each.
+fn questions_after_a_leave(hosts: u32) -> u32 {
+    let mut state = ClusterState::empty(ClusterName::new("test").unwrap(), ShardCount::new(hosts * 6).unwrap());
+    let mut planner = Planner::new(&state, Rules { max_moves: 64, ..Rules::default() });
+    commit(&mut state, &mut planner, (1..=hosts).map(register));
+    let first = planner.plan(&Input { state: &state, hosts: &Counted::default(), now: Tick::ZERO, now_ms: 0 }).plan;
+    commit(&mut state, &mut planner, [Command::Plan(first)]);
+    assert!(
+        planner.plan(&Input { state: &state, hosts: &Counted::default(), now: Tick::ZERO, now_ms: 0 }).plan.is_empty()
+    );
+
+    commit(&mut state, &mut planner, [Command::Deregister(ExecutorId::from_u128(1))]);
+    let counted = Counted::default();
+    assert_eq!(
+        planner.plan(&Input { state: &state, hosts: &counted, now: Tick::ZERO, now_ms: 0 }).plan.grants.len(),
+        6
+    );
+    counted.0.get()
+}
+
+#[test]
+fn a_plan_reads_what_changed_and_not_the_whole_cluster() {
+    assert_eq!(questions_after_a_leave(1_000), questions_after_a_leave(100));
+}

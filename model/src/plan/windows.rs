@@ -1,0 +1,114 @@
+//! Slow start (P2): how many shards may be out of service on their way to a host, and the pause after a failure.
+
+use crate::backoff::doubled;
+use crate::deadlines::Deadlines;
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::time::Tick;
+use imbl::OrdMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a failure is remembered, and how long a failed shard counts against a window at most.
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// How often the time for preparing is doubled at most.
+const MAX_DOUBLINGS: u32 = 6;
+
+/// The recent failures of one name.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Failures {
+    pub paused_until: Tick,
+    /// The last one, for people.
+    pub why: String,
+    /// How many pauses they have caused.
+    pub pauses: u32,
+    /// How often preparing took too long.
+    timeouts: u32,
+    /// The failed shards that nobody serves yet, and until when each counts against the window.
+    unserved: BTreeMap<ShardId, Tick>,
+}
+
+/// The window belongs to a process, and the failures to its name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Windows {
+    /// By how much a window has grown in the present series of moves.
+    grown: BTreeMap<ExecutorId, usize>,
+    pub failures: OrdMap<ExecutorName, Failures>,
+    forgotten_at: Deadlines<ExecutorName>,
+    /// Who has failed a shard that nobody serves yet.
+    failed_by: BTreeMap<ShardId, BTreeSet<ExecutorName>>,
+}
+
+impl Windows {
+    pub fn size(&self, id: ExecutorId) -> usize {
+        1 + self.grown.get(&id).unwrap_or(&0)
+    }
+
+    /// Each served shard makes room for two, so the window doubles with each round of moves.
+    pub fn grow(&mut self, id: ExecutorId, served: usize) {
+        *self.grown.entry(id).or_default() += served;
+    }
+
+    pub fn reset(&mut self, id: ExecutorId) {
+        self.grown.remove(&id);
+    }
+
+    /// Notes a failure. One during a pause belongs to the same event, and does not make it longer.
+    pub fn fail(&mut self, now: Tick, lease: Duration, name: &ExecutorName, why: String) {
+        let failures = self.failures.entry(name.clone()).or_default();
+        if failures.paused_until <= now {
+            failures.paused_until = now.plus(doubled(lease / 6, failures.pauses, lease * 2));
+            failures.pauses = failures.pauses.saturating_add(1);
+        }
+        failures.why = why;
+        self.forgotten_at.set(name.clone(), failures.paused_until.plus(REMEMBERED));
+    }
+
+    /// Whether `name` has failed `shard` since it was last served.
+    pub fn has_failed(&self, name: &ExecutorName, shard: ShardId) -> bool {
+        self.failed_by.get(&shard).is_some_and(|names| names.contains(name))
+    }
+
+    /// `shard` counts against the window of `name`, which has just failed, until somebody serves it.
+    pub fn charge(&mut self, now: Tick, name: &ExecutorName, shard: ShardId) {
+        self.failed_by.entry(shard).or_default().insert(name.clone());
+        self.failures.entry(name.clone()).or_default().unserved.insert(shard, now.plus(REMEMBERED));
+    }
+
+    /// Somebody serves `shard`. Returns the names whose windows have more room.
+    pub fn discharge(&mut self, shard: ShardId) -> BTreeSet<ExecutorName> {
+        let names = self.failed_by.remove(&shard).unwrap_or_default();
+        for name in &names {
+            self.failures.get_mut(name).map(|failures| failures.unserved.remove(&shard));
+        }
+        names
+    }
+
+    pub fn charged(&self, now: Tick, name: &ExecutorName) -> usize {
+        self.failures.get(name).map_or(0, |it| it.unserved.values().filter(|until| now < **until).count())
+    }
+
+    pub fn is_paused(&self, now: Tick, name: &ExecutorName) -> bool {
+        self.failures.get(name).is_some_and(|it| now < it.paused_until)
+    }
+
+    /// The next preparation at `name` gets twice the time.
+    pub fn note_timeout(&mut self, name: &ExecutorName) {
+        self.failures.entry(name.clone()).or_default().timeouts += 1;
+    }
+
+    pub fn time_to_prepare(&self, name: &ExecutorName, first: Duration) -> Duration {
+        doubled(first, self.failures.get(name).map_or(0, |it| it.timeouts.min(MAX_DOUBLINGS)), Duration::MAX)
+    }
+
+    /// When the passing of time changes something for `name`.
+    pub fn changes_at(&self, name: &ExecutorName) -> impl Iterator<Item = Tick> {
+        self.failures.get(name).into_iter().flat_map(|it| it.unserved.values().copied().chain([it.paused_until]))
+    }
+
+    pub fn forget_old(&mut self, now: Tick) {
+        for name in Vec::from_iter(self.forgotten_at.due(now).cloned()) {
+            self.forgotten_at.remove(&name);
+            self.failures.remove(&name);
+        }
+    }
+}

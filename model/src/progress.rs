@@ -1,0 +1,66 @@
+//! What a host and its leader tell each other about moves, beside the lease.
+//!
+//! All of it is advice. It grants nothing and is not stored, so it may be lost, doubled or late.
+
+use crate::ids::ShardId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a host says with each registration and renewal. It describes the same instant as the claim.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Progress {
+    /// Rises with each call. The leader ignores a lower one.
+    pub number: u64,
+    /// The claimed shards that it does not admit, each with the milliseconds for which that has been so (P1).
+    pub loading: BTreeMap<ShardId, u64>,
+    /// Whether its lease has lapsed by its own clock.
+    pub lapsed: bool,
+    /// Whether it is stopping, and asks to be drained first (P5).
+    pub stopping: bool,
+    /// Whether it waits for [`Advice::settled`].
+    pub awaits_settling: bool,
+    /// The shards that it loads ahead of a move (P4).
+    pub preparations: Preparations,
+    /// The running total of calls and costs for each claimed shard, ascending by shard. Empty if it does not count (P7).
+    pub totals: Vec<u64>,
+}
+
+/// What a host can prepare, and how far it has come.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Preparations {
+    /// How many shards it prepares at a time. 0 if it does not prepare.
+    pub slots: u32,
+    /// How long the first attempt to prepare a shard may take.
+    pub within_ms: u64,
+    /// The shards that it was told to prepare.
+    pub shards: BTreeMap<ShardId, Preparation>,
+}
+
+/// How far a host has come with one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Preparation {
+    /// It is loading.
+    Running,
+    /// It is ready for the switch.
+    Done,
+    /// It failed, for this reason.
+    Failed(String),
+}
+
+impl Preparation {
+    /// A failure whose reason is cut and cleaned to fit a renewal.
+    #[must_use]
+    pub fn failed(why: &str) -> Self {
+        Self::Failed(crate::host_report::valid_reason(why))
+    }
+}
+
+/// What the leader says with each grant to a host that reports [`Progress`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub struct Advice {
+    /// The shards that are coming. The host prepares these and discards all others.
+    pub prepare: BTreeSet<ShardId>,
+    /// The leader has planned with this process, and nothing is loading, failed or due to move to it.
+    pub settled: bool,
+    /// The process is stopping, and nobody can take its shards now.
+    pub no_taker: bool,
+}
