@@ -49,8 +49,9 @@ manager:
 executor:
   image: {tag: ""}
   replicas: 3
+  # These two set executor.handoff_grace and executor.stop_drain. A pod gets their sum plus 25 s to stop.
   handoffGraceSeconds: 10
-  # How long the preStop hook waits for shards to move. 0 removes the hook, and the admin token that it needs.
+  # How long a stopping pod serves on while its shards move, at most 3600. 0 hands all of them over at once.
   drainSeconds: 60
   config:
     oplog.url: sqlite:/var/lib/leasehold/oplogs

@@ -321,6 +321,7 @@ spec:
             - {name: LEASEHOLD__EXECUTOR__HANDOFF_GRACE, value: "10s"}
             - {name: LEASEHOLD__EXECUTOR__MANAGERS, value: "leasehold-manager:7470"}
             - {name: LEASEHOLD__EXECUTOR__NAME, value: "$(POD_NAME)"}
+            - {name: LEASEHOLD__EXECUTOR__STOP_DRAIN, value: "60s"}
             - {name: LEASEHOLD__LEASE__PROFILE, value: "lan"}
             - {name: LEASEHOLD__LISTEN__GRPC, value: "0.0.0.0:7480"}
             - {name: LEASEHOLD__LISTEN__HTTP, value: "0.0.0.0:7481"}
@@ -337,7 +338,6 @@ spec:
           startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 120}
           livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, timeoutSeconds: 5, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 2, timeoutSeconds: 2}
-          lifecycle: {preStop: {"exec":{"command":["shard-manager","--set","admin.token_file=/etc/leasehold/tokens/admin","drain","--wait=60s","--reason=pod is stopping"]}}}
           resources: {"requests":{"cpu":"500m","memory":"256Mi"}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
@@ -352,7 +352,6 @@ spec:
             defaultMode: 0440
             items:
               - {key: join, path: join}
-              - {key: admin, path: admin}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

@@ -141,6 +141,30 @@ fn the_binaries_accept_the_configuration_files_beside_the_units() {
     }
 }
 
+/// The number between `before` and the next `unit` in `text`.
+fn number_after(text: &str, before: &str, unit: char) -> u64 {
+    let (_, rest) = text.split_once(before).unwrap_or_else(|| panic!("no {before:?} in {text}"));
+    rest.split(unit).next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn an_executor_has_time_for_its_drain_and_its_grace_before_it_is_killed() {
+    let read = |file: &str| fs::read_to_string(deploy(file)).unwrap();
+    let needed = |text: &str, keys: [&str; 2]| keys.iter().map(|key| number_after(text, key, 's')).sum::<u64>() + 25;
+    let sample = output(Command::new(EXECUTOR).env_clear().args(["config", "default"]));
+    let by_default = needed(&said(&sample), ["stop_drain = \"", "handoff_grace = \""]);
+    assert!(number_after(&read("systemd/leasehold-executor@.service"), "TimeoutStopSec=", '\n') >= by_default);
+    let compose = read("compose/compose.yaml");
+    assert!(number_after(compose.split_once("x-executor:").unwrap().1, "stop_grace_period: ", 's') >= by_default);
+    for file in ["kubernetes/sqlite.yaml", "kubernetes/postgres.yaml", "kubernetes/etcd.yaml"] {
+        let text = read(file);
+        let pod = text.split("\n---\n").find(|object| object.contains("LEASEHOLD__EXECUTOR__NAME")).unwrap();
+        let configured = needed(pod, ["__STOP_DRAIN, value: \"", "__HANDOFF_GRACE, value: \""]);
+        assert!(number_after(pod, "terminationGracePeriodSeconds: ", '\n') >= configured, "{file}");
+        assert!(!pod.contains("admin"), "{file}: executors need no admin token");
+    }
+}
+
 #[test]
 fn the_chart_and_the_compose_file_use_this_versions_image() {
     for (file, prefix) in [("helm/Chart.yaml", "appVersion: "), ("compose/compose.yaml", "localhost/leasehold:")] {

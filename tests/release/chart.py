@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import secrets
 from collections.abc import Callable
 
@@ -78,6 +79,23 @@ def check_callers() -> None:
         expect(sources == expected, f"{values}: HTTP is open to {sources}")
 
 
+def check_stop() -> None:
+    say("an executor drains itself, without a hook or the admin token, and has the time for it")
+    cases: list[tuple[object, list[str], int]] = [
+        ({}, ["60s"], 95),
+        ({"executor": {"drainSeconds": 0}}, ["0s"], 35),
+        ({"executor": {"drainSeconds": 7200}}, ["3600s"], 7235),
+        ({"image": {"tag": "0.1.0"}}, [], 95),
+        ({"image": {"tag": "0.1.0"}, "executor": {"image": {"tag": "0.1.1"}}}, ["60s"], 95),
+    ]
+    for values, expected, seconds in cases:
+        manifests = render("--values=-", "--show-only=templates/executor.yaml", stdin=json.dumps(values))
+        found = re.findall(r'__STOP_DRAIN, value: "(\w+)"', manifests)
+        expect(found == expected, f"{values}: executor.stop_drain is {found}")
+        expect(f"terminationGracePeriodSeconds: {seconds}\n" in manifests, f"{values}: a pod does not get {seconds} s")
+        expect("preStop" not in manifests and "admin" not in manifests, f"{values}: a hook or the admin token")
+
+
 def check_upgrade(shell: Callable[[str], str], script: str) -> None:
     say("the manual's upgrade takes managers first, and each step can be rolled back")
 
@@ -112,6 +130,7 @@ def check_chart(check):
         validate(plain.read_text())
 
     check_callers()
+    check_stop()
 
     say("mistakes are refused")
     refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))

@@ -78,7 +78,7 @@ def check_pods(check):
         for role in ("manager", "executor", "gateway"):
             pods[f"leasehold-{role}-0"].check_config()
 
-    say("values.yaml: the pods become ready, and preStop hands the shards over")
+    say("values.yaml: the pods become ready, and a stop hands the shards over")
     pods = Release(check, ROOT / "deploy/helm/values.yaml").pods
     for pod in pods.values():
         pod.start()
@@ -89,9 +89,9 @@ def check_pods(check):
     eventually(lambda: podman(*manager, "status"))
     podman(*invoke, "counter/hello", "increment")
     old, _ = eventually(lambda: owner(podman(*manager, "explain", "counter/hello")))
-    pods[old].pre_stop()
-    expect(old not in podman(*manager, "shards"), f"{old} still has shards after its preStop hook")
-    podman("restart", old)
+    expect(pods[old].stop() == 0, f"{old} did not stop cleanly")
+    expect(old not in podman(*manager, "shards"), f"{old} still has shards after its stop")
+    podman("start", old)
     eventually(lambda: expect(old in podman(*manager, "shards"), f"{old} got no shards after its restart"))
     expect(podman(*invoke, "counter/hello", "get") == '{"value":1}\n', "the counter lost its value")
 

@@ -1,4 +1,4 @@
-"""Runs the chart's pods as podman containers, with their rendered commands, settings, mounts, probes and hooks."""
+"""Runs the chart's pods as podman containers, with their rendered commands, settings, mounts and probes."""
 
 import base64
 import json
@@ -76,5 +76,7 @@ class Pod:
             get = self.container[probe]["httpGet"]
             run("curl", "-fsSk", f"{get['scheme']}://{self.address}:{ports[get['port']]}{get['path']}")
 
-    def pre_stop(self):
-        podman("exec", self.name, *self.container["lifecycle"]["preStop"]["exec"]["command"])
+    def stop(self):
+        """Like the kubelet: SIGTERM, then SIGKILL after the grace period. Returns the exit code."""
+        podman("stop", f"--time={self.spec['terminationGracePeriodSeconds']}", self.name)
+        return int(podman("inspect", "--format={{.State.ExitCode}}", self.name))

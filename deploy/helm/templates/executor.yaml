@@ -8,12 +8,9 @@
   "executor.address" (include "leasehold.address" $pod)
   "executor.managers" (print .Release.Name "-manager:7470")
   "executor.handoff_grace" (print $own.handoffGraceSeconds "s")) }}
-{{- if $own.drainSeconds }}
-{{- /* Without a name, `drain` drains this pod's process until it exits. If it fails, SIGTERM still hands the shards over. */}}
-{{- $drain := list "shard-manager" "--set" "admin.token_file=/etc/leasehold/tokens/admin"
-  "drain" (print "--wait=" $own.drainSeconds "s") "--reason=pod is stopping" }}
-{{- $_ := set $pod "preStop" (dict "exec" (dict "command" $drain)) }}
-{{- $_ := set $pod "tokens" (list "join" "admin") }}
+{{- /* Version 0.1.0 does not know this key, and would refuse to start. */}}
+{{- if not (regexMatch `^v?0\.1\.0\b` (($own.image).tag | default .Values.image.tag | toString)) }}
+{{- $_ := set $pod.config "executor.stop_drain" (print (min $own.drainSeconds 3600) "s") }}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
