@@ -42,12 +42,12 @@ test-quota-examples: tools ## the three examples of docs/quotas.md through a rol
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
 	tests/demos/run.sh demo_secure
 
-.PHONY: demo-library library-outside
-demo-library: tools ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
-	$(CARGO) build --locked --bins --example carts
-	python3 -B tests/demos/demo_library.py $(if $(SHORT),--short)
+.PHONY: demo-day library-outside
+demo-day: tools ## a service that loads slowly is restarted, scaled and crashed, judged by its callers; SHORT=1 for a part
+	$(CARGO) build --locked --bins --example likes
+	python3 -B tests/demos/demo_day.py $(if $(SHORT),--short)
 
-library-outside: tools ## build that service in an empty project against the last commit, as a user would, and run the short demo with it
+library-outside: tools ## build examples/carts.rs in an empty project against the last commit, then kill, freeze and restart it under load
 	$(CARGO) build --locked --bins
 	tests/demos/library_outside.sh
 
@@ -231,7 +231,7 @@ test-alerts: ## check and test the alert rules, and parse the dashboard's querie
 page-tools: protoc
 	@scripts/install.sh chromium:chromium nodejs:node npm:npm etcd-server:etcd
 	@[ -d target/page/node_modules ] || npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
-	$(CARGO) build --locked --bins
+	$(CARGO) build --locked --bins --example page-hosts
 
 test-page: page-tools ## drive the operator's page in Chromium against real clusters (Node.js 20, a quiet machine)
 	node --test tests/page/page.test.mjs

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Progress {
     /// Rises with each call. The leader ignores a lower one.
     pub number: u64,
-    /// The claimed shards that it does not admit, each with the milliseconds for which that has been so (P1).
+    /// The shards that it claims, or has lost by a lapse, and does not admit, each with the milliseconds for which that has been so (P1).
     pub loading: BTreeMap<ShardId, u64>,
     /// Whether its lease has lapsed by its own clock.
     pub lapsed: bool,

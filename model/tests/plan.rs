@@ -240,8 +240,10 @@ quickcheck! {
                 && state.executor(*to).unwrap().takes_shards()
                 && !limits.keep_only.contains(to)
         });
-        let releasing = state.totals().releasing + u32::try_from(planned.releases.len()).unwrap();
-        let within = planned.releases.is_empty() || releasing <= u32::from(max_moves);
+        // P2: the limit protects shards that are served, and those of a replaced process are not.
+        let served = planned.releases.iter().filter(|(_, from)| !state.executor(*from).unwrap().superseded).count();
+        let releasing = state.totals().releasing + u32::try_from(served).unwrap();
+        let within = served == 0 || releasing <= u32::from(max_moves);
         let somebody_gains = state.executors().any(|(id, row)| row.takes_shards() && !limits.keep_only.contains(&id));
         let all_out = planned.grants.len() == if somebody_gains { state.totals().unassigned as usize } else { 0 };
         planned.revision == state.revision && owned && free && within && all_out

@@ -40,6 +40,9 @@ async fn a_release_and_a_gain_whose_pushes_are_lost_take_a_third_of_a_lease_each
         sleep(LEASE / 3 + SECOND).await;
         // A's release is proven by its renewal, B's gain by its own next one: two steps of a third each at the most.
         sleep(LEASE / 3 + SECOND).await;
+        assert!((0..SHARDS).any(|shard| b.admits(ShardId(shard))));
+        // The window doubles with each such round: 1, 2, 4 and the last shard.
+        sleep(3 * 2 * (LEASE / 3 + SECOND)).await;
         assert_eq!(world.owned(&b), 8);
         world.served(SECOND).await;
     })
@@ -270,8 +273,11 @@ async fn a_quiet_shard_is_let_go_of_within_one_renewal() {
             _ => (Way::Pass, Way::Pass),
         });
         let b = world.executor("b", 2, 0);
-        sleep(LEASE / 3 + SECOND).await;
-        assert_eq!(world.owned(&b), 8);
+        // One renewal for each doubling of the window.
+        for moved in [1, 3, 7, 8] {
+            sleep(LEASE / 3 + Duration::from_millis(100)).await;
+            assert_eq!(world.owned(&b), moved);
+        }
         let gone: Vec<_> = (0..SHARDS).map(ShardId).filter(|shard| !a.admits(*shard)).collect();
         assert_eq!(gone.len(), 8);
         let calls = a.oplogs.counts().calls.values().sum::<u64>();

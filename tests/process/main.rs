@@ -24,6 +24,7 @@ mod oplog_cases;
 mod oplog_kit;
 mod oplogs;
 mod page;
+mod placement;
 mod postgres;
 mod processes;
 mod proxy;

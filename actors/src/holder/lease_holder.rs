@@ -388,7 +388,8 @@ impl LeaseHolder {
             Effect::Exit(exit) => self.end(exit, ctx),
             Effect::Note(note) => {
                 self.note(&note);
-                if matches!(note, Note::LeaseLive { .. }) && self.reporting.lapsed_at.take().is_some() {
+                if matches!(note, Note::LeaseLive { .. }) && self.reporting.lapse.is_some() {
+                    self.reporting.lapse.take_if(|lapse| lapse.told);
                     return self.report_soon();
                 }
             }
@@ -402,7 +403,7 @@ impl LeaseHolder {
         let gone = !self.host.is_alive();
         let handle = match request {
             Request::Register(mut registration) => {
-                registration.progress = Some(self.progress(attempt, &Holdings::default()));
+                registration.progress = Some(self.progress(attempt, &Holdings::default(), ctx));
                 registration.tunnel_hash = self.tunnel.hash(self.core.life());
                 let answer = timed(within, async move { manager.register(*registration).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
@@ -414,7 +415,7 @@ impl LeaseHolder {
                 }))
             }
             Request::Renew(mut renewal) => {
-                renewal.progress = Some(self.progress(attempt, &renewal.claim.shards));
+                renewal.progress = Some(self.progress(attempt, &renewal.claim.shards, ctx));
                 renewal.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
                 let answer = timed(within, async move { manager.renew(*renewal).await });
@@ -480,7 +481,11 @@ impl LeaseHolder {
             }
             Note::LeaseLapsed { deadline } => {
                 self.metrics.lapses.inc();
-                self.reporting.lapsed_at = Some(*deadline);
+                self.reporting.lapse = self.core.claim().map(|claim| reporting::Lapse {
+                    at: *deadline,
+                    shards: claim.shards,
+                    told: false,
+                });
                 let late_ms = u64::try_from(self.clock.now().since(*deadline).as_millis()).unwrap_or(u64::MAX);
                 tracing::warn!(%executor, late_ms, "lease lapsed: nothing is admitted until a manager grants again");
             }

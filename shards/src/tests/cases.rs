@@ -205,7 +205,7 @@ fn slow_loading_keeps_the_lease_and_is_broken_off_when_the_shard_moves() {
         let h2 = world.start("h2", slow).await;
         sleep(MOMENT).await;
         let moved = world.journal.all("h2", Step::Begin);
-        assert_eq!(moved.len(), 2);
+        assert_eq!(moved.len(), 1, "its window is one shard");
         for shard in moved.iter().map(|line| line.lease.shard()) {
             let lines = lock(&world.journal.lines);
             let steps: Vec<_> = lines.iter().filter(|line| line.lease.shard() == shard).map(|line| line.step).collect();
@@ -216,7 +216,7 @@ fn slow_loading_keeps_the_lease_and_is_broken_off_when_the_shard_moves() {
         assert_eq!(h2.shards.enter(&key).unwrap_err().reason(), "HANDOFF_IN_PROGRESS");
         h2.shards.enter_within(&key, FOREVER).await.unwrap();
         assert!(moved[0].at.elapsed() <= 3 * LEASE + Duration::from_millis(2));
-        assert_eq!((world.journal.all("h1", Step::Begin).len(), world.journal.all("h1", Step::Loaded).len()), (4, 2));
+        assert_eq!((world.journal.all("h1", Step::Begin).len(), world.journal.all("h1", Step::Loaded).len()), (4, 3));
         assert!(h1.shards.metrics().contains("lapses_total 0"), "{}", h1.shards.metrics());
     });
 }

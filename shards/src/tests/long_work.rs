@@ -186,3 +186,22 @@ async fn callbacks_reach_the_quotas_and_the_shards() {
     assert!(test.shards().ready(), "dropping a callback's handle does not leave the cluster");
     assert!(lease.shards::<Failing>().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_testkit_promotes_a_prepared_shard_loads_one_that_was_called_off_and_counts_load() {
+    let test = TestShards::new(Service::default(), 1);
+    let service = test.shards().handler().clone();
+    assert_eq!(test.prepare(0).await.unwrap_err().to_string(), "the handler has no on_prepare");
+    service.script().prepare = Some(SECOND);
+    test.prepare(0).await.unwrap();
+    assert!(test.shards().enter("a").is_err());
+    test.assign(0).await.unwrap();
+    test.shards().enter("a").unwrap().lease().add_cost(9);
+    assert_eq!(test.load_of(0), 10);
+    test.revoke(0).await;
+    test.prepare(0).await.unwrap();
+    test.call_off(0);
+    test.assign(0).await.unwrap();
+    let steps = [Step::Promoted, Step::Loaded, Step::Revoked, Step::Flushed, Step::Begin, Step::Loaded];
+    assert_eq!(service.journal.steps(), steps);
+}

@@ -14,7 +14,7 @@ impl State {
             Opening::Start(at) => self.start_executor(protocol, at),
             Opening::Drain(at) => self.set_draining(protocol, at, true).expect("nothing is broken yet"),
             Opening::Undrain(at) => self.set_draining(protocol, at, false).expect("nothing is broken yet"),
-            Opening::LatePush(drained, to) => self.late_push(protocol, (drained, to), late),
+            Opening::LatePush(to) => self.late_push(protocol, to, late),
             Opening::TakeOver(at) => self.be_followed(protocol, at),
             Opening::LateRenewal(at) => self.late_renewal(protocol, at, late),
             Opening::LateRegistration(at) => {
@@ -48,8 +48,8 @@ impl State {
         late.push(renewal.expect("it renews").clone());
     }
 
-    fn late_push(&mut self, protocol: &Protocol, (drained, to): (usize, usize), late: &mut Vec<Part<Message>>) {
-        self.set_draining(protocol, drained, true).expect("nothing is broken yet");
+    fn late_push(&mut self, protocol: &Protocol, to: usize, late: &mut Vec<Part<Message>>) {
+        self.set_draining(protocol, to, false).expect("nothing is broken yet");
         let gives = |part: &&Part<Message>| match &***part {
             Message::Push(push) => slot_and_life(push.executor).0 == to && !push.set.shards.is_empty(),
             Message::Call(..)

@@ -69,8 +69,8 @@ pub enum Opening {
     Undrain(usize),
     /// An executor renews, and a copy of that stays on its way.
     LateRenewal(usize),
-    /// An operator drains the first, and a copy of the push that gives its shard to the second stays on its way.
-    LatePush(usize, usize),
+    /// An operator ends its drain, and a copy of the push that brings its shard home stays on its way.
+    LatePush(usize),
     /// A manager takes over, and everybody follows it.
     TakeOver(usize),
     /// An executor dies and is started again, dies while that registration is on its way, where it stays, and is started once more.
@@ -285,14 +285,7 @@ pub const ALL: &[Scenario] = &[
         text: "an append is late while its shard moves away and back",
         executors: (2, 1),
         pace: Pace::Punctual,
-        opening: &[
-            Opening::LateAppend(0),
-            Opening::Start(1),
-            Opening::Drain(0),
-            Opening::Undrain(0),
-            Opening::Drain(1),
-            Opening::Undrain(1),
-        ],
+        opening: &[Opening::LateAppend(0), Opening::Start(1), Opening::Drain(0), Opening::Undrain(0)],
         horizon: 2,
         budget: Budget { works: 2, ..NONE },
         reach: &[Mark::Fenced, Mark::Appended],
@@ -400,7 +393,7 @@ pub const NARROW: &[Scenario] = &[
         name: "late claim",
         text: "a shard has moved and moves back, and a claim from before is on its way",
         executors: (2, 1),
-        opening: &[Opening::Start(1), Opening::LateRenewal(1), Opening::Drain(0), Opening::Undrain(0)],
+        opening: &[Opening::Start(1), Opening::Drain(0), Opening::LateRenewal(0), Opening::Undrain(0)],
         budget: Budget { drains: 1, heals: 0, ..NONE },
         horizon: 1,
         messages: 3,
@@ -424,13 +417,7 @@ pub const NARROW: &[Scenario] = &[
         name: "stale push",
         text: "a shard has come back and moves away, and the push that brought it is still on its way",
         executors: (2, 1),
-        opening: &[
-            Opening::Start(1),
-            Opening::Drain(0),
-            Opening::Undrain(0),
-            Opening::LatePush(1, 0),
-            Opening::Undrain(1),
-        ],
+        opening: &[Opening::Start(1), Opening::Drain(0), Opening::LatePush(0)],
         budget: Budget { drains: 1, heals: 0, ..NONE },
         horizon: 1,
         messages: 3,
@@ -442,14 +429,7 @@ pub const NARROW: &[Scenario] = &[
         text: "a shard is where an earlier manager put it, whose push is still on its way",
         executors: (2, 1),
         managers: 2,
-        opening: &[
-            Opening::Start(1),
-            Opening::Drain(0),
-            Opening::Undrain(0),
-            Opening::LatePush(1, 0),
-            Opening::Undrain(1),
-            Opening::TakeOver(1),
-        ],
+        opening: &[Opening::Start(1), Opening::Drain(0), Opening::LatePush(0), Opening::TakeOver(1)],
         budget: Budget { drains: 1, heals: 0, ..NONE },
         horizon: 1,
         messages: 3,

@@ -152,6 +152,8 @@ pub fn slow_store(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     }
     cluster.storage.heal();
     healed(cluster, EXECUTORS.len(), LEASE)?;
+    // The history gets the time that each lease had lapsed (P1).
+    cluster.pass(LEASE / 3)?;
     let after = state(cluster).map(|state| epochs(&state));
     if after != Some(epochs(&before)) {
         return violated("L2", format!("a slow store moved shards: {:?} became {after:?}", epochs(&before)));

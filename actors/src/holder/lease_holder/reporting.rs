@@ -1,7 +1,7 @@
 //! The progress that goes with each registration and renewal, and the early renewal when it has changed.
 
 use super::LeaseHolder;
-use actix::{Context, Handler, Message};
+use actix::{AsyncContext, Context, Handler, Message};
 use leasehold_model::Tick;
 use leasehold_model::holder::{Attempt, Event};
 use leasehold_model::progress::Progress;
@@ -12,24 +12,35 @@ use leasehold_model::set::Holdings;
 #[rtype(result = "()")]
 pub struct Progressed;
 
+/// A lapse of the lease by this process's clock.
+#[derive(Debug)]
+pub(super) struct Lapse {
+    pub at: Tick,
+    /// They leave the claim once they are swept.
+    pub shards: Holdings,
+    /// The grant that ends a lapse can answer a call from before it, which did not tell.
+    pub told: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
     /// A renewal with the news is due already. So many shards that load together cost one step.
     due: bool,
-    /// When the lease lapsed, until there is another.
-    pub lapsed_at: Option<Tick>,
+    /// Kept until there is a lease again and the leader was told.
+    pub lapse: Option<Lapse>,
     /// Whether the host was told that the process leaves.
     pub told_leaving: bool,
 }
 
 impl LeaseHolder {
     /// The progress at this instant, to go with a claim of these shards.
-    pub(super) fn progress(&mut self, attempt: Attempt, claimed: &Holdings) -> Progress {
+    pub(super) fn progress(&mut self, attempt: Attempt, claimed: &Holdings, ctx: &mut Context<Self>) -> Progress {
         self.reporting.due = false;
         let (now, fence) = (self.clock.now(), self.keeper.fence());
-        let lapsed_for =
-            self.reporting.lapsed_at.map(|at| u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX));
+        let lapse = self.reporting.lapse.as_ref();
+        let lapsed_for = lapse.map(|lapse| u64::try_from(now.since(lapse.at).as_millis()).unwrap_or(u64::MAX));
         let closed = claimed.iter().filter(|(shard, _)| fence.admit(now, *shard).is_err());
+        let closed = closed.chain(lapse.into_iter().flat_map(|lapse| lapse.shards.iter()));
         let mut progress = Progress {
             number: attempt.number,
             loading: closed.map(|(shard, _)| (shard, lapsed_for.unwrap_or(0))).collect(),
@@ -38,6 +49,11 @@ impl LeaseHolder {
             ..Progress::default()
         };
         self.host.add_progress(claimed, &mut progress);
+        self.reporting.lapse.iter_mut().for_each(|lapse| lapse.told = true);
+        if self.reporting.lapse.take_if(|_| now < fence.deadline()).is_some() {
+            // The next renewal says which of these shards are served again.
+            ctx.notify(Progressed);
+        }
         progress
     }
 

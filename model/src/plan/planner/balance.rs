@@ -36,6 +36,10 @@ impl Planner {
                         self.count_move(from, id);
                         self.enqueue(shard, from, id, Reason::Home);
                         left -= 1;
+                        // An older host does not say when the shard has arrived.
+                        if input.paced(id).is_none() {
+                            self.homes.forget(shard);
+                        }
                     }
                     None => self.homes.forget(shard),
                 }

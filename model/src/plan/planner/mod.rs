@@ -234,10 +234,11 @@ impl Planner {
         !taken && !self.has_refused(owner, shard) && is_movable(input.row(shard))
     }
 
-    /// Whether balancing may take `shard` from `owner`.
+    /// Whether balancing may take `shard` from `owner`. A load is broken off only if it is the shard's first: to break off
+    /// a later one would keep waiting those who called the last owner.
     fn is_spare(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.is_at_rest(input, owner, shard)
-            && self.loading.get(owner, shard).is_none()
+            && (self.loading.get(owner, shard).is_none() || input.row(shard).epoch.get() == 1)
             && !self.is_held_by_operator(input, owner, shard)
     }
 

@@ -56,8 +56,10 @@ impl Planner {
                 self.aim_at_prepared(shard, intent.to);
             }
         }
-        // The release was not written.
-        if owner.is_some() && self.departures.get(&shard).is_some_and(|it| owner == Some(it.from)) {
+        let was_not_released = owner.is_some() && self.departures.get(&shard).is_some_and(|it| owner == Some(it.from));
+        // An older host never says that it serves, so a move to it ends with the grant that this plan makes.
+        let arrives = input.is_free(shard) && self.targets.get(&shard).is_some_and(|to| input.paced(*to).is_none());
+        if was_not_released || arrives {
             self.departures.remove(&shard);
         }
         if owner.is_some() || !is_movable(row) {

@@ -146,7 +146,8 @@ impl Planner {
             };
             format!("it is to move to {} ({}): {stage}", name(intent.to), intent.reason.as_str())
         }));
-        lines.extend(self.targets.get(&shard).map(|to| format!("it goes to {} next", name(*to))));
+        let target = self.targets.get(&shard).filter(|to| input.row(shard).state.owner() != Some(**to));
+        lines.extend(target.map(|to| format!("it goes to {} next", name(*to))));
         if let Some(pin) = input.state.pin(shard, input.now_ms) {
             let left = pin.until_ms.map(|until| format!(" for {} more", span(until.abs_diff(input.now_ms))));
             let target = self.operators_target(input, shard).map(|(id, _)| id);

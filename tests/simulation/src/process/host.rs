@@ -117,6 +117,11 @@ impl ShardHost for FaultyHost {
             self.faults.world.reach("host loads slowly");
             progress.loading.entry(shard).or_insert(age);
         }
+        // As in the library, a shard whose load fails is never reported as served.
+        let orders = *self.faults.orders.borrow();
+        progress
+            .loading
+            .extend(claimed.iter().filter(|(shard, _)| orders.refuses(*shard)).map(|(shard, _)| (shard, 0)));
         progress.preparations = own.preparations;
     }
 

@@ -1,0 +1,158 @@
+//! Likes of posts: read from memory, written to PostgreSQL. A shard is loaded while its owner still serves it, so a move
+//! costs callers only the time to catch up.
+//!
+//! Usage: `likes MANAGERS ADDRESS DATABASE_URL`. Then `PUT /likes/post-7/alice`, `GET /likes/post-7` and `GET /settled`.
+//! `LIKES_LOAD_MS=2000` makes loading a shard as slow as that of a large one.
+
+use axum::extract::{Path, State};
+use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routing::put};
+use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
+use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
+use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
+use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
+
+const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
+    CREATE TABLE IF NOT EXISTS like_cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
+    CREATE TABLE IF NOT EXISTS like_shard (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL,
+        position bigint NOT NULL DEFAULT 0);
+    CREATE TABLE IF NOT EXISTS like_log (shard bigint, position bigint, epoch bigint, writer text, post text, fan text,
+        PRIMARY KEY (shard, position))";
+const COUNT: &str = "INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
+    WHERE old.shard_count = $1";
+const CLAIM: &str =
+    "INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+    WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+/// The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would not
+/// do: a lower number could commit later, and catching up would skip it.
+const ADD: &str = "WITH next AS (UPDATE like_shard SET position = position + 1
+        WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
+    INSERT INTO like_log SELECT $1, position, $2, $3, $4, $5 FROM next";
+const READ: &str = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
+/// How long a call waits for a shard that is moving.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
+fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
+    sqlx::query(sql).bind(i64::from(lease.shard())).bind(lease.epoch().cast_signed()).bind(lease.writer().to_owned())
+}
+
+#[derive(Default)]
+struct Posts {
+    fans: HashMap<String, BTreeSet<String>>,
+    /// How far the log has been read.
+    position: i64,
+}
+
+struct Likes {
+    pool: PgPool,
+    load_time: Duration,
+}
+
+impl Likes {
+    async fn load(&self, shard: u32) -> sqlx::Result<Mutex<Posts>> {
+        tokio::time::sleep(self.load_time).await;
+        self.catch_up(shard, Posts::default()).await
+    }
+
+    async fn catch_up(&self, shard: u32, mut posts: Posts) -> sqlx::Result<Mutex<Posts>> {
+        for row in sqlx::query(READ).bind(i64::from(shard)).bind(posts.position).fetch_all(&self.pool).await? {
+            posts.fans.entry(row.get("post")).or_default().insert(row.get("fan"));
+            posts.position = row.get("position");
+        }
+        Ok(Mutex::new(posts))
+    }
+
+    /// From here on the database refuses every earlier owner.
+    async fn claim(&self, lease: &Lease) -> Result<(), Refusal> {
+        if query(CLAIM, lease).execute(&self.pool).await?.rows_affected() == 0 {
+            return Err(Refusal::fenced(self.recorded_epoch(lease).await?));
+        }
+        Ok(())
+    }
+
+    async fn recorded_epoch(&self, lease: &Lease) -> sqlx::Result<u64> {
+        let row = query("SELECT epoch FROM like_shard WHERE shard = $1", lease).fetch_one(&self.pool).await?;
+        Ok(row.get::<i64, _>("epoch").cast_unsigned())
+    }
+}
+
+impl Handler for Likes {
+    type State = Mutex<Posts>;
+
+    async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
+        self.claim(lease).await?;
+        Ok(self.load(lease.shard()).await?)
+    }
+
+    async fn on_prepare(&self, shard: u32) -> Result<Self::State, Refusal> {
+        Ok(self.load(shard).await?)
+    }
+
+    async fn on_promoted(&self, lease: &Lease, prepared: Self::State) -> Result<Self::State, Refusal> {
+        // Claim first: until then the last owner may still write.
+        self.claim(lease).await?;
+        Ok(self.catch_up(lease.shard(), prepared.into_inner()).await?)
+    }
+
+    async fn on_lost(&self, lease: &Lease, why: Lost) {
+        println!("lost {lease}: {why}");
+    }
+}
+
+async fn show(State(shards): State<Shards<Likes>>, Path(post): Path<String>) -> Result<Json<BTreeSet<String>>> {
+    let posts = shards.enter_within(&post, PATIENCE).await?; // 421 with the owner, or 503
+    Ok(Json(posts.lock().await.fans.get(&post).cloned().unwrap_or_default()))
+}
+
+/// Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
+async fn add(State(shards): State<Shards<Likes>>, Path((post, fan)): Path<(String, String)>) -> Result<String> {
+    let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+    let posts = shards.enter_within(&post, PATIENCE).await?; // a hand-over waits until this is dropped
+    let (lease, likes) = (posts.lease(), shards.handler());
+    let write = query(ADD, lease).bind(&post).bind(&fan).execute(&likes.pool);
+    if lease.write(write).await.map_err(|error| failed(&error))?.rows_affected() == 0 {
+        lease.fenced(likes.recorded_epoch(lease).await.map_err(|error| failed(&error))?);
+        return Err((StatusCode::SERVICE_UNAVAILABLE, "the post has a new owner; try again\n").into());
+    }
+    posts.lock().await.fans.entry(post).or_default().insert(fan);
+    Ok(format!("stored in {lease}\n"))
+}
+
+/// A rollout waits for this before it stops the next process.
+async fn settled(State(shards): State<Shards<Likes>>) -> StatusCode {
+    if shards.settled() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let [_, managers, address, database] = &std::env::args().collect::<Vec<_>>()[..] else {
+        return Err("usage: likes MANAGERS ADDRESS DATABASE_URL".into());
+    };
+    let load_ms = std::env::var("LIKES_LOAD_MS").map_or(Ok(0), |text| text.parse());
+    let load_time = Duration::from_millis(load_ms.map_err(|error| format!("LIKES_LOAD_MS: {error}"))?);
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
+    let pool = PgPool::connect(database).await?;
+    sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+    let listener = tokio::net::TcpListener::bind(address).await?;
+    let identity = std::env::temp_dir().join(format!("likes-{address}.identity"));
+    let mut builder = leasehold_shards::join(managers).address(address).identity_file(identity);
+    // Rows are stored by shard, so another shard count would not find them. The first start records the count.
+    if let Some(count) = sqlx::query_scalar("SELECT shard_count FROM like_cluster").fetch_optional(&pool).await? {
+        builder = builder.shard_count(i32::cast_unsigned(count));
+    }
+    let shards = builder.start(Likes { pool: pool.clone(), load_time }).await?;
+    if sqlx::query(COUNT).bind(shards.shard_count().cast_signed()).execute(&pool).await?.rows_affected() == 0 {
+        return Err("the database belongs to a cluster with another shard count".into());
+    }
+    let routes = Router::new().route("/likes/{post}", get(show)).route("/likes/{post}/{fan}", put(add));
+    let (close, closed) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, routes.route("/settled", get(settled)).with_state(shards.clone()));
+    let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
+    shards.run_until(stop).await?; // drains, while the server still answers
+    tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
+    drop(close);
+    Ok(tokio::time::timeout(PATIENCE, server).await???)
+}
