@@ -213,7 +213,33 @@ impl Dialer {
         }
     }
 
-    /// A connection to a gateway for an upgrade request.
+    /// Sends one HTTP/1 request on a connection of its own, which ends with the answer's body. It adds no token. Only
+    /// connecting has a deadline.
+    ///
+    /// # Errors
+    /// `Unreachable` if the request did not leave this process, and else `Unknown`.
+    pub async fn send_http1(
+        &self,
+        address: &Address,
+        request: http::Request<()>,
+    ) -> Result<http::Response<Body>, CallError> {
+        let within = self.settings.connect_timeout;
+        let connect = async {
+            let io = TokioIo::new(self.connect_http1(address, within).await?);
+            hyper::client::conn::http1::handshake(io).await.map_err(io::Error::other)
+        };
+        let (mut sender, connection) = tokio::time::timeout(within, connect)
+            .await
+            .map_err(|_| CallError::Unreachable(format!("no connection within {within:?}")))?
+            .map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))?;
+        tokio::spawn(connection);
+        let answer = sender.send_request(request.map(|()| Body::empty())).await;
+        answer
+            .map(|answer| answer.map(Body::new))
+            .map_err(|error| CallError::Unknown(status::with_causes(error.to_string(), &error)))
+    }
+
+    /// A connection for HTTP/1, such as an upgrade request to a gateway.
     pub(crate) async fn connect_http1(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
         self.connect_for(Protocol::Http1, address, within).await
     }

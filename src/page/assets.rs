@@ -22,6 +22,13 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
     let (kind, content) = match name.as_str() {
         "page.css" => ("text/css; charset=utf-8", include_str!("assets/page.css")),
         "page.js" => (SCRIPT, include_str!("assets/page.js")),
+        "format.js" => (SCRIPT, include_str!("assets/format.js")),
+        "manager.js" => (SCRIPT, include_str!("assets/manager.js")),
+        "map.js" => (SCRIPT, include_str!("assets/map.js")),
+        "moves.js" => (SCRIPT, include_str!("assets/moves.js")),
+        "placement.js" => (SCRIPT, include_str!("assets/placement.js")),
+        "processes.js" => (SCRIPT, include_str!("assets/processes.js")),
+        "widgets.js" => (SCRIPT, include_str!("assets/widgets.js")),
         "preact-htm.js" => (SCRIPT, include_str!("assets/preact-htm.js")),
         _ => return (StatusCode::NOT_FOUND, "the page has no such file\n").into_response(),
     };

@@ -1,15 +1,14 @@
 //! Changes from the page (O6): what a drain would move, and the drain itself.
 
-use super::{Page, Parameters, parameters};
+use super::{Page, Parameters, forward, parameters};
 use axum::Json;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use leasehold_gateway::http::unauthorized;
 use leasehold_gateway::problem::Problem;
-use leasehold_model::command::{Command, Draft, Outcome};
-use leasehold_model::error::CallError;
-use leasehold_model::plan::{self, Limits};
+use leasehold_model::plan::Question;
 use leasehold_model::{ExecutorName, InvalidValue};
+use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::{Denied, TokenKind};
 use leasehold_rpc::server::{Peer, Requester};
 use serde::Deserialize;
@@ -27,13 +26,14 @@ pub(super) struct Change {
     reason: String,
 }
 
-/// The shards that the planner would move if every executor were well.
+/// The shards that would leave an executor that is drained, or go to one that is undrained.
 pub(super) async fn plan(page: State<Arc<Page>>, query: Parameters<Change>) -> Result<Json<Value>, Problem> {
     let Change { executor, draining, .. } = parameters(query, ACCEPTED)?;
-    let mut draft = Draft::on(&page.source.leader()?.published().state);
-    let _: Outcome = draft.apply(&Command::SetDraining(executor, draining)).map_err(CallError::from)?;
-    let plan = plan::plan(draft.state(), &Limits::none());
-    let shards: BTreeSet<_> = plan.releases.iter().chain(&plan.grants).map(|(shard, _)| shard).collect();
+    let question = Question { by: None, draining: Some((executor.clone(), draining)) };
+    let preview = page.source.leader()?.preview(question).await?;
+    // The preview also has moves between others, which need no drain.
+    let moves = preview.moves.iter().filter(|it| it.to == executor || it.from.as_ref() == Some(&executor));
+    let shards: BTreeSet<_> = moves.flat_map(|it| &it.shards).collect();
     Ok(Json(json!({ "shards": shards })))
 }
 
@@ -54,7 +54,9 @@ pub(super) async fn apply(
     if !(1..=256).contains(&reason.trim().chars().count()) {
         return Err(InvalidValue::new("reason", reason, "1 to 256 characters").into());
     }
-    let requester = Requester::new(Peer::of(request.extensions()), "the page", reason.trim());
+    let user = forward::origin(request.headers())
+        .map_or_else(|| "the page".to_owned(), |origin| format!("the page at {origin} through a standby"));
+    let requester = Requester::new(Peer::of(request.extensions()), &user, reason.trim());
     requester.set_draining(&page.source.leader()?, executor.clone(), draining).await?;
     Ok(Json(json!({ "executor": executor, "draining": draining })).into_response())
 }

@@ -3,6 +3,8 @@
 mod assets;
 mod drain;
 mod feed;
+mod forward;
+mod map;
 mod parts;
 mod source;
 
@@ -13,7 +15,7 @@ use crate::cli::status::render_status;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, header};
-use axum::middleware::map_response;
+use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -47,19 +49,21 @@ pub fn routes(
     registry: &mut Registry,
 ) -> Router {
     let feed = feed::Feed::new(connections, stopping, registry);
+    let page = Arc::new(Page { source, security: security.clone(), feed });
     Router::new()
+        .route("/v1/explain", get(explain))
+        .route("/v1/drain-plan", get(drain::plan))
+        .route("/v1/drain", post(drain::apply))
+        .route_layer(from_fn_with_state(Arc::clone(&page), forward::call))
         .route("/", get(root))
         .route("/page/{file}", get(assets::file))
         .route("/v1/status", get(status))
         .route("/v1/may-restart", get(may_restart))
         .route("/v1/events", get(feed::events))
-        .route("/v1/explain", get(explain))
-        .route("/v1/drain-plan", get(drain::plan))
-        .route("/v1/drain", post(drain::apply))
         .layer(map_response(async |response: Response| {
             ([(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
         }))
-        .with_state(Arc::new(Page { source, security: security.clone(), feed }))
+        .with_state(page)
 }
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;

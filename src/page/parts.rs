@@ -1,13 +1,14 @@
-//! What the event stream carries: the parts `head`, `processes`, `leases`, `map` and `moves`, each as JSON.
+//! What the event stream carries: named parts, each as JSON. `assets/manager.js` reads them.
 
-use super::Page;
-use super::source::{NoReport, Roster};
+use super::source::{NoReport, Peers};
+use super::{Page, map};
 use axum::body::Bytes;
 use leasehold_actors::manager::ManagerHandle;
-use leasehold_model::history::{Entry, not_served};
+use leasehold_model::history::{Entry, not_served, with_unknown_gaps};
 use leasehold_model::leader::ClusterOverview;
-use leasehold_model::state::ClusterState;
-use leasehold_model::{ExecutorId, ManagerId, Revision};
+use leasehold_model::quota::ResourceStatus;
+use leasehold_model::status::PlacementStatus;
+use leasehold_model::{ExecutorId, ManagerId, Revision, Version};
 use leasehold_rpc::security::TokenKind;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -18,6 +19,8 @@ use tokio::time::Instant;
 
 /// How often leases are sent if nothing else changes. The page takes a longer silence for a lost connection.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Rises when the parts change their form. Through a standby, the script and the parts can be of different releases.
+const FORMAT: u32 = 2;
 /// How many of the last transfers are sent.
 const TRANSFERS: usize = 200;
 const MINUTE_MS: i64 = 60_000;
@@ -30,8 +33,9 @@ pub(super) struct Parts {
     frame: Frame,
     changed: bool,
     sent_at: Option<Instant>,
-    /// What the two costly parts were made of.
+    /// What the costly parts were made of.
     map_of: Option<(ManagerId, Revision)>,
+    load_of: Option<(ManagerId, u32, bool)>,
     moves_of: Option<(ManagerId, u64, i64)>,
 }
 
@@ -40,13 +44,13 @@ impl Parts {
     pub(super) fn update(
         &mut self,
         page: &Page,
-        roster: &Result<Roster, NoReport>,
+        peers: &Result<Peers, NoReport>,
         answer: Option<(ManagerHandle, ClusterOverview)>,
     ) -> Option<Frame> {
         let now_ms = chrono::Utc::now().timestamp_millis();
-        let overview = answer.map(|answer| self.set_cluster(page, roster, answer, now_ms));
+        let overview = answer.map(|answer| self.set_cluster(page, peers, answer, now_ms));
         if overview.is_none() {
-            self.set("head", &json!({ "absent": roster.as_ref().err() }));
+            self.set("head", &json!({ "absent": peers.as_ref().err() }));
         }
         if !self.changed && self.sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT) {
             return None;
@@ -58,18 +62,18 @@ impl Parts {
         Some(self.frame.clone())
     }
 
-    /// Sets every part but `leases`.
+    /// Sets every part but `leases` and `limits`.
     fn set_cluster(
         &mut self,
         page: &Page,
-        roster: &Result<Roster, NoReport>,
+        peers: &Result<Peers, NoReport>,
         (leader, mut overview): (ManagerHandle, ClusterOverview),
         now_ms: i64,
     ) -> ClusterOverview {
         let status = &mut overview.status;
-        if let Ok(roster) = roster {
-            status.add_managers(roster.managers.clone());
-            status.add_store_members(roster.store_members.clone());
+        if let Ok(peers) = peers {
+            status.add_managers(peers.managers.clone());
+            status.add_store_members(peers.store_members.clone());
         }
         if status.managers.is_empty() && matches!(page.source, super::Source::Replica(..)) {
             status.block_restarts("the other managers are unknown");
@@ -78,7 +82,16 @@ impl Parts {
         self.set("head", &head(page, &overview));
         self.set("processes", &processes(&overview));
         if self.map_of.replace((manager, revision)) != Some((manager, revision)) {
-            self.set("map", &map(&overview.state));
+            self.set("map", &map::owners(&overview.state));
+        }
+        self.set("moving", &map::moving(&overview.view));
+        self.set("placement", &overview.status.placement.as_ref().map(placement));
+        // A round without any call is not counted, though it takes every load to zero.
+        let is_idle = overview.status.placement.as_ref().is_none_or(|it| it.hottest.is_empty());
+        let load_of = Some((manager, overview.view.load_round(), is_idle));
+        if self.load_of != load_of {
+            self.load_of = load_of;
+            self.set("load", &map::load(&overview.view.loads()));
         }
         let moves_of = Some((manager, leader.shared_history().version(), now_ms / MINUTE_MS));
         if self.moves_of != moves_of {
@@ -89,8 +102,19 @@ impl Parts {
         overview
     }
 
+    pub(super) fn set_quotas(&mut self, quotas: &[ResourceStatus]) {
+        let rows = quotas.iter().filter(|it| !it.removed).map(|it| {
+            json!({
+                "name": it.name, "limit": it.definition.limit.to_string(), "free": it.free, "held": it.held,
+                "in_use": it.in_use, "spent": it.spent, "written_off": it.written_off, "waiting": it.waiting,
+                "deficit": it.deficit,
+            })
+        });
+        self.set("limits", &rows.collect::<Vec<_>>());
+    }
+
     fn set(&mut self, name: &'static str, part: &impl Serialize) {
-        let event = format!("event: {name}\ndata: {}\n\n", serde_json::to_string(part).expect("texts and numbers"));
+        let event = event(name, part);
         if self.frame.get(name).is_none_or(|known| *known != event) {
             self.frame.insert(name, event.into());
             self.changed = true;
@@ -98,14 +122,23 @@ impl Parts {
     }
 }
 
+/// One part as a server-sent event.
+pub(super) fn event(name: &str, part: &impl Serialize) -> String {
+    format!("event: {name}\ndata: {}\n\n", serde_json::to_string(part).expect("texts and numbers"))
+}
+
 fn head(page: &Page, ClusterOverview { status, lease_ms, .. }: &ClusterOverview) -> Value {
     json!({
+        "format": FORMAT,
         "cluster": status.cluster,
         "leader": page.source.address(),
         "revision": status.revision,
         "lease_ms": lease_ms,
         "summary": status.summary,
         "troubles": status.troubles,
+        "notes": status.notes,
+        "version": status.version,
+        "programs": status.programs.iter().map(|it| (&it.program, it.executors.len())).collect::<Vec<_>>(),
         "missing": status.missing_executors.iter().map(|it| &it.name).collect::<Vec<_>>(),
         "managers": status.managers,
         "gateways": status.gateways.iter().map(|it| (&it.address, it.tunnels)).collect::<Vec<_>>(),
@@ -121,18 +154,29 @@ struct Process<'a> {
     zone: Option<&'a str>,
     owned: u32,
     releasing: u32,
+    loading: u32,
+    preparing: u32,
+    load_per_min: Option<u64>,
+    version: Option<&'a Version>,
     draining: bool,
     doubt: Option<&'a String>,
     says: Option<&'a String>,
 }
 
 fn processes(overview: &ClusterOverview) -> Vec<Process<'_>> {
+    let programs = overview.status.programs.iter();
+    let versions: HashMap<_, _> =
+        programs.flat_map(|it| it.executors.iter().map(|name| (name, &it.program.version))).collect();
     let rows = overview.status.executors.iter().map(|it| Process {
         id: it.id,
         name: it.name.as_str(),
         zone: it.zone.as_deref(),
         owned: it.owned,
         releasing: it.releasing,
+        loading: it.loading,
+        preparing: it.preparing,
+        load_per_min: it.load_per_min,
+        version: versions.get(&it.name).and_then(|version| version.as_ref()),
         draining: it.draining,
         doubt: overview.doubts.get(&it.id),
         says: overview.reports.get(&it.id),
@@ -140,22 +184,11 @@ fn processes(overview: &ClusterOverview) -> Vec<Process<'_>> {
     rows.collect()
 }
 
-#[derive(Serialize)]
-struct Map {
-    owners: Vec<ExecutorId>,
-    /// Equal neighbours: how many, their route, their epoch. Route 0 is no owner; 2i+1, `owners[i]` owns; 2i+2, it releases.
-    runs: Vec<(usize, usize, u64)>,
-}
-
-fn map(state: &ClusterState) -> Map {
-    let owners: Vec<_> = state.executors().map(|(id, _)| id).collect();
-    let index: HashMap<_, usize> = owners.iter().zip(0..).collect();
-    let rows: Vec<_> = state.shards().map(|(_, row)| row).collect();
-    let runs = rows.chunk_by(|one, next| one == next).map(|run| {
-        let releasing = usize::from(run[0].state.owner().is_none());
-        (run.len(), run[0].state.executor().map_or(0, |id| 2 * index[&id] + 1 + releasing), run[0].epoch.get())
-    });
-    Map { runs: runs.collect(), owners }
+fn placement(PlacementStatus { by, paused, planned_moves, pins, hottest }: &PlacementStatus) -> Value {
+    // In whole minutes, so that a pin does not change the part with every update.
+    let minutes = |ms: u64| ms.div_ceil(MINUTE_MS.unsigned_abs());
+    let pins: Vec<_> = pins.iter().map(|it| (it.shard, &it.to, it.left_ms.map(minutes))).collect();
+    json!({ "by": by, "paused": paused, "planned_moves": planned_moves, "pins": pins, "hottest": hottest })
 }
 
 fn moves(entries: &[Arc<Entry>], now_ms: i64) -> Value {
@@ -168,6 +201,7 @@ fn moves(entries: &[Arc<Entry>], now_ms: i64) -> Value {
         *count += u64::from(transfer.count);
         longest_ms = longest_ms.max(transfer.not_served_ms);
     }
+    let day_ago_ms = now_ms - 24 * 60 * MINUTE_MS;
     let last = newest_first().take(TRANSFERS).map(|(at_ms, it)| {
         json!({
             "at_ms": at_ms, "count": it.count, "from": it.from, "to": it.to, "cause": it.cause,
@@ -178,6 +212,8 @@ fn moves(entries: &[Arc<Entry>], now_ms: i64) -> Value {
         "last": last.collect::<Vec<_>>(),
         "by_minute": by_minute.as_slice(),
         "longest_ms": longest_ms,
-        "not_served_ms": not_served(entries, now_ms - 24 * 60 * MINUTE_MS),
+        "longest_is_known": with_unknown_gaps(entries, now_ms - 60 * MINUTE_MS).is_empty(),
+        "not_served_ms": not_served(entries, day_ago_ms),
+        "with_unknown_gaps": with_unknown_gaps(entries, day_ago_ms),
     })
 }

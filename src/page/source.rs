@@ -1,4 +1,4 @@
-//! Where the page's answers come from: the leader in this process, or nowhere.
+//! Where the page's answers come from: the leader in this process, or else where that leader is.
 
 use leasehold_actors::manager::{ManagerFront, ManagerHandle};
 use leasehold_model::Address;
@@ -27,7 +27,7 @@ pub enum Source {
 
 /// The part of a report that comes from the store, not from the leader.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(super) struct Peers {
     pub managers: Vec<ManagerStatus>,
     pub store_members: Vec<StoreMember>,
 }
@@ -35,9 +35,9 @@ pub(super) struct Roster {
 /// Why this manager has no report.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct NoReport {
-    reason: String,
+    pub reason: String,
     /// `host:port` of the leader's page.
-    leader_http: Option<String>,
+    pub leader_http: Option<Address>,
 }
 
 impl fmt::Display for NoReport {
@@ -62,15 +62,21 @@ impl Source {
         }
     }
 
+    /// The leader, if it is known and is another process.
+    pub(super) fn other_leader(&self) -> Option<Address> {
+        let Err(CallError::Refused(Refusal::NotLeader { leader })) = self.leader() else { return None };
+        leader.filter(|leader| leader.as_str() != self.address())
+    }
+
     /// The other managers and the store's members, or why no report can be had.
-    pub(super) async fn roster(&self) -> Result<Roster, NoReport> {
+    pub(super) async fn peers(&self) -> Result<Peers, NoReport> {
         if let Self::Local(handle, _) = self {
-            return self.answer(handle.check()).await.map(|()| Roster::default());
+            return self.answer(handle.check()).await.map(|()| Peers::default());
         }
         let report = self.report().await?;
-        let roster = |report: ClusterStatus| Roster { managers: report.managers, store_members: report.store_members };
+        let peers = |report: ClusterStatus| Peers { managers: report.managers, store_members: report.store_members };
         // Freeing the rest of a large report takes milliseconds.
-        Ok(blocking::if_large(report.executors.len(), move || roster(report)).await)
+        Ok(blocking::if_large(report.executors.len(), move || peers(report)).await)
     }
 
     /// The report of `status`. On etcd this asks every member.
@@ -103,10 +109,11 @@ impl Source {
         Err(NoReport { reason, leader_http })
     }
 
-    async fn http_address(&self, manager: &Address) -> Option<String> {
+    /// Where `manager` serves HTTP, if etcd says so.
+    pub(super) async fn http_address(&self, manager: &Address) -> Option<Address> {
         let Self::Replica(_, roster, _) = self else { return None };
         let port = roster.http_port(manager).await;
         let port = port.inspect_err(|error| tracing::debug!(%error, "the leader's HTTP port is unknown")).ok()??;
-        Some(format!("{}:{port}", manager.as_str().rsplit_once(':')?.0))
+        format!("{}:{port}", manager.as_str().rsplit_once(':')?.0).parse().ok()
     }
 }

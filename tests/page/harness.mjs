@@ -2,6 +2,7 @@
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer as createHttpServer, request } from 'node:http';
 import { createRequire } from 'node:module';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
@@ -46,6 +47,7 @@ export class Cluster {
   folder = mkdtempSync(join(tmpdir(), 'leasehold-page-'));
   children = [];
   pages = [];
+  proxies = [];
   // Script errors, broken content security rules and requests to other hosts.
   faults = [];
 
@@ -80,6 +82,36 @@ export class Cluster {
     return this.serve('shard-executor', [`executor.managers=${this.grpc}`, `executor.name=orders-${number}`, 'oplog.url=memory:', ...settings]);
   }
 
+  // Library hosts in one process: hosts.rs.
+  hosts(...names) {
+    return this.start(binary('examples/page-hosts'), [this.grpc, ...names]);
+  }
+
+  // Makes a file that steers the hosts, and returns a function that removes it.
+  flag(name) {
+    writeFileSync(join(this.folder, name), '');
+    return () => rmSync(join(this.folder, name));
+  }
+
+  // A proxy to `target` under the path /leasehold/. It demands Basic credentials. It passes them on, or else `authorization`.
+  async proxy(target, { username, password }, authorization) {
+    const expected = `Basic ${btoa(`${username}:${password}`)}`;
+    const server = createHttpServer((asked, answer) => {
+      const given = asked.headers.authorization;
+      if (given && given !== expected) this.faults.push(`the page sent Authorization to ${asked.url}`);
+      if (given !== expected) return answer.writeHead(401, { 'www-authenticate': 'Basic realm="proxy"' }).end();
+      const options = { method: asked.method, headers: { ...asked.headers, authorization: authorization ?? given } };
+      const onward = request(target + asked.url.replace(/^\/(leasehold\/)?/, ''), options, (reply) => {
+        reply.on('error', () => answer.destroy()).pipe(answer.writeHead(reply.statusCode, reply.headers));
+      });
+      asked.pipe(onward).on('error', () => answer.destroy());
+      answer.on('close', () => onward.destroy());
+    }).listen(0, '127.0.0.1');
+    this.proxies.push(server);
+    await once(server, 'listening');
+    return `http://127.0.0.1:${server.address().port}/leasehold/`;
+  }
+
   async etcd() {
     const [url, peer] = await Promise.all([freeUrl(), freeUrl()]);
     const child = this.start('etcd', [`--listen-client-urls=${url}`, `--advertise-client-urls=${url}`,
@@ -89,7 +121,7 @@ export class Cluster {
   }
 
   command(...args) {
-    return execFileSync(binary('shard-manager'), args, { env: { LEASEHOLD_MANAGER: this.grpc } }).toString();
+    return execFileSync(binary('shard-manager'), args, { cwd: this.folder, env: { LEASEHOLD_MANAGER: this.grpc } }).toString();
   }
 
   async open(url, options) {
@@ -113,6 +145,7 @@ export class Cluster {
   async stop() {
     this.children.forEach((child) => child.kill('SIGKILL'));
     await Promise.all([...this.children.map((child) => child.ended), ...this.pages.map((page) => page.close())]);
+    this.proxies.forEach((server) => server.close().closeAllConnections());
     rmSync(this.folder, { recursive: true });
     if (this.faults.length) throw new Error(this.faults.join('\n'));
   }

@@ -1,28 +1,62 @@
-// `make screenshots`: the good day and the bad day of a real cluster, for the README and the manual.
+// `make screenshots`: the good day and the bad day of real clusters, for the README and the manual.
 import { Cluster, launch, shows } from './harness.mjs';
 
-const browser = await launch(), cluster = new Cluster(browser);
-try {
-  const manager = await cluster.manager('cluster.shard_count=512', 'admin.token_file=admin');
-  const start = (number) => cluster.executor(number, `executor.zone=zone-${'cab'[number % 3]}`);
-  const executors = [1, 2, 3].map(start);
-  const page = await cluster.open(manager.url, { viewport: { width: 1280, height: 600 } });
-  const save = (name) => page.screenshot({ path: `docs/images/${name}.png`, fullPage: true });
-  await shows(page, '#restart', /Yes/);
-  start(4);
-  await shows(page, '#processes', /Yes.*orders-4 zone-a 128/);
-  executors[1].kill('SIGTERM');
-  await executors[1].ended;
-  start(2);
-  await shows(page, 'main', /Yes.*orders-2 zone-b 128.*→ orders-2 rebalanced \d/);
-  await save('page-good');
+const browser = await launch();
 
-  const { shard } = JSON.parse(cluster.command('shards', '--json')).findLast((it) => it.owner === 'orders-3');
-  await page.emulateMedia({ colorScheme: 'dark' });
-  await page.goto(`${manager.url}#shard=${shard}`);
-  executors[2].kill('SIGKILL');
+// Saves the page of a new cluster once `stage` has run.
+async function take(name, colorScheme, stage) {
+  const cluster = new Cluster(browser);
+  try {
+    const manager = await cluster.manager('cluster.shard_count=512', 'admin.token_file=admin', 'rebalance.load_warning=1m');
+    const page = await cluster.open(manager.url, { colorScheme, viewport: { width: 1280, height: 600 } });
+    await stage(cluster, page, (...words) => cluster.command(...words, '--set=admin.token_file=admin'));
+    await page.screenshot({ path: `docs/images/page-${name}.png`, fullPage: true });
+  } finally {
+    await cluster.stop();
+  }
+}
+
+const numbered = (count) => Array.from({ length: count }, (_, at) => `orders-${at + 1}`);
+
+async function goodDay(cluster, page) {
+  cluster.hosts(...numbered(3));
+  await shows(page, '#restart', /Yes/);
+  cluster.hosts('orders-4');
+  await shows(page, '#processes', /Yes.*orders-4 zone-a 128/);
+  cluster.flag('calls');
+  await shows(page, '#processes', /(zone-\w 128 [\d,]+\/s.*){4}/);
+}
+
+async function busyDay(cluster, page, command) {
+  cluster.hosts(...numbered(4));
+  cluster.flag('calls');
+  command('quota', 'set', 'payments', '--rate=600/min');
+  command('quota', 'set', 'exports', '--concurrency=16');
+  await shows(page, '#processes', /(zone-\w 128 [\d,]+\/s.*){4}/);
+  await page.selectOption('select', 'load');
+  cluster.flag('orders-2.preparing');
+  cluster.flag('orders-3.loading');
+  const [one, other] = JSON.parse(cluster.command('shards', '--json')).filter((it) => it.owner === 'orders-4' && it.shard % 12 === 5).slice(3);
+  command('pin', String(one.shard), '--to=orders-2', '--for=2h', '--reason=near its data');
+  command('move', String(other.shard), '--to=orders-3');
+  await shows(page, 'main', /\(for [1-9]\.\d s.*1 preparing 0 moving 1 loading/);
+}
+
+async function badDay(cluster, page) {
+  const victim = cluster.hosts('orders-37');
+  cluster.hosts(...numbered(50).filter((name) => name !== 'orders-37'));
+  await shows(page, '#processes', /50 executors Restart the next one\? Yes/);
+  const { shard } = JSON.parse(cluster.command('shards', '--json')).findLast((it) => it.owner === 'orders-37');
+  await page.goto(`${page.url()}#shard=${shard}`);
+  await page.reload();
+  victim.kill('SIGKILL');
   await shows(page, '#sentence', /silent for [5-9]/);
-  await save('page-bad');
+}
+
+try {
+  await take('good', 'light', goodDay);
+  await take('load', 'light', busyDay);
+  await take('bad', 'dark', badDay);
 } finally {
-  await cluster.stop().finally(() => browser.close());
+  await browser.close();
 }

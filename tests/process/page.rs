@@ -10,9 +10,13 @@ use std::net::TcpStream;
 const WAN: &[&str] = &["--set=lease.profile=wan"];
 
 fn send(manager: &Replica, request: &str) -> impl Iterator<Item = String> + use<> {
+    send_with(manager, request, "authorization: Bearer any")
+}
+
+fn send_with(manager: &Replica, request: &str, header: &str) -> impl Iterator<Item = String> + use<> {
     let mut stream = TcpStream::connect(&manager.http).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    write!(stream, "{request} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer any\r\n\r\n").unwrap();
+    write!(stream, "{request} HTTP/1.1\r\nhost: a\r\n{header}\r\n\r\n").unwrap();
     BufReader::new(stream).lines().map(Result::unwrap)
 }
 
@@ -121,4 +125,33 @@ fn explain_takes_any_key_and_shows_the_last_moves_with_their_cause() {
     let said = text(&place.manager(&["explain", "alice", "--manager", &manager.grpc]).stdout);
     assert!(said.starts_with(&format!("alice is on shard {}: ", found["shard"])), "{said}");
     assert!(said.contains("had no owner") && said.contains("stopped"), "{said}");
+}
+
+#[test]
+fn a_standby_passes_the_pages_requests_on_once_and_follows_the_leader() {
+    let cluster = Replicas::new();
+    let mut managers = cluster.managers(3, &[LONG, WAN].concat());
+    let _a = cluster.place.executor(&list(&managers), "a", WAN);
+    wait_for("the owner", || managers[2].get("/v1/explain?shard=3").1.contains(r#""name":"a""#).then_some(()));
+    assert_eq!(managers[2].get("/v1/drain-plan?executor=a&draining=true"), (200, r#"{"shards":[]}"#.to_owned()));
+    assert_eq!(managers[2].get("/v1/explain?shard=16"), managers[0].get("/v1/explain?shard=16"));
+    for path in ["/", "/v1/status", "/v1/may-restart"] {
+        assert_eq!(managers[2].get(path).0, 503, "{path}");
+    }
+    let passed_on = "leasehold-forwarded-for: 127.0.0.1:1";
+    let mut again = send_with(&managers[2], "GET /v1/explain?shard=3", passed_on);
+    assert_eq!(again.next().unwrap(), "HTTP/1.1 503 Service Unavailable");
+    let mut again = send_with(&managers[2], "GET /v1/events", passed_on);
+    assert!(again.find(|line| line.starts_with("data: ")).unwrap().contains("is a standby"));
+
+    let names = |leader: &Replica| format!(r#""leader":"{}""#, leader.grpc);
+    let (first, second) = (names(&managers[0]), names(&managers[1]));
+    assert!(send(&managers[2], "GET /v1/events").any(|line| line.contains(&first)));
+    managers[0].process.terminate();
+    managers[0].process.ended();
+    wait_for("the next leader's events", || {
+        let head = send(&managers[2], "GET /v1/events").find(|line| line.starts_with("data: ") || line == "0");
+        head.filter(|head| head.contains(&second))
+    });
+    wait_for("no viewer", || managers[1..].iter().all(|it| it.metric("leasehold_page_viewers") == 0.0).then_some(()));
 }

@@ -16,13 +16,14 @@ const MAX_LENGTH: usize = 1024;
 const SAFE_LENGTH: usize = 16;
 const BEARER: &[u8] = b"Bearer ";
 static JOIN_HEADER: HeaderName = HeaderName::from_static("leasehold-join-token");
+static ADMIN_HEADER: HeaderName = HeaderName::from_static("leasehold-admin-token");
 
 /// What a token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TokenKind {
     /// Being a member of the cluster. Sent as `leasehold-join-token: TOKEN`.
     Join,
-    /// Changing the cluster. Sent as `authorization: Bearer TOKEN`.
+    /// Changing the cluster. Sent as `authorization: Bearer TOKEN`, or as `leasehold-admin-token: TOKEN`, which then counts alone.
     Admin,
     /// Calling through a gateway. Sent as `authorization: Bearer TOKEN`.
     Caller,
@@ -44,6 +45,12 @@ impl TokenKind {
     /// The token of this kind in a request, if it has one.
     #[must_use]
     pub fn find(self, headers: &HeaderMap) -> Option<&[u8]> {
+        // A proxy in front of the page may use `authorization` for itself.
+        if self == Self::Admin
+            && let Some(token) = headers.get(&ADMIN_HEADER)
+        {
+            return Some(token.as_bytes());
+        }
         let value = headers.get(self.header())?.as_bytes();
         if self == Self::Join {
             return Some(value);

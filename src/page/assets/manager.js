@@ -1,0 +1,92 @@
+// Calls to the manager, and its event stream (src/page/parts.rs).
+import { useEffect, useLayoutEffect, useRef, useState } from './preact-htm.js';
+
+// The form of the parts that this script reads.
+export const FORMAT = 2;
+const SILENCE_MS = 5000;
+const RETRY_MS = 1000;
+const CALL_MS = 10000;
+
+async function request(path, token, options) {
+  // The page cannot tell a join token from an admin token, so it sends it as both. `Authorization` is left to proxies.
+  const headers = token ? { 'leasehold-admin-token': token, 'leasehold-join-token': token } : {};
+  const response = await fetch(path, { headers, ...options });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({ detail: `HTTP ${response.status}` }));
+  // A proxy's own 401 has no reason, and no token helps against it.
+  const needsToken = response.status === 401 && Boolean(problem.reason);
+  throw Object.assign(new Error(problem.detail ?? `HTTP ${response.status}`), { status: response.status, needsToken });
+}
+
+export async function call(path, query, token, method) {
+  const options = { method, signal: AbortSignal.timeout(CALL_MS) };
+  return (await request(`${path}?${new URLSearchParams(query)}`, token, options)).json();
+}
+
+// Reads events until the stream ends, as it does when the leader changes. EventSource would not send the token.
+async function readEvents(token, signal, receive) {
+  const silence = new AbortController();
+  const watch = () => setTimeout(() => silence.abort(), SILENCE_MS);
+  let timer = watch(), rest = '', heard = false;
+  const response = await request('v1/events', token, { signal: AbortSignal.any([signal, silence.signal]) });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  const standby = response.headers.get('leasehold-standby');
+  for (;;) {
+    const { done, value } = await reader.read();
+    clearTimeout(timer);
+    if (done && heard) return;
+    if (done) throw new Error('the stream ended');
+    timer = watch();
+    const events = (rest + value).split('\n\n');
+    rest = events.pop();
+    const parts = events.map((event) => event.match(/^event: (\w+)\ndata: (.*)$/s));
+    heard ||= parts.length > 0;
+    if (parts.length) receive({ standby, ...Object.fromEntries(parts.map(([, name, data]) => [name, JSON.parse(data)])) });
+  }
+}
+
+export function useEvent(target, name, read) {
+  const [value, setValue] = useState(read);
+  useLayoutEffect(() => {
+    const update = () => setValue(read());
+    target.addEventListener(name, update);
+    return () => target.removeEventListener(name, update);
+  }, []);
+  return value;
+}
+
+// The newest of each part, `standby` if one passes them on, and `error` while there is no stream. A hidden tab is no viewer.
+export function useCluster(token) {
+  const [parts, setParts] = useState({});
+  const hidden = useEvent(document, 'visibilitychange', () => document.hidden);
+  useLayoutEffect(() => {
+    const stop = new AbortController();
+    const merge = (news) => setParts((known) => ({ ...known, error: null, ...news }));
+    const connect = async () => {
+      const next = performance.now() + RETRY_MS;
+      const error = await readEvents(token, stop.signal, merge).catch((why) => why);
+      if (stop.signal.aborted) return;
+      if (error) merge({ error });
+      if (error?.status !== 401) setTimeout(connect, next - performance.now());
+    };
+    if (hidden) merge({ error: { paused: true } });
+    else connect();
+    return () => stop.abort();
+  }, [token, hidden]);
+  return parts;
+}
+
+// The answer to a GET, or `{ error }`. Asks again when `version` changes, unless a call is under way.
+export function useAnswer(path, query, token, version) {
+  const [answer, setAnswer] = useState({});
+  const busy = useRef(false);
+  useEffect(() => {
+    if (busy.current) return;
+    busy.current = true;
+    call(path, query, token).catch((error) => ({ error })).then((news) => {
+      busy.current = false;
+      setAnswer(news);
+    });
+  }, [version]);
+  return answer;
+}

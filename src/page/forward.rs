@@ -1,0 +1,120 @@
+//! A standby passes the page's requests on to the leader's HTTP port, because a browser may reach only the standby.
+//!
+//! A request is passed on once, with the caller's tokens and never with the standby's. Both managers check them.
+
+use super::Page;
+use super::parts::event;
+use super::source::NoReport;
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::{StreamExt, stream};
+use leasehold_gateway::problem::Problem;
+use leasehold_model::Address;
+use leasehold_model::error::CallError;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::security::TokenKind;
+use leasehold_rpc::server::Peer;
+use serde_json::json;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// In a request that a standby passed on: its caller's address.
+const ORIGIN: HeaderName = HeaderName::from_static("leasehold-forwarded-for");
+/// In an answer that a standby passed on: the standby's address.
+const STANDBY: HeaderName = HeaderName::from_static("leasehold-standby");
+/// For a whole call. The page waits 10 s.
+const CALL_DEADLINE: Duration = Duration::from_secs(8);
+/// For the start of the event stream. The page waits 5 s.
+const STREAM_DEADLINE: Duration = Duration::from_secs(3);
+/// A leader's stream that is silent for this long is cut.
+const SILENCE: Duration = Duration::from_secs(5);
+const MAX_ANSWER_BYTES: usize = 4 << 20;
+
+/// For whom a standby passed this request on, as the sender states it. `None` if it came directly.
+pub(super) fn origin(headers: &HeaderMap) -> Option<String> {
+    let address = headers.get(ORIGIN)?.to_str().ok().and_then(|text| text.parse::<SocketAddr>().ok());
+    Some(address.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string()))
+}
+
+/// Lets the leader answer a call, if it is another process.
+pub(super) async fn call(State(page): State<Arc<Page>>, request: Request, next: Next) -> Response {
+    let Some(leader) = page.source.other_leader().filter(|_| origin(request.headers()).is_none()) else {
+        return next.run(request).await;
+    };
+    let (request, deadline) = (request.into_parts().0, Instant::now() + CALL_DEADLINE);
+    let answer = async {
+        let address = locate(&page, &leader, deadline).await?;
+        let (head, body) = send(&page, &address, &request, deadline).await?.into_parts();
+        let body = timeout_at(deadline, to_bytes(body, MAX_ANSWER_BYTES)).await.map_err(|_| late(&address))?;
+        let body = body.map_err(|error| CallError::Unknown(format!("the answer of {address} broke off: {error}")))?;
+        Ok::<_, CallError>(Response::from_parts(head, Body::from(body)))
+    };
+    answer.await.map_err(Problem::from).into_response()
+}
+
+/// The leader's event stream, or one event that says why it cannot be had.
+pub(super) async fn events(page: &Page, leader: &Address, request: &Parts) -> Response {
+    let (deadline, mut leader_http) = (Instant::now() + STREAM_DEADLINE, None);
+    let answer = async {
+        let address = leader_http.insert(locate(page, leader, deadline).await?);
+        send(page, address, request, deadline).await
+    };
+    let why = match answer.await {
+        Ok(answer) => return answer.map(cut_when_silent),
+        Err(CallError::Unreachable(why) | CallError::Unknown(why)) => why,
+        Err(CallError::Refused(refusal)) => refusal.to_string(),
+    };
+    let reason = format!("This manager is a standby, and has no answer from the leader {leader}: {why}.");
+    Response::new(event("head", &json!({ "absent": NoReport { reason, leader_http } })).into())
+}
+
+fn cut_when_silent(body: Body) -> Body {
+    Body::from_stream(stream::try_unfold(body.into_data_stream(), |mut parts| async {
+        let part = timeout(SILENCE, parts.next()).await.map_err(axum::Error::new)?.transpose()?;
+        Ok::<_, axum::Error>(part.map(|part| (part, parts)))
+    }))
+}
+
+async fn locate(page: &Page, leader: &Address, deadline: Instant) -> Result<Address, CallError> {
+    let address = timeout_at(deadline, page.source.http_address(leader)).await.ok().flatten();
+    address.ok_or_else(|| CallError::Unreachable("etcd did not name the leader's HTTP port".to_owned()))
+}
+
+fn late(address: &Address) -> CallError {
+    CallError::Unknown(format!("{address} did not answer in time"))
+}
+
+async fn send(page: &Page, address: &Address, request: &Parts, deadline: Instant) -> Result<Response, CallError> {
+    let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
+    let onward = onward(page, address, request).map_err(invalid)?;
+    let dialer = Dialer::tcp().secured(&page.security);
+    let answer = timeout_at(deadline, dialer.send_http1(address, onward)).await.map_err(|_| late(address))??;
+    let mut passed = Response::builder().status(answer.status()).header(STANDBY, page.source.address());
+    for name in [header::CONTENT_TYPE, header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
+        if let Some(value) = answer.headers().get(&name) {
+            passed = passed.header(name, value);
+        }
+    }
+    passed.body(Body::new(answer.into_body())).map_err(|error| CallError::Unknown(error.to_string()))
+}
+
+/// The request for the leader. Of the caller's headers it has only the tokens, so a proxy's credentials stay here.
+fn onward(page: &Page, address: &Address, request: &Parts) -> axum::http::Result<Request<()>> {
+    let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
+    let mut onward = Request::builder().method(&request.method).uri(path).header(header::HOST, address.as_str());
+    if let Some(token) = TokenKind::Join.find(&request.headers) {
+        onward = onward.header("leasehold-join-token", token);
+    }
+    let admin = TokenKind::Admin;
+    if let Some(token) = admin.find(&request.headers).filter(|token| page.security.accepts(admin, token)) {
+        // A leader of an earlier release reads only this header.
+        onward = onward.header(header::AUTHORIZATION, [b"Bearer ", token].concat());
+    }
+    onward.header(ORIGIN, Peer::of(&request.extensions).to_string()).body(())
+}

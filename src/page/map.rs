@@ -1,0 +1,83 @@
+//! The parts that the shard map is drawn from. Each joins equal neighbours, to stay small with 65,536 shards.
+
+use leasehold_model::leader::View;
+use leasehold_model::state::ClusterState;
+use leasehold_model::{ExecutorId, ShardId};
+use serde::Serialize;
+use std::collections::HashMap;
+
+#[derive(Serialize)]
+pub(super) struct Owners {
+    owners: Vec<ExecutorId>,
+    /// Equal neighbours: how many, their route, their epoch. Route 0 is no owner; 2i+1, `owners[i]` owns; 2i+2, it releases.
+    runs: Vec<(usize, usize, u64)>,
+}
+
+pub(super) fn owners(state: &ClusterState) -> Owners {
+    let owners: Vec<_> = state.executors().map(|(id, _)| id).collect();
+    let index: HashMap<_, usize> = owners.iter().zip(0..).collect();
+    let rows: Vec<_> = state.shards().map(|(_, row)| row).collect();
+    let runs = rows.chunk_by(|one, next| one == next).map(|run| {
+        let releasing = usize::from(run[0].state.owner().is_none());
+        (run.len(), run[0].state.executor().map_or(0, |id| 2 * index[&id] + 1 + releasing), run[0].epoch.get())
+    });
+    Owners { runs: runs.collect(), owners }
+}
+
+/// What changes without a commit.
+#[derive(Serialize)]
+pub(super) struct Moving {
+    /// The first and the last of consecutive shards.
+    loading: Vec<(ShardId, ShardId)>,
+    /// Each shard with its next owner.
+    preparing: Vec<(ShardId, ExecutorId)>,
+}
+
+pub(super) fn moving(view: &View) -> Moving {
+    let mut loading: Vec<_> = view.loading_shards().collect();
+    loading.sort();
+    let runs = loading.chunk_by(|one, next| one.0 + 1 == next.0).map(|run| (run[0], run[run.len() - 1]));
+    Moving { loading: runs.collect(), preparing: view.preparing_shards().collect() }
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(super) struct Load {
+    /// The most load a minute in the shades `b` to `f`. Shade `g` is above them, and `a` is unknown.
+    bounds: [u64; 5],
+    /// For each run its shade, then its length unless that is 1: `c12ac3`.
+    shades: String,
+}
+
+/// `None` if no load is known. The bounds follow the mean, so that even load has one shade.
+pub(super) fn load(loads: &[Option<u64>]) -> Option<Load> {
+    let known = || loads.iter().flatten();
+    let sum = known().fold(0_u64, |sum, load| sum.saturating_add(*load));
+    let mean = sum.checked_div(known().count() as u64)?.max(2);
+    let bounds = [0, mean / 2, mean.saturating_mul(2), mean.saturating_mul(4), mean.saturating_mul(16)];
+    let shade = |load: &Option<u64>| load.map_or(b'a', |load| b"bcdefg"[bounds.partition_point(|most| *most < load)]);
+    let mut shades = String::new();
+    for run in loads.iter().map(shade).collect::<Vec<_>>().chunk_by(|one, next| one == next) {
+        shades.push(char::from(run[0]));
+        shades.extend((run.len() > 1).then(|| run.len().to_string()));
+    }
+    Some(Load { bounds, shades })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_load_is_not_zero_and_does_not_lower_the_mean() {
+        let loads = [None, None, Some(0), Some(0), Some(50), Some(51), Some(399)];
+        assert_eq!(load(&loads), Some(Load { bounds: [0, 50, 200, 400, 1600], shades: "a2b2cde".to_owned() }));
+        assert_eq!((load(&[]), load(&[None])), (None, None));
+    }
+
+    #[test]
+    fn a_shard_takes_one_byte_at_most() {
+        let shades = |of: fn(u64) -> u64| load(&(0..65_536).map(|at| Some(of(at))).collect::<Vec<_>>()).unwrap().shades;
+        assert_eq!(shades(|at| 90 + at % 20), "d65536");
+        assert_eq!(shades(|at| at % 2 * u64::MAX).len(), 65_536);
+    }
+}
