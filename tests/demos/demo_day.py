@@ -173,7 +173,7 @@ class Day:
         self.cluster.rows("DROP TRIGGER refuse ON like_shard")
         self.wait_until_settled(name)
         address = self.cluster.executors[name]
-        wait_for(f"{name} to serve ten shards", lambda: len(self.shards_at(address)) >= 10)
+        wait_for(f"{name} to serve a tenth of the calls", lambda: self.share_of(address) >= 0.1)
         self.wait_until_served()
         out = {call.shard for call in self.calls_since(began) if call.took >= OUTAGE + BUSY}
         if len(out) > PROCESSES + 1:
@@ -181,6 +181,10 @@ class Day:
 
     def shards_at(self, address: str) -> list[int]:
         return [caller.shard for caller in self.callers if caller.calls[-1].address == address]
+
+    def share_of(self, address: str) -> float:
+        rates = [1 / caller.pause for caller in self.callers]
+        return sum(rates[shard] for shard in self.shards_at(address)) / sum(rates)
 
     def crash_loop(self) -> None:
         """It dies while it serves, and then again and again before a shard is loaded."""
