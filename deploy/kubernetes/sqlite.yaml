@@ -22,6 +22,13 @@ spec:
             matchLabels:
               app.kubernetes.io/name: leasehold
               app.kubernetes.io/instance: "leasehold"
+    - ports: [{port: http}]
+      from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: leasehold
+              app.kubernetes.io/instance: "leasehold"
+              app.kubernetes.io/component: manager
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

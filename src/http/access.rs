@@ -47,6 +47,15 @@ impl Guarded {
 }
 
 async fn check(State(access): State<Access>, request: Request, next: Next) -> Response {
+    let keeps_password = page::is_behind_basic_proxy(&request);
+    let mut response = answer(&access, request, next).await;
+    if keeps_password && response.status() == StatusCode::UNAUTHORIZED {
+        *response.status_mut() = StatusCode::FORBIDDEN;
+    }
+    response
+}
+
+async fn answer(access: &Access, request: Request, next: Next) -> Response {
     let (route, rule) = match request.extensions().get::<MatchedPath>() {
         Some(route) => (route.as_str(), access.rule(route.as_str())),
         None => ("an unknown path", Some(Rule::Client)),

@@ -66,6 +66,13 @@ pub fn routes(
         .with_state(page)
 }
 
+/// Whether the page asks, with a proxy's Basic password. A browser forgets that password at each 401.
+pub(crate) fn is_behind_basic_proxy(request: &Request) -> bool {
+    request.headers().get(header::AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Basic "))
+        && (wants_document(request)
+            || ["/v1/events", "/v1/explain", "/v1/drain-plan", "/v1/drain"].contains(&request.uri().path()))
+}
+
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 
 fn parameters<T>(query: Parameters<T>, accepted: &str) -> Result<T, Problem> {

@@ -23,6 +23,12 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "leasehold.labels" (dict "root" $) | nindent 14 }}
+    {{- if eq $role "manager" }}
+    - ports: [{port: http}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "leasehold.labels" $pod | nindent 14 }}
+    {{- end }}
     {{- if and (eq $role "gateway") (kindIs "invalid" $.Values.networkPolicy.callers) }}
     - ports: [{port: grpc}, {port: http}]
       {{- if not (has $.Values.gateway.serviceType (list "LoadBalancer" "NodePort")) }}

@@ -198,6 +198,7 @@ impl Security {
     pub fn remove_credentials(&self, headers: &mut HeaderMap) {
         headers.remove(peer::HEADER);
         headers.remove(TokenKind::Join.header());
+        headers.remove(&tokens::ADMIN_HEADER);
         if self.has(TokenKind::Caller) {
             headers.remove(TokenKind::Caller.header());
         }

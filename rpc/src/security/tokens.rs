@@ -16,7 +16,7 @@ const MAX_LENGTH: usize = 1024;
 const SAFE_LENGTH: usize = 16;
 const BEARER: &[u8] = b"Bearer ";
 static JOIN_HEADER: HeaderName = HeaderName::from_static("leasehold-join-token");
-static ADMIN_HEADER: HeaderName = HeaderName::from_static("leasehold-admin-token");
+pub(super) static ADMIN_HEADER: HeaderName = HeaderName::from_static("leasehold-admin-token");
 
 /// What a token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

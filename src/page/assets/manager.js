@@ -14,7 +14,7 @@ async function request(path, token, options) {
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({ detail: `HTTP ${response.status}` }));
   // A proxy's own 401 has no reason, and no token helps against it.
-  const needsToken = response.status === 401 && Boolean(problem.reason);
+  const needsToken = response.headers.get('www-authenticate') === 'Bearer' && Boolean(problem.reason);
   throw Object.assign(new Error(problem.detail ?? `HTTP ${response.status}`), { status: response.status, needsToken });
 }
 
@@ -67,7 +67,7 @@ export function useCluster(token) {
       const error = await readEvents(token, stop.signal, merge).catch((why) => why);
       if (stop.signal.aborted) return;
       if (error) merge({ error });
-      if (error?.status !== 401) setTimeout(connect, next - performance.now());
+      if (error?.status !== 401 && !error?.needsToken) setTimeout(connect, next - performance.now());
     };
     if (hidden) merge({ error: { paused: true } });
     else connect();

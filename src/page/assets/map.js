@@ -89,18 +89,6 @@ function shadesOf(load, count) {
   return shades;
 }
 
-// The ids of the executors that have a shard of unknown load.
-export function withUnknownLoad(map, load) {
-  const ids = new Set();
-  if (!load?.shades.includes('a')) return ids;
-  const shades = shadesOf(load, map.runs.reduce((sum, run) => sum + run[0], 0));
-  let start = 0;
-  for (const run of map.runs) {
-    for (const end = start + run[0]; start < end; start++) if (!shades[start] && run[1] % 2) ids.add(map.owners[run[1] >> 1]);
-  }
-  return ids;
-}
-
 function loadLabels(load) {
   if (!load) return ['unknown'];
   return ['unknown', 'none', ...load.bounds.slice(1).map((most) => `up to ${rate(most)}`), `over ${rate(load.bounds.at(-1))}`];

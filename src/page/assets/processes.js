@@ -2,7 +2,6 @@
 import { html, useLayoutEffect, useMemo, useRef, useState } from './preact-htm.js';
 import { atLeast, badge, naturally, ranges, rate, span } from './format.js';
 import { call, useAnswer } from './manager.js';
-import { withUnknownLoad } from './map.js';
 import { Badge, Bar, Columns, Command, Failure, TokenInput, submitted } from './widgets.js';
 
 // So many rows are in view at once.
@@ -48,7 +47,7 @@ function Others({ head }) {
     </p>`;
 }
 
-export function Processes({ head, processes, leases, moves, map, load, change, filter, setFilter }) {
+export function Processes({ head, processes, leases, moves, change, filter, setFilter }) {
   const rows = useMemo(() => rowsOf(processes, head.missing), [processes, head.missing.join('\n')]);
   const shown = matching(rows, filter), troubled = rows.filter((it) => it.trouble).length;
   const most = (field) => Math.max(1, ...processes.map((it) => it[field] ?? 0));
@@ -56,8 +55,6 @@ export function Processes({ head, processes, leases, moves, map, load, change, f
   const hasLoad = processes.some((it) => it.load_per_min != null), mixed = new Set(processes.map((it) => it.version)).size > 1;
   const gaps = new Map(Object.entries(moves?.not_served_ms ?? {})), incomplete = new Set(moves?.with_unknown_gaps);
   const gap = (name) => (moves && !gaps.has(name) && !incomplete.has(name) ? '0 s' : atLeast(gaps.get(name), !incomplete.has(name)));
-  const partial = useMemo(() => withUnknownLoad(map, load), [map, load]);
-  const loadOf = (it) => `${partial.has(it.id) ? 'at least ' : ''}${rate(it.load_per_min)}`;
   const meter = (text, share, color) => html`<span class="number">${text}</span><${Bar} share=${share} color=${color} />`;
   const row = (it) => {
     const { colour } = badge(it.name), left = leases.left_ms[it.at], verb = it.draining ? 'Undrain' : 'Drain';
@@ -66,7 +63,7 @@ export function Processes({ head, processes, leases, moves, map, load, change, f
       <td><${Badge} name=${it.name} /><b>${it.name}</b> <span class="faint">${about}</span></td>
       <td data-label="shards">${meter(it.owned, it.owned / mostOwned, colour)}</td>
       ${hasLoad && html`<td data-label="load">
-        ${it.load_per_min != null ? meter(loadOf(it), it.load_per_min / mostLoad, colour) : it.owned ? 'unknown' : '–'}
+        ${it.load_per_min != null ? meter(rate(it.load_per_min), it.load_per_min / mostLoad, colour) : it.owned ? 'unknown' : '–'}
       </td>`}
       <td data-label="lease">${it.id ? meter(span(left), left / head.lease_ms, it.doubt ? 'var(--warn)' : 'var(--faint)') : 'lapsed'}</td>
       <td data-label="not served">${gap(it.name)}</td>

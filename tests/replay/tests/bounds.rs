@@ -12,8 +12,8 @@ fn steady_load_is_evened_out_in_few_moves_and_then_nothing_moves() {
 #[test]
 fn a_hot_spot_that_jumps_is_followed() {
     let outcome = replay(&Trace::synthetic("jump", 10, 1).unwrap(), 10, 1);
-    assert!(outcome.ratio <= 1.07 && outcome.ratio_by_count > 1.3, "{outcome:?}");
-    assert!(outcome.moves.iter().sum::<usize>() <= 150, "{outcome:?}");
+    assert!(outcome.ratio <= 1.06 && outcome.ratio_by_count > 1.3, "{outcome:?}");
+    assert!(outcome.moves.iter().sum::<usize>() <= 130, "{outcome:?}");
 }
 
 /// Case 77.

@@ -179,7 +179,8 @@ fn unsettled(status: &ClusterStatus, level: Level, doubts: &BTreeMap<ExecutorId,
                 .map_or_else(|| "not every shard is served".to_owned(), |it| format!("{} is loading shards", it.name)),
         )
     } else if let Some(moves @ 1..) = status.placement.as_ref().map(|it| it.planned_moves) {
-        Some(format!("{moves} moves are planned or being prepared"))
+        let subject = if moves == 1 { "1 move is".to_owned() } else { format!("{moves} moves are") };
+        Some(format!("{subject} planned or being prepared"))
     } else {
         let behind = executors.iter().find(|it| it.lagging_ms.is_some());
         behind.map(|it| format!("{} has not acknowledged its shards yet", it.name))

@@ -50,8 +50,8 @@ impl View {
     /// The load of the shards that `id` owns, if any of it is known.
     pub(super) fn load_of(&self, id: ExecutorId) -> Option<u64> {
         let estimates = Some(&self.placement.estimates).filter(|it| it.rounds() > 0)?;
-        let rates = self.state.held_by(id).owned.iter().filter_map(|shard| estimates.rate(shard));
-        rates.reduce(|sum, rate| sum + rate).map(per_minute)
+        let rates = self.state.held_by(id).owned.iter().map(|shard| estimates.rate(shard));
+        rates.reduce(|sum, rate| Some(sum? + rate?))?.map(per_minute)
     }
 
     /// The load of every shard in calls and costs a minute. Empty if none is known.

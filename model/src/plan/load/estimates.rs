@@ -32,6 +32,10 @@ struct Estimate {
 }
 
 impl Estimate {
+    fn scale(&mut self, factor: f32) {
+        (self.share, self.noise, self.last) = (self.share * factor, self.noise * factor, self.last * factor);
+    }
+
     fn update(&mut self, share: f32, one_call: f32) {
         let counting = CHANGE_DEVIATIONS * ((self.share + one_call) * one_call).sqrt();
         let changed = (share - self.share).abs() > counting.max(CHANGE_NOISES * self.noise + CHANGE_AT_LEAST);
@@ -82,8 +86,12 @@ impl Estimates {
             return;
         }
         let (total, one_call) = (self.rate as f32, self.one_call() as f32);
+        // Shards that are read for the first time add to the total, which leaves the others a smaller part of it.
+        let first_read = rates.iter().zip(&self.shards).filter(|(_, it)| it.age == 0).filter_map(|(rate, _)| *rate);
+        let part = (1.0 - first_read.sum::<f32>() / total).max(0.0);
         let (mut known, mut sum) = (0_u32, 0.0);
         for (estimate, rate) in self.shards.iter_mut().zip(rates) {
+            estimate.scale(part);
             rate.inspect(|rate| estimate.update(rate / total, one_call));
             known += u32::from(estimate.age > 0);
             sum += f64::from(estimate.share);
@@ -127,5 +135,21 @@ impl Estimates {
     /// Counts the rounds that had load.
     pub const fn rounds(&self) -> u32 {
         self.rounds
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Estimates, ShardId};
+
+    /// P7.
+    #[test]
+    fn the_load_of_a_shard_does_not_grow_when_other_hosts_are_read_for_the_first_time() {
+        let mut estimates = Estimates::default();
+        for read in [100, 200, 400] {
+            let rates: Vec<_> = (0..400).map(|shard| (shard < read).then_some(50.0)).collect();
+            estimates.update(&rates, Duration::from_secs(1));
+        }
+        assert!((estimates.rate(ShardId(0)).unwrap() - 50.0).abs() < 0.1, "{:?}", estimates.rate(ShardId(0)));
     }
 }
