@@ -214,10 +214,12 @@ impl Recorder {
         let id = step.from.state.executor()?;
         let (row, word) = (before.executor(id)?, self.last_words.get(&id));
         let (heard_at, lapsed_at) = (word.and_then(|word| word.heard_at), word.and_then(|word| word.lapsed_at));
+        let stopping = word.and_then(|word| word.stopping);
         let Motive { cause: planned, mut asked_by, cold } = known.motive.cloned().unwrap_or_default();
         let (cause, since) = match step.cause {
             Cause::Reaped => ("lease lapsed".to_owned(), heard_at),
             Cause::Replaced => ("restarted".to_owned(), heard_at),
+            Cause::Deregistered if stopping == Some(false) => ("restarted".to_owned(), heard_at),
             Cause::Deregistered => ("stopped".to_owned(), Some(now)),
             Cause::EpochFloor if lapsed_at.is_some() => (LAPSED.to_owned(), None),
             Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
@@ -230,7 +232,7 @@ impl Recorder {
                         asked_by = self.requesters.get(&id).cloned().flatten();
                         "drained".to_owned()
                     }
-                    None if word.is_some_and(|word| word.stopping) => "stopped".to_owned(),
+                    None if stopping == Some(true) => "stopped".to_owned(),
                     None if known.refused => "refused".to_owned(),
                     None => "rebalanced".to_owned(),
                 };

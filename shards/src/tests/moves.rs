@@ -69,10 +69,7 @@ fn a_loading_shard_is_not_served_in_status_and_the_history_has_its_time() {
         sleep(SECOND).await;
         let status = world.status().await;
         let summary = status.summary.unwrap();
-        assert!(
-            summary.sentence.starts_with("1 of 2 shards is not served yet (for 1.0 s): loading on b"),
-            "{summary:?}"
-        );
+        assert!(summary.sentence.starts_with("1 of 2 shards is not served yet: loading on b for 1.0 s"), "{summary:?}");
         assert_eq!(summary.restart_blocker.as_deref(), Some("b is loading shards"));
         assert!(status.troubles.is_empty() && b.shards.ready() && !b.shards.settled());
         b.settles().await;
@@ -352,5 +349,26 @@ fn the_shard_that_has_stayed_longest_moves_first() {
         let longest = hosts[0].held();
         hosts[1].shards.leave().await.unwrap();
         assert_eq!(world.settled(&["c"], Script::default()).await[0].held(), longest);
+    });
+}
+
+/// P1.
+#[test]
+fn the_history_tells_a_crash_that_the_successor_reports_from_a_stop() {
+    cluster(1, async |world| {
+        let folder = tempfile::tempdir().unwrap();
+        let start = async || {
+            let host =
+                world.start_with("a", cold(SECOND), |it| it.identity_file(folder.path().join("id"))).await.unwrap();
+            host.settles().await;
+            host
+        };
+        start().await.kill().await;
+        sleep(SECOND).await;
+        let second = start().await;
+        let (cause, gap) = world.causes().await.pop().unwrap();
+        assert!(cause == "restarted" && gap.unwrap() >= 2000, "{cause} {gap:?}");
+        second.shards.leave().await.unwrap();
+        assert_eq!(world.causes().await.pop().unwrap().0, "stopped");
     });
 }

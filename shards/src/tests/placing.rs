@@ -174,3 +174,17 @@ fn paused_only_drains_move_and_a_plan_changes_nothing() {
         assert!(world.causes().await.iter().any(|(cause, _)| cause == "balancing is paused"));
     });
 }
+
+/// P9, L3.
+#[test]
+fn a_pin_that_ends_before_its_shard_has_moved_moves_no_other() {
+    cluster(4, async |world| {
+        let hosts = world.settled(&["a", "b"], Script { prepare: Some(SECOND), ..Script::default() }).await;
+        let (before, shard) = (placement(&hosts), ShardId(hosts[0].held()[0]));
+        world.steer(Steer::Pin(shard, "b".parse().unwrap(), None)).await;
+        sleep(SECOND / 2).await;
+        world.steer(Steer::Unpin(shard)).await;
+        sleep(10 * SECOND).await;
+        assert_eq!(placement(&hosts), before);
+    });
+}

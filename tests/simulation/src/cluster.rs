@@ -73,7 +73,7 @@ impl Cluster<'_> {
         let tunnels = seed % TUNNELS == TUNNELS - 1;
         let sim = turmoil::Builder::new()
             // Gateways also keep dialling a paused manager, and turmoil panics when its backlog is full.
-            .tcp_capacity(if tunnels { 512 } else { 64 })
+            .tcp_capacity(if tunnels { 512 } else { 128 })
             .rng_seed(seed ^ 2)
             .tick_duration(TICK)
             .simulation_duration(Duration::from_secs(600))

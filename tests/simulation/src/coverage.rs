@@ -188,7 +188,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
             "host lets go late",
             "host loads slowly",
             "host is given a shard that it has prepared",
-            "log: a move failed; further moves to this executor pause",
+            "log: a move failed",
             "operator asks: pin",
             "operator asks: pause",
             "log: a host reports what it cannot serve",

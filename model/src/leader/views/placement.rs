@@ -100,7 +100,7 @@ impl View {
         let names = list(loading.owners().filter_map(|id| self.name_of(id)).map(ToString::to_string), ", ");
         let (subject, age) = (self.subject(loading.total()), span(millis(self.now.since(since))));
         let level = if stuck { Level::NotServed } else { Level::Moving };
-        Some((level, format!("{subject} not served yet (for {age}): loading on {names}.")))
+        Some((level, format!("{subject} not served yet: loading on {names} for {age}.")))
     }
 
     pub(super) fn add_placement(&self, status: &mut ClusterStatus) {

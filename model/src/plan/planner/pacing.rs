@@ -186,6 +186,8 @@ impl Planner {
     /// The first commit of a hand-over (R25). The shard stays counted at its target.
     fn release(&mut self, shard: ShardId, Intent { from, to, reason, stage }: Intent) {
         let prepared = matches!(stage, Stage::Preparing(_));
+        // A new leader can hear of a preparation before it hears that the owner stops.
+        let reason = if reason == Reason::Count && !self.shares.contains(from) { Reason::Drain } else { reason };
         self.queue.remove(shard);
         self.targets.insert(shard, to);
         self.prepared.extend(prepared.then_some((to, shard)));

@@ -59,7 +59,11 @@ impl Planner {
     pub(super) fn note_steering(&mut self, before: &ClusterState, after: &ClusterState) {
         for (shard, ..) in after.records.pins.changes_since(&before.records.pins) {
             self.wishes.forget(*shard);
-            self.call_off(*shard);
+            if self.queue.get(*shard).is_some() {
+                // Other moves were planned to make up for this one.
+                self.call_off_all(|intent| intent.reason == Reason::Count);
+                self.call_off(*shard);
+            }
         }
         if before.pause().is_none() && after.pause().is_some() {
             self.call_off_all(|intent| intent.reason.is_balancing());

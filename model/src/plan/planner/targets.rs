@@ -91,7 +91,9 @@ impl Planner {
         }
         let is_stranded = |id: &ExecutorId| {
             let held = input.state.held_by(*id);
+            // A new leader may yet hear of a taker.
             input.hosts.progress(*id).is_some_and(|it| it.stopping)
+                && input.hosts.all_reported()
                 && held.releasing.is_empty()
                 && self.queue.count_from(*id) == 0
                 && !held.owned.is_empty()

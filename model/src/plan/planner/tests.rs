@@ -83,3 +83,46 @@ fn questions_after_a_leave(hosts: u32) -> u32 {
 fn a_plan_reads_what_changed_and_not_the_whole_cluster() {
     assert_eq!(questions_after_a_leave(1_000), questions_after_a_leave(100));
 }
+
+/// Host 1 stops, and host 2 cannot be given shards.
+struct OneStops {
+    progress: Progress,
+    all_reported: bool,
+}
+
+impl Hosts for OneStops {
+    fn may_gain(&self, id: ExecutorId) -> bool {
+        id == ExecutorId::from_u128(1)
+    }
+
+    fn report(&self, _: ExecutorId) -> Option<&HostReport> {
+        None
+    }
+
+    fn progress(&self, id: ExecutorId) -> Option<&Progress> {
+        self.may_gain(id).then_some(&self.progress)
+    }
+
+    fn is_gone(&self, _: ExecutorId) -> bool {
+        false
+    }
+
+    fn all_reported(&self) -> bool {
+        self.all_reported
+    }
+}
+
+/// P5.
+#[test]
+fn a_new_leader_hears_every_host_before_it_says_that_a_stop_has_no_taker() {
+    let mut state = ClusterState::empty(ClusterName::new("test").unwrap(), ShardCount::new(4).unwrap());
+    commit(&mut state, &mut Planner::default(), [register(1)]);
+    let first = Command::Plan(crate::plan::plan(&state, &crate::plan::Limits::none()));
+    commit(&mut state, &mut Planner::default(), [first, register(2)]);
+    for all_reported in [false, true] {
+        let hosts = OneStops { progress: Progress { stopping: true, ..Progress::default() }, all_reported };
+        let mut planner = Planner::new(&state, Rules::default());
+        planner.plan(&Input { state: &state, hosts: &hosts, now: Tick::ZERO, now_ms: 0 });
+        assert_eq!(planner.advice(ExecutorId::from_u128(1)).no_taker, all_reported);
+    }
+}
