@@ -24,6 +24,13 @@ pub struct Progress {
     pub totals: Vec<u64>,
 }
 
+impl Progress {
+    /// Whether the host neither stops, nor waits to settle, nor prepares.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        !self.stopping && !self.awaits_settling && self.preparations.shards.is_empty()
+    }
+}
+
 /// What a host can prepare, and how far it has come.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Preparations {

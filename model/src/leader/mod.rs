@@ -322,7 +322,7 @@ impl Leader {
             Ok(_) => {
                 // A process deregisters with its last totals. One that has crashed is deregistered by its successor, without.
                 if let Some(progress) = self.records.get_mut(id).and_then(|record| record.progress.as_mut()) {
-                    progress.stopping = quotas.is_some();
+                    Arc::make_mut(progress).stopping = quotas.is_some();
                 }
                 let totals = self.quotas.close(id, quotas).into_iter().map(Command::Quota);
                 self.commit(Purpose::Answer(request), totals.chain([Command::Deregister(id)]).collect(), out);

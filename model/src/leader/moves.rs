@@ -40,21 +40,16 @@ impl Leader {
         progress: Option<Progress>,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let known = self.records.get(id).and_then(|record| record.progress.as_deref());
-        let Some(progress) = progress.filter(|it| known.is_none_or(|known| known.number < it.number)) else {
-            return false;
-        };
+        let (known, number) = self.records.get(id).map_or((None, 0), |it| (it.progress.as_deref(), it.progress_number));
+        let Some(progress) = progress.filter(|it| known.is_none() || number < it.number) else { return false };
         let is_first = known.is_none();
         let differs =
             known.is_none_or(|it| (it.stopping, &it.preparations) != (progress.stopping, &progress.preparations));
         let served = claim.is_some_and(|claim| self.hear_served(now, (id, claim), Some(&progress), out));
-        let progress = Progress { loading: Default::default(), totals: Vec::new(), ..progress };
         // After a change of leader, most hosts have nothing to say that a plan needs.
-        let is_plain = !(progress.stopping || progress.awaits_settling) && progress.preparations.shards.is_empty();
-        let first = is_first.then(|| progress.clone());
-        if let Some(record) = self.records.get_mut(id) {
-            **record.progress.get_or_insert_default() = progress;
-        }
+        let is_plain = progress.is_at_rest();
+        self.records.set_progress(id, progress);
+        let first = self.records.get(id).filter(|_| is_first).and_then(|record| record.progress.clone());
         if let Some(progress) = first {
             self.with_planner(now, None, |planner, input| planner.meet(input, id, &progress));
         }

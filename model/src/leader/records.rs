@@ -51,8 +51,9 @@ pub(super) struct ExecutorRecord {
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
     pub program: Option<Box<Program>>,
-    /// What it last said of its moves, without `loading` and `totals`. `None` for a host of an earlier release.
-    pub progress: Option<Box<Progress>>,
+    /// What it last said of its moves, without `number`, `loading` and `totals`. `None` for a host of an earlier release.
+    pub progress: Option<Arc<Progress>>,
+    pub progress_number: u64,
 }
 
 impl ExecutorRecord {
@@ -119,6 +120,8 @@ pub(super) struct Records {
     dialled: usize,
     /// The followers that have sent no report.
     unreported: usize,
+    /// Most hosts at rest say the same, and share this copy.
+    usual_progress: Arc<Progress>,
     /// Those that have had no tunnel for the reconnect grace.
     pub gone: OrdSet<ExecutorId>,
 }
@@ -140,6 +143,20 @@ impl Records {
     }
 
     /// Ascending by id.
+    pub fn set_progress(&mut self, id: ExecutorId, progress: Progress) {
+        let Some(record) = self.by_id.get_mut(&id).map(Arc::make_mut) else { return };
+        record.progress_number = progress.number;
+        let progress = Progress { number: 0, loading: Default::default(), totals: Vec::new(), ..progress };
+        if *self.usual_progress == progress {
+            record.progress = Some(Arc::clone(&self.usual_progress));
+        } else if record.progress.as_deref() != Some(&progress) {
+            let progress = record.progress.insert(Arc::new(progress));
+            if progress.is_at_rest() {
+                self.usual_progress = Arc::clone(progress);
+            }
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (ExecutorId, &ExecutorRecord)> {
         self.by_id.iter().map(|(id, record)| (*id, record.as_ref()))
     }

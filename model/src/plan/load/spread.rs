@@ -37,6 +37,8 @@ struct Filled {
     variance: f64,
     /// No shard of it has more load.
     greatest: f64,
+    /// Whether its shards are in the order of their load.
+    sorted: bool,
     most_shards: usize,
     /// It is kept for this hot shard.
     reserved_for: Option<ShardId>,
@@ -53,12 +55,25 @@ impl Filled {
 
     fn add(&mut self, share: Share) {
         (self.load, self.variance) = (self.load + share.mean, self.variance + share.variance);
-        self.greatest = self.greatest.max(share.mean);
+        (self.greatest, self.sorted) = (self.greatest.max(share.mean), false);
+    }
+
+    /// The lightest first.
+    fn sort(&mut self, estimates: &Estimates) {
+        if !std::mem::replace(&mut self.sorted, true) {
+            // Loads are not negative, so their bits are in the same order.
+            self.bin.shards.sort_by_cached_key(|shard| estimates.share(*shard).mean.to_bits());
+        }
     }
 }
 
 /// The shard, its owner and its target.
 pub(crate) type Chosen = (ShardId, ExecutorId, ExecutorId);
+
+/// A shard moves once in a round at most.
+fn is_free(chosen: &[Chosen], shard: ShardId) -> bool {
+    chosen.iter().all(|(other, ..)| *other != shard)
+}
 
 /// The load of all takers. Weights are scaled so that their mean is 1.
 #[derive(Debug)]
@@ -78,7 +93,8 @@ impl<'a> Spread<'a> {
         let fill = |mut bin: Bin| {
             bin.weight /= mean_weight;
             let most_shards = ((MAX_CROWDING * bin.weight * shards / executors) as usize).max(1);
-            let mut filled = Filled { bin, load: 0.0, variance: 0.0, greatest: 0.0, most_shards, reserved_for: None };
+            let mut filled =
+                Filled { bin, load: 0.0, variance: 0.0, greatest: 0.0, sorted: false, most_shards, reserved_for: None };
             for at in 0..filled.bin.shards.len() {
                 filled.add(estimates.share(filled.bin.shards[at]));
             }
@@ -142,32 +158,37 @@ impl<'a> Spread<'a> {
 
     /// The giver, and the place of its shard, whose move to `to` gains most.
     fn best_move(
-        &self,
+        &mut self,
         to: usize,
         caution: f64,
         (least_level, least_gain): (f64, f64),
         may_move: impl Fn(ShardId, ExecutorId) -> bool,
     ) -> Option<(usize, usize)> {
-        let taker = &self.bins[to];
+        let (estimates, taker) = (self.estimates, &self.bins[to]);
+        let (id, level, weight, variance) = (taker.bin.id, taker.level(), taker.bin.weight, taker.variance);
         let (mut best, mut best_gain) = (None, least_gain);
-        for (from, giver) in self.bins.iter().enumerate().filter(|(_, it)| it.level() >= least_level) {
-            let doubt = giver.variance / giver.bin.weight.powi(2) + taker.variance / taker.bin.weight.powi(2);
-            let gap = giver.level() - taker.level() - caution * (DEVIATIONS * doubt.sqrt() + LEAST_GAP * self.fair);
-            let closes = (1.0 / giver.bin.weight + 1.0 / taker.bin.weight) / 2.0;
-            let gain = |load: f64| load * (gap - closes * load);
-            if gap <= 0.0 || gain(giver.greatest.min(gap / closes / 2.0)) <= best_gain {
+        for (from, giver) in self.bins.iter_mut().enumerate().filter(|(_, it)| it.level() >= least_level) {
+            let doubt = giver.variance / giver.bin.weight.powi(2) + variance / weight.powi(2);
+            let gap = giver.level() - level - caution * (DEVIATIONS * doubt.sqrt() + LEAST_GAP * self.fair);
+            let closes = (1.0 / giver.bin.weight + 1.0 / weight) / 2.0;
+            let (gain, ideal) = (|load: f64| load * (gap - closes * load), gap / closes / 2.0);
+            if gap <= 0.0 || gain(giver.greatest.min(ideal)) <= best_gain {
                 continue;
             }
-            for (at, &shard) in giver.bin.shards.iter().enumerate() {
-                let gain = gain(self.estimates.share(shard).mean);
-                if gain > best_gain
-                    && giver.reserved_for != Some(shard)
-                    && self.is_free(shard)
-                    && may_move(shard, taker.bin.id)
-                {
+            giver.sort(estimates);
+            let shards = &giver.bin.shards;
+            let middle = shards.partition_point(|shard| estimates.share(*shard).mean < ideal);
+            // The gain falls on both sides of the ideal load.
+            let mut try_side = |side: &mut dyn Iterator<Item = usize>| {
+                let gains = side.map(|at| (at, gain(estimates.share(shards[at]).mean)));
+                let can_go =
+                    |shard| giver.reserved_for != Some(shard) && is_free(&self.chosen, shard) && may_move(shard, id);
+                if let Some((at, gain)) = gains.take_while(|it| it.1 > best_gain).find(|it| can_go(shards[it.0])) {
                     (best, best_gain) = (Some((from, at)), gain);
                 }
-            }
+            };
+            try_side(&mut (middle..shards.len()));
+            try_side(&mut (0..middle).rev());
         }
         best
     }
@@ -179,27 +200,23 @@ impl<'a> Spread<'a> {
         if giver.bin.shards.len() <= keep {
             return;
         }
-        let load = |shard: &ShardId| self.estimates.share(*shard).mean;
-        giver.bin.shards.sort_by(|one, other| load(other).total_cmp(&load(one)));
+        giver.sort(self.estimates);
+        giver.bin.shards.reverse();
+        giver.sorted = false;
         for at in (0..giver.bin.shards.len()).rev() {
             let shard = self.bins[from].bin.shards[at];
             let (Some(to), true) = (self.lightest(), self.bins[from].bin.shards.len() > keep) else { return };
             if self.chosen.len() >= limit {
                 return;
             }
-            if hot != Some(shard) && self.is_free(shard) && may_move(shard, self.bins[to].bin.id) {
+            if hot != Some(shard) && is_free(&self.chosen, shard) && may_move(shard, self.bins[to].bin.id) {
                 self.take(from, at, to);
             }
         }
     }
 
-    /// A shard moves once in a round at most.
-    fn is_free(&self, shard: ShardId) -> bool {
-        self.chosen.iter().all(|(chosen, ..)| *chosen != shard)
-    }
-
     fn take(&mut self, from: usize, at: usize, to: usize) {
-        let shard = self.bins[from].bin.shards.swap_remove(at);
+        let shard = self.bins[from].bin.shards.remove(at);
         let share = self.estimates.share(shard);
         self.bins[from].load -= share.mean;
         self.bins[from].variance = (self.bins[from].variance - share.variance).max(0.0);
