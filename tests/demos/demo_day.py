@@ -69,6 +69,8 @@ class Day:
 
     def start(self) -> None:
         say(f"starting PostgreSQL, a manager and {PROCESSES} services in {self.cluster.folder}")
+        # While the kernel writes out a fresh build, each commit of the manager waits for half a second.
+        os.sync()
         self.cluster.postgres()
         self.cluster.manager()
         self.join(*self.names(1, PROCESSES))
