@@ -39,7 +39,7 @@ async function busyDay(cluster, page, command) {
   const [one, other] = JSON.parse(cluster.command('shards', '--json')).filter((it) => it.owner === 'orders-4' && it.shard % 12 === 5).slice(3);
   command('pin', String(one.shard), '--to=orders-2', '--for=2h', '--reason=near its data');
   command('move', String(other.shard), '--to=orders-3');
-  await shows(page, 'main', /\(for [1-9]\.\d s.*1 preparing 0 moving 1 loading/);
+  await shows(page, 'main', /loading on \S+ for [1-9]\.\d s.*1 preparing 0 moving 1 loading/);
 }
 
 async function badDay(cluster, page) {
