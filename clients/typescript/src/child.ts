@@ -1,0 +1,75 @@
+/** The holder that this package starts beside the application. */
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync, lstatSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { describe, LeaseholdError } from "./errors.js";
+import { within } from "./waiting.js";
+
+/** The path of a Unix socket may have about 100 bytes. */
+const MAX_TMPDIR_BYTES = 60;
+const STOP_WITHIN_MS = 5000;
+
+function executor(): string {
+  const packaged = fileURLToPath(new URL("../bin/shard-executor", import.meta.url));
+  return process.env.LEASEHOLD_EXECUTOR || (existsSync(packaged) ? packaged : "shard-executor");
+}
+
+export class ChildHolder {
+  readonly socket: string;
+  #process: ChildProcess | undefined;
+
+  constructor() {
+    const parent = Buffer.byteLength(tmpdir()) <= MAX_TMPDIR_BYTES ? tmpdir() : "/tmp";
+    this.socket = join(mkdtempSync(join(parent, "leasehold-")), "holder.sock");
+  }
+
+  /** How the last holder ended, if it has. */
+  get exit(): string | undefined {
+    const { exitCode = null, signalCode = null } = this.#process ?? {};
+    return signalCode ?? (exitCode === null ? undefined : `exit code ${exitCode}`);
+  }
+
+  /** Starts a holder, unless one is running. */
+  async start(): Promise<void> {
+    if (this.#process && this.exit === undefined) return;
+    this.#restoreFolder();
+    const program = executor();
+    const args = ["hold", "--child", "--socket", this.socket];
+    try {
+      const child = spawn(program, args, { detached: true, stdio: ["ignore", "ignore", "inherit"] });
+      if (child.pid !== undefined) this.#process = child;
+      await once(child, "spawn");
+      child.unref();
+    } catch (error) {
+      const advice =
+        "Install the package that `make npm` builds, or set LEASEHOLD_EXECUTOR to the path of shard-executor";
+      throw new LeaseholdError("NO_EXECUTOR", `cannot start ${program}: ${describe(error)}. ${advice}`);
+    }
+  }
+
+  /** Ends the holder, and removes its folder. */
+  async stop(): Promise<void> {
+    const child = this.#process;
+    if (child && this.exit === undefined) {
+      const exited = once(child, "exit");
+      child.kill("SIGTERM");
+      if (!(await within(STOP_WITHIN_MS, exited))) child.kill("SIGKILL");
+      await within(STOP_WITHIN_MS, exited);
+    }
+    rmSync(dirname(this.socket), { recursive: true, force: true });
+  }
+
+  /** A holder removes its folder when it ends. Another user may have taken the name since. */
+  #restoreFolder(): void {
+    const folder = dirname(this.socket);
+    mkdirSync(folder, { recursive: true, mode: 0o700 });
+    const found = lstatSync(folder);
+    if (!found.isDirectory() || found.uid !== process.getuid?.() || (found.mode & 0o077) !== 0) {
+      throw new LeaseholdError("FAILED", `${folder} is no longer a private folder of this user`);
+    }
+  }
+}

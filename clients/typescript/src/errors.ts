@@ -1,0 +1,85 @@
+/** The errors of this package, except `NotMine`. */
+
+import { inspect } from "node:util";
+
+/** Joining failed, the membership ended, or the holder refused a request. */
+export class LeaseholdError extends Error {
+  override name = "LeaseholdError";
+  /** A code of docs/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be started. */
+  readonly code: string;
+  /** Set if waiting helps. */
+  readonly retryAfterMs: number | undefined;
+
+  constructor(code: string, message: string, retryAfterMs?: number) {
+    super(message);
+    this.code = code;
+    this.retryAfterMs = retryAfterMs;
+  }
+}
+
+/** A reservation was refused, or its slots were lost. */
+export class QuotaError extends LeaseholdError {
+  override name = "QuotaError";
+}
+
+const LOSSES = {
+  LEASE_ENDED: "the lease ended",
+  GRACE_OVER: "the hand-over took longer than the grace",
+  MOVED_WHILE_LOADING: "the shard moved while it was loading",
+  EPOCH_CHANGED: "the shard has a new epoch",
+  FENCED: "storage has recorded another owner",
+  CALLBACK_FAILED: "a callback failed",
+};
+const OUTCOMES = { ...LOSSES, HANDED_OVER: "the shard was handed over", REFUSED: "the shard was refused" };
+
+/** Why a shard went without an orderly hand-over. */
+export type Lost = keyof typeof LOSSES;
+/** How a lease ended. */
+export type Outcome = keyof typeof OUTCOMES;
+
+/** @internal */
+export function isLoss(why: string | undefined): why is Lost {
+  return why !== undefined && Object.hasOwn(LOSSES, why);
+}
+
+/** The lease is over. It is the reason of `lease.over`, and what `guard` and `write` then throw. */
+export class LeaseOver extends Error {
+  override name = "LeaseOver";
+  readonly why: Outcome;
+
+  constructor(why: Outcome, cause?: unknown) {
+    super(cause === undefined ? OUTCOMES[why] : `${OUTCOMES[why]}: ${describe(cause)}`, { cause });
+    this.why = why;
+  }
+}
+
+/** Throw it when storage has recorded the epoch `recorded` for another writer. The next epoch is above it. */
+export class Fenced extends Error {
+  override name = "Fenced";
+  readonly recorded: bigint;
+
+  /** @throws RangeError if `recorded` is no epoch, or is a `number` that may have been rounded. */
+  constructor(recorded: bigint | number | string) {
+    super(`storage has recorded epoch ${recorded} for another writer`);
+    const exact = typeof recorded !== "number" || Number.isSafeInteger(recorded);
+    if (!exact || !/^\d+$/.test(String(recorded)) || BigInt(recorded) >= 2n ** 63n) {
+      throw new RangeError(`${inspect(recorded)} is not an epoch: pass 0 to 2^63 - 1, from 2^53 as a bigint or string`);
+    }
+    this.recorded = BigInt(recorded);
+  }
+}
+
+const MAX_REASON_LENGTH = 500;
+
+/** @internal Whatever was thrown, as a reason for the manager. */
+export function describe(error: unknown): string {
+  const text = error instanceof Error ? error.message || String(error) : error;
+  return (typeof text === "string" && text ? text : inspect(text)).slice(0, MAX_REASON_LENGTH);
+}
+
+/** @internal */
+export function checkCount(name: string, value: number, max: number = Number.MAX_SAFE_INTEGER): void {
+  if (!Number.isInteger(value) || value < 0 || value > max) {
+    throw new RangeError(`${name}: ${inspect(value)} is not accepted; expected a whole number from 0 to ${max}`);
+  }
+}

@@ -1,0 +1,77 @@
+/** What a service implements, and the lease that it gets. */
+
+import type { Lost } from "./errors.js";
+import type { Quotas } from "./quotas.js";
+import type { Shards } from "./shards.js";
+
+export type Awaitable<T> = T | PromiseLike<T>;
+
+/**
+ * What your service does when a shard comes or goes. `State` is what it keeps in memory for one assignment.
+ *
+ * Unless you refuse the shard, an assignment ends either when `onRevoked` returns or with one `onLost`.
+ */
+export interface Handler<State> {
+  /**
+   * The shard is yours: record the epoch in storage, then load. Stop when `lease.ending` aborts.
+   * Throwing refuses the shard, and `Fenced` asks for a higher epoch.
+   */
+  onAssigned(lease: Lease): Awaitable<State>;
+  /** The shard is gone and may have another owner: stop its work, and do not flush. Calls may still be running. */
+  onLost(lease: Lease, why: Lost): unknown;
+  /** The shard is about to move: flush. It is still yours, and no call or task is running. */
+  onRevoked?(lease: Lease, state: State): unknown;
+  /** The shard is coming: load it read-only. `signal` aborts if the result is not wanted. Throwing calls the move off. */
+  onPrepare?(shard: number, signal: AbortSignal): Awaitable<State>;
+  /** Takes the place of `onAssigned` for a prepared shard. Record the epoch, and then catch up: `state` is stale. */
+  onPromoted?(lease: Lease, state: State): Awaitable<State>;
+  /** How many things the shard has in memory, for `status`. Sampled about once a second. */
+  load?(state: State): number;
+}
+
+/** The right to serve one shard under one epoch. Once it is over, it stays over. */
+export interface Lease {
+  readonly shard: number;
+  /** The fencing token: every new owner gets a higher one. It is below 2^63. */
+  readonly epoch: bigint;
+  /** The id of this process's registration. Store it with the epoch. */
+  readonly writer: string;
+  /** How long the shard stays yours without another word from the holder. In a hand-over, at most the rest of the grace. */
+  readonly validForMs: number;
+  /** Aborts when a hand-over begins or the lease is over. Connections and loops must end then. */
+  readonly ending: AbortSignal;
+  /** Aborts when the lease is over. Its reason is a `LeaseOver`. */
+  readonly over: AbortSignal;
+  /** The shards of this process. Do not await `leave` in a callback or task: the hand-over would wait for its caller. */
+  readonly shards: Shards<unknown>;
+  readonly quotas: Quotas;
+  /**
+   * Starts a task that should return soon after `ending`. Its signal aborts at half the grace, or at once at a loss.
+   * `onRevoked` waits for it. If it throws, the shard is given back. Once `onRevoked` has begun, it does not run.
+   */
+  spawn(task: (signal: AbortSignal) => unknown): void;
+  /**
+   * Runs `work` if the lease is valid, which includes a hand-over. `work` gets `over`, and must stop by itself.
+   * @throws LeaseOver as soon as the lease is over.
+   */
+  guard<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T>;
+  /**
+   * Like `guard`, for a write to storage. After three failures in a row, `status` names this process.
+   * If `work` throws `Fenced`, the shard is lost as with `fenced`.
+   */
+  write<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T>;
+  /** Storage refused a write because it has recorded this epoch. The shard is lost at once. */
+  fenced(recorded: bigint | number | string): void;
+  /** Begins an orderly hand-over. The manager offers the shard to others and quotes `why`. */
+  giveBack(why: string): void;
+  /** Adds a whole number to the shard's load. Each admitted call counts as 1 already. */
+  addCost(cost: number): void;
+  /** `shard 3 at epoch 7` */
+  toString(): string;
+}
+
+/** Where the package reports problems. `console` is one. */
+export interface Logger {
+  warn(message: string): void;
+  error(message: string): void;
+}

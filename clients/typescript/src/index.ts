@@ -1,0 +1,13 @@
+/** Hold shards in a Node.js service. Start with `join`. */
+
+/// <reference lib="esnext.disposable" preserve="true" />
+/// <reference types="node" preserve="true" />
+
+export { Fenced, LeaseholdError, LeaseOver, type Lost, type Outcome, QuotaError } from "./errors.js";
+export type { Awaitable, Handler, Lease, Logger } from "./handler.js";
+export { join } from "./join.js";
+export { NotMine, type Owner } from "./not-mine.js";
+export type { JoinOptions } from "./options.js";
+export type { Quotas, Reservation, ReserveOptions } from "./quotas.js";
+export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";
+export type { Closable } from "./stopping.js";

@@ -1,0 +1,49 @@
+/** Joins a cluster. */
+
+import { bootClock } from "./clock.js";
+import { describe, LeaseholdError } from "./errors.js";
+import { Link } from "./link.js";
+import { Member } from "./member.js";
+import { type JoinOptions, wireOptions } from "./options.js";
+import type { Shards } from "./shards.js";
+import { reserveAmongWorkers } from "./workers.js";
+
+/**
+ * Joins the cluster of `managers` (`host:port`, separated by commas; `null` with the option `via`), and returns once
+ * this process has a lease. Callbacks may run before that. The process then stays alive until it leaves.
+ * @throws LeaseholdError
+ */
+export async function join<State>(
+  managers: string | readonly string[] | null,
+  options: JoinOptions<State>,
+): Promise<Shards<State>> {
+  const wire = wireOptions(managers, options);
+  const { handler, logger = console, address = "" } = options;
+  const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
+  const member = new Member({ name, handler, logger, clock: bootClock });
+  const reserved: (() => void)[] = [];
+  const giveUpIdentity = (): void => {
+    for (const giveUp of reserved) giveUp();
+  };
+  try {
+    if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`));
+    reserved.push(await reserveAmongWorkers(`name: "${name}"`));
+    const running = new Link(member, options, wire)
+      .run()
+      .catch((error) => logger.error(`leasehold: could not clean up after the holder: ${describe(error)}`));
+    const ended = member.ended.promise.then((error) => error ?? new LeaseholdError("FAILED", "left while joining"));
+    const failure = await Promise.race([member.joined.promise, ended]);
+    if (failure) {
+      await running;
+      throw failure;
+    }
+  } catch (error) {
+    giveUpIdentity();
+    throw error;
+  }
+  void member.ended.promise.then((error) => {
+    giveUpIdentity();
+    if (error) logger.error(`leasehold: this process is no longer a member: ${error.message}`);
+  });
+  return member.shards;
+}

@@ -1,0 +1,185 @@
+/** Keeps a member connected to a holder until it has left or cannot stay. */
+
+import { randomUUID } from "node:crypto";
+import { ChildHolder } from "./child.js";
+import { Connection } from "./connection.js";
+import { describe, LeaseholdError } from "./errors.js";
+import type { Member } from "./member.js";
+import { inUserTerms, type JoinOptions } from "./options.js";
+import { Changes, MAX_DELAY_MS } from "./waiting.js";
+import { type Incoming, VERSION } from "./wire.js";
+
+const FINAL = ["UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED"];
+const FIRST_PAUSE_MS = 10;
+const MAX_PAUSE_MS = 2000;
+/** How often the socket of a holder that is starting is tried. */
+const STARTING_PAUSE_MS = 10;
+const HELLO_WITHIN_MS = 10_000;
+/** How long a holder may take, beyond `joinTimeoutMs`, to say why it cannot join. */
+const JOIN_MARGIN_MS = 5000;
+/** How long leaving may take beyond the drain and the grace. */
+const LEAVE_MARGIN_MS = 25_000;
+const REJOIN_AFTER_MS = 5000;
+/** How long the connection stays open after leaving, so that refused calls still name the new owners. */
+const LINGER_MS = 2000;
+/** Timers stand still while the machine sleeps, so the clock is read at least this often. */
+const WATCH_EVERY_MS = 250;
+
+export class Link<S> {
+  readonly #member: Member<S>;
+  readonly #options: JoinOptions<S>;
+  readonly #wire: Record<string, unknown>;
+  readonly #holder: ChildHolder | { socket: string };
+  readonly #application = randomUUID();
+  readonly #wakeUp = new Changes();
+  #connection: Connection | undefined;
+  /** Bounds joining, and later leaving. */
+  #limit: NodeJS.Timeout | undefined;
+  #watchdog: NodeJS.Timeout | undefined;
+  #lastProblem = "it does not answer";
+  #pauseMs = FIRST_PAUSE_MS;
+  #greeted = false;
+  #joined = false;
+  /** Whether the last holder has said that it left the cluster. */
+  #left = false;
+  #outcome: { error?: LeaseholdError } | undefined;
+
+  constructor(member: Member<S>, options: JoinOptions<S>, wire: Record<string, unknown>) {
+    this.#member = member;
+    this.#options = options;
+    this.#wire = wire;
+    this.#holder = options.socket === undefined ? new ChildHolder() : { socket: options.socket };
+  }
+
+  /** Returns when the membership is over and nothing of it is left. */
+  async run(): Promise<void> {
+    this.#limitJoining();
+    void this.#member.joined.promise.then(() => this.#onJoined());
+    void this.#member.leaveAsked.promise.then(() => this.#onLeave());
+    while (!this.#outcome) {
+      const error = await this.#converse().catch((error: Error) => error);
+      if (!this.#outcome) await this.#recover(error);
+    }
+    if (this.#holder instanceof ChildHolder) await this.#holder.stop();
+  }
+
+  /** Runs one connection to its end. */
+  async #converse(): Promise<Error | undefined> {
+    if (this.#holder instanceof ChildHolder) await this.#holder.start();
+    if (this.#outcome) return undefined;
+    const silence = setTimeout(() => connection.socket.destroy(new Error("it does not answer")), HELLO_WITHIN_MS);
+    const connection = new Connection(this.#holder.socket, (message) => {
+      clearTimeout(silence);
+      this.#receive(connection, message);
+    });
+    this.#connection = connection;
+    connection.socket.on("drain", () => this.#member.claimSoon());
+    const { pid } = process;
+    connection.write({ type: "hello", version: VERSION, application: this.#application, pid, options: this.#wire });
+    const error = await connection.closed.promise;
+    clearTimeout(silence);
+    this.#member.requests.disconnect();
+    return error;
+  }
+
+  #receive(connection: Connection, message: Incoming): void {
+    if (message.type === "error" && message.to === undefined) {
+      throw new LeaseholdError(message.code, inUserTerms(message.message));
+    }
+    if (message.type === "hello") {
+      this.#greeted = true;
+      this.#member.requests.connect((line) => connection.write(line));
+    }
+    this.#member.receive(message);
+    if (message.type !== "shards" || this.#outcome) return;
+    this.#watch();
+    if (message.ready) this.#pauseMs = FIRST_PAUSE_MS;
+    this.#left = message.left ?? false;
+    if (this.#left && this.#member.leaving) this.#end();
+    else if (this.#left) connection.socket.destroy();
+  }
+
+  /** Decides what follows a connection: the end, or a pause and another. */
+  async #recover(error: Error | undefined): Promise<void> {
+    const { logger, valid } = this.#member.host;
+    const isFinal = (code: string): boolean => FINAL.includes(code) || (!this.#joined && code !== "BUSY");
+    if (error instanceof LeaseholdError && isFinal(error.code)) return this.#end(error);
+    if (error && (await this.#isStarting(error))) return;
+    const exit = this.#holder instanceof ChildHolder ? this.#holder.exit : undefined;
+    if (exit && !this.#greeted) {
+      return this.#end(new LeaseholdError("FAILED", `the holder ended at its start (${exit}); see its output above`));
+    }
+    const problem = this.#left ? "it was stopped" : describe(exit ?? error ?? "it closed the connection");
+    if (this.#member.leaving && !valid) {
+      return this.#end(new LeaseholdError("UNREACHABLE", `could not hand over without the holder: ${problem}`));
+    }
+    if (this.#joined && problem !== this.#lastProblem) logger.warn(`leasehold: no holder, trying again: ${problem}`);
+    this.#lastProblem = problem;
+    const justLeft = this.#left && !error;
+    await this.#wakeUp.next(justLeft ? REJOIN_AFTER_MS : this.#pauseMs);
+    this.#pauseMs = Math.min(this.#pauseMs * 2, MAX_PAUSE_MS);
+  }
+
+  /** Whether our own holder is running and does not listen yet. Waits a moment for it. */
+  async #isStarting(error: NodeJS.ErrnoException): Promise<boolean> {
+    if (!(this.#holder instanceof ChildHolder) || error.syscall !== "connect") return false;
+    await this.#wakeUp.next(STARTING_PAUSE_MS);
+    return this.#holder.exit === undefined;
+  }
+
+  #watch(): void {
+    const { host } = this.#member;
+    clearTimeout(this.#watchdog);
+    this.#member.expire();
+    const leftMs = host.validUntil - host.clock();
+    if (Number.isFinite(leftMs)) {
+      this.#watchdog = setTimeout(() => this.#watch(), Math.max(1, Math.min(leftMs, WATCH_EVERY_MS)));
+    }
+  }
+
+  #limitJoining(): void {
+    const { joinTimeoutMs = 60_000 } = this.#options;
+    const giveUp = (): void => {
+      const message = `could not join through the holder at ${this.#holder.socket}: ${this.#lastProblem}`;
+      this.#end(new LeaseholdError("UNREACHABLE", message));
+    };
+    this.#setLimit(joinTimeoutMs, () => {
+      if (this.#greeted || this.#holder instanceof ChildHolder) this.#setLimit(JOIN_MARGIN_MS, giveUp);
+      else giveUp();
+    });
+  }
+
+  #onJoined(): void {
+    this.#joined = true;
+    // A later holder must not join a cluster in which keys have other shards.
+    this.#wire.shard_count = this.#member.shardCount;
+    if (!this.#member.leaving) clearTimeout(this.#limit);
+  }
+
+  #onLeave(): void {
+    if (this.#outcome) return;
+    const { host } = this.#member;
+    const ms = (this.#options.stopDrainMs ?? 10_000) + host.graceMs + LEAVE_MARGIN_MS;
+    this.#setLimit(ms, () => this.#end(new LeaseholdError("FAILED", `the holder did not leave within ${ms} ms`)));
+    if (this.#left) this.#end();
+    this.#wakeUp.notify();
+  }
+
+  #setLimit(ms: number, action: () => void): void {
+    clearTimeout(this.#limit);
+    this.#limit = setTimeout(action, Math.min(ms, MAX_DELAY_MS));
+  }
+
+  #end(error?: LeaseholdError): void {
+    if (this.#outcome) return;
+    this.#outcome = { error };
+    clearTimeout(this.#limit);
+    clearTimeout(this.#watchdog);
+    void this.#member.end(error);
+    this.#wakeUp.notify();
+    const socket = this.#connection?.socket;
+    if (error) socket?.destroy();
+    else setTimeout(() => socket?.destroy(), LINGER_MS).unref();
+    socket?.unref();
+  }
+}

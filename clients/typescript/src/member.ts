@@ -1,0 +1,140 @@
+/** The application's side of the protocol, without I/O. A connection drives it, or the testkit does. */
+
+import type { Clock } from "./clock.js";
+import { LeaseholdError } from "./errors.js";
+import type { Handler, Logger } from "./handler.js";
+import { Host } from "./host.js";
+import { Reservations } from "./quotas.js";
+import { Requests } from "./requests.js";
+import { Shards } from "./shards.js";
+import { Deferred } from "./waiting.js";
+import type { Answer, Claim, Incoming } from "./wire.js";
+
+/** The send times that are kept while the holder answers no claim. */
+const MAX_UNANSWERED = 256;
+/** Changes are gathered in one claim for a millisecond per so many shards. */
+const SHARDS_PER_MS = 200;
+
+export interface Setup<S> {
+  readonly name: string;
+  readonly handler: Handler<S>;
+  readonly logger: Logger;
+  readonly clock: Clock;
+}
+
+export class Member<S> {
+  readonly name: string;
+  readonly host: Host<S>;
+  readonly requests = new Requests();
+  readonly reservations: Reservations;
+  readonly shards: Shards<S>;
+  /** Fulfilled when the holder is ready for the first time. */
+  readonly joined = new Deferred();
+  /** Fulfilled when the service asks to leave. */
+  readonly leaveAsked = new Deferred();
+  /** Fulfilled, with the error if there is one, when the membership has ended for good. */
+  readonly ended = new Deferred<LeaseholdError | undefined>();
+  shardCount = 0;
+  holderReady = false;
+  settled = false;
+  leaving = false;
+  unfit: string | undefined;
+  #holder: string | undefined;
+  #seen = 0;
+  #sent: { line: number; at: number }[] = [];
+  #claimDue = false;
+  #over = false;
+
+  constructor(setup: Setup<S>) {
+    this.name = setup.name;
+    this.host = new Host(this, setup);
+    this.reservations = new Reservations(this.requests, () => this.host.valid);
+    this.shards = new Shards(this);
+  }
+
+  /** Takes a line of the holder, other than an error that closes the connection. */
+  receive(message: Incoming): void {
+    if (message.type === "hello") this.#greet(message.holder, message.grace_ms);
+    else if (message.type === "shards") this.#apply(message);
+    else this.requests.receive(message);
+  }
+
+  /** Reads the clock. When the last answer's time is over, every shard and slot is lost. */
+  expire(): void {
+    if (this.host.valid || this.host.validUntil === Number.NEGATIVE_INFINITY) return;
+    this.host.loseAll();
+    this.reservations.loseSlots();
+  }
+
+  claimSoon(): void {
+    if (this.#claimDue || this.#over) return;
+    this.#claimDue = true;
+    const delayMs = Math.floor(this.host.assignments.size / SHARDS_PER_MS);
+    if (delayMs === 0) setImmediate(() => this.claim());
+    else setTimeout(() => this.claim(), delayMs);
+  }
+
+  /** Sends the whole state. Returns whether it could. */
+  claim(): boolean {
+    this.#claimDue = false;
+    if (this.#over || !this.requests.connected) return false;
+    const claim: Claim = {
+      type: "claim",
+      seen: this.#seen,
+      ...this.host.holdings(),
+      reservations: this.reservations.open(),
+      unfit: this.unfit,
+      leave: this.leaving || undefined,
+    };
+    const at = this.host.clock();
+    const line = this.requests.send(claim);
+    if (line !== undefined && this.#sent.length < MAX_UNANSWERED) this.#sent.push({ line, at });
+    return line !== undefined;
+  }
+
+  leave(): void {
+    this.leaving = true;
+    this.leaveAsked.resolve();
+    this.claimSoon();
+  }
+
+  /** Ends the membership, once what is left has been told of its loss. */
+  async end(error?: LeaseholdError): Promise<void> {
+    if (this.#over) return;
+    this.host.loseAll();
+    this.reservations.loseAll();
+    this.#over = true;
+    await Promise.all([...this.host.assignments.values()].map(({ finished }) => finished.promise));
+    this.ended.resolve(error);
+  }
+
+  #greet(holder: string, graceMs: number): void {
+    if (holder !== this.#holder) {
+      this.host.loseAll();
+      this.host.forgetSets();
+      this.reservations.loseAll();
+      this.#holder = holder;
+      this.#seen = 0;
+      this.#sent = [];
+    }
+    this.host.graceMs = graceMs;
+    this.claim();
+  }
+
+  #apply(answer: Answer): void {
+    if (this.#over || answer.answer <= this.#seen) return;
+    // A line whose time was not kept counts from an earlier one's, which is safe.
+    const sent = this.#sent.findLast(({ line }) => line <= answer.to);
+    if (!sent) throw new LeaseholdError("BAD_LINE", `the holder answered line ${answer.to}, which is no open claim`);
+    this.#sent = this.#sent.filter(({ line }) => line >= sent.line);
+    this.expire();
+    this.#seen = answer.answer;
+    this.shardCount ||= answer.shard_count ?? 0;
+    this.holderReady = answer.ready ?? false;
+    this.settled ||= answer.settled ?? false;
+    this.host.apply(answer, sent.at);
+    this.reservations.lose(answer.lost_reservations ?? []);
+    if (this.holderReady && this.host.valid) this.joined.resolve();
+    this.claimSoon();
+  }
+}

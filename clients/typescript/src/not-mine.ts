@@ -1,0 +1,86 @@
+/** Why a call is not served here, and the HTTP response that says so. */
+
+import { type ServerResponse, STATUS_CODES } from "node:http";
+import type { Duplex } from "node:stream";
+
+const RETRY_AFTER_MS = 50;
+
+/** The process that owns a shard. */
+export interface Owner {
+  readonly name: string;
+  /** The `host:port` that it gave for callers. */
+  readonly address: string;
+  readonly epoch: bigint;
+  /** Whether `address` is that of its gateway. Then a request needs the header `Leasehold-Key`. */
+  readonly tunnelled: boolean;
+}
+
+/** A shard is not served here now. Nothing was done, so the call is safe to repeat. */
+export class NotMine extends Error {
+  override name = "NotMine";
+  readonly shard: number;
+  /** `WRONG_OWNER` (421), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED`, `SHARDING_NOT_READY` (503) or `INVALID_FIELD` (400). */
+  readonly reason: string;
+  /** The process to redirect to. Without one, wait and retry. */
+  readonly owner: Owner | undefined;
+  readonly #details: Record<string, string>;
+
+  constructor(shard: number, reason: string, message: string, details: Record<string, string> = {}, owner?: Owner) {
+    super(message);
+    this.shard = shard;
+    this.reason = reason;
+    this.owner = owner;
+    this.#details = details;
+  }
+
+  get status(): number {
+    if (this.reason === "WRONG_OWNER") return 421;
+    return this.reason === "INVALID_FIELD" ? 400 : 503;
+  }
+
+  get headers(): Record<string, string> {
+    const { owner } = this;
+    return {
+      "content-type": "application/problem+json",
+      "leasehold-shard": String(this.shard),
+      ...(owner && { "leasehold-owner": `${owner.name} ${owner.address}`, "leasehold-epoch": String(owner.epoch) }),
+      ...(this.status === 503 && { "retry-after": "1" }),
+    };
+  }
+
+  /** The problem, as JSON. */
+  get body(): string {
+    const name = this.reason.toLowerCase();
+    const problem = {
+      ...this.#details,
+      type: `docs/errors.md#${name}`,
+      title: name.replaceAll("_", " "),
+      status: this.status,
+      detail: this.message,
+      reason: this.reason,
+      retry_after_ms: this.status === 503 ? RETRY_AFTER_MS : undefined,
+    };
+    return `${JSON.stringify(problem)}\n`;
+  }
+
+  /** Answers a request of `node:http` or Express. */
+  respond(response: ServerResponse): void {
+    const { body } = this;
+    response.writeHead(this.status, { ...this.headers, "content-length": Buffer.byteLength(body) }).end(body);
+  }
+
+  /** Answers on the socket of an `upgrade` event, and closes it. */
+  refuseUpgrade(socket: Duplex): void {
+    const { body, status } = this;
+    const headers = { ...this.headers, "content-length": Buffer.byteLength(body), connection: "close" };
+    const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
+    // A caller that has gone needs no answer.
+    socket.on("error", () => socket.destroy());
+    socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\n${lines.join("")}\r\n${body}`, () => socket.destroy());
+  }
+
+  /** For servers that take a `fetch` handler. */
+  toResponse(): Response {
+    return new Response(this.body, { status: this.status, headers: this.headers });
+  }
+}

@@ -1,0 +1,136 @@
+/** Reservations from the limits that the manager defines for the whole cluster. */
+
+import { checkCount, QuotaError } from "./errors.js";
+import type { Awaitable } from "./handler.js";
+import { ASK_WITHIN_MS, notReady, type Requests } from "./requests.js";
+import { unlessAborted } from "./waiting.js";
+
+const MAX_OPEN = 65_536;
+const NO_LEASE = "this process holds no live lease";
+
+export interface ReserveOptions {
+  /** How long to wait in line. Default: as the quota says. */
+  timeoutMs?: number;
+  /** Gives up waiting. */
+  signal?: AbortSignal;
+}
+
+export interface Quotas {
+  /**
+   * Reserves `amount` (default 1) of a quota. It needs the process's lease, but no shard.
+   * @throws QuotaError
+   */
+  reserve(name: string, amount?: number, options?: ReserveOptions): Promise<Reservation>;
+}
+
+/** End it with `used`, `cancel`, `release` or `using`. The first of them counts. */
+export interface Reservation extends Disposable {
+  /** Aborts when the slots may belong to another process. Its reason is a `QuotaError`. */
+  readonly lost: AbortSignal;
+  /** Runs `work` with `lost`, and throws as soon as that aborts. */
+  guard<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T>;
+  /** Spends `amount` and returns the rest. */
+  used(amount: number): void;
+  /** Returns everything. */
+  cancel(): void;
+  /** Frees slots. A rate or a capacity counts as spent. */
+  release(): void;
+}
+
+interface Open {
+  readonly lost: AbortController;
+  kind: "waiting" | "slots" | "amount";
+}
+
+/** @internal */
+export class Reservations implements Quotas {
+  readonly #requests: Requests;
+  readonly #isValid: () => boolean;
+  readonly #open = new Map<number, Open>();
+
+  constructor(requests: Requests, isValid: () => boolean) {
+    this.#requests = requests;
+    this.#isValid = isValid;
+  }
+
+  async reserve(name: string, amount = 1, { timeoutMs, signal }: ReserveOptions = {}): Promise<Reservation> {
+    if (typeof name !== "string" || name.length > 1024) throw new TypeError("name: expected the name of a quota");
+    checkCount("amount", amount);
+    if (timeoutMs !== undefined) checkCount("timeoutMs", timeoutMs);
+    signal?.throwIfAborted();
+    if (this.#open.size >= MAX_OPEN) throw new QuotaError("OVERLOADED", `${MAX_OPEN} reservations are open`, 200);
+    if (!this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
+    const id = this.#requests.send({ type: "reserve", quota: name, amount, wait_ms: timeoutMs });
+    if (id === undefined) throw new QuotaError("SHARDING_NOT_READY", "the holder cannot be reached", 50);
+    const open: Open = { lost: new AbortController(), kind: "waiting" };
+    this.#open.set(id, open);
+    try {
+      const pending = this.#requests.response(id, timeoutMs === undefined ? undefined : timeoutMs + ASK_WITHIN_MS);
+      const response = await (signal ? unlessAborted(signal, pending) : pending);
+      if (response.type === "error") throw new QuotaError(response.code, response.message, response.retry_after_ms);
+      if (open.lost.signal.aborted || !this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
+      open.kind = response.type === "reserved" && response.slots ? "slots" : "amount";
+      return this.#reservation(id, open);
+    } catch (error) {
+      this.#stopWaiting(id);
+      this.#settle(id, 0);
+      throw error;
+    }
+  }
+
+  open(): number[] {
+    return [...this.#open.keys()];
+  }
+
+  lose(ids: readonly number[]): void {
+    for (const id of ids) {
+      this.#stopWaiting(id);
+      this.#open.get(id)?.lost.abort(new QuotaError("QUOTA_LOST", "the reservation was lost with the lease"));
+    }
+  }
+
+  /** What was granted of a rate or a capacity outlives the lease. */
+  loseSlots(): void {
+    this.lose(this.open().filter((id) => this.#open.get(id)?.kind !== "amount"));
+  }
+
+  loseAll(): void {
+    this.lose(this.open());
+    this.#open.clear();
+  }
+
+  #stopWaiting(id: number): void {
+    this.#requests.receive({ ...notReady(NO_LEASE), to: id });
+  }
+
+  /** If the line cannot be sent, the next claim ends the reservation as spent. */
+  #settle(id: number, used?: number): void {
+    if (this.#open.delete(id)) this.#requests.send({ type: "settle", reservation: id, used });
+  }
+
+  #reservation(id: number, open: Open): Reservation {
+    const lost = (): AbortSignal => {
+      if (open.kind === "slots" && !this.#isValid()) this.lose([id]);
+      return open.lost.signal;
+    };
+    const release = (): void => this.#settle(id);
+    return {
+      get lost() {
+        return lost();
+      },
+      guard: async (work) => {
+        lost().throwIfAborted();
+        const result = await unlessAborted(open.lost.signal, work(open.lost.signal));
+        lost().throwIfAborted();
+        return result;
+      },
+      used: (amount) => {
+        checkCount("amount", amount);
+        this.#settle(id, amount);
+      },
+      cancel: () => this.#settle(id, 0),
+      release,
+      [Symbol.dispose]: release,
+    };
+  }
+}

@@ -1,0 +1,214 @@
+/** The service's handle to its shards. */
+
+import { xxh3 } from "@node-rs/xxhash";
+import type { Assignment } from "./assignment.js";
+import { describe } from "./errors.js";
+import type { Awaitable, Lease } from "./handler.js";
+import type { Member } from "./member.js";
+import type { Owner } from "./not-mine.js";
+import type { Quotas } from "./quotas.js";
+import { noSuchShard, ownerIn, whyNotMine } from "./routing.js";
+import { type Closable, runUntilSignal } from "./stopping.js";
+
+/** How often a patient call asks the holder whether the shard has found another owner. */
+const ASK_AGAIN_MS = 20;
+const UNFLUSHED = /^(leasehold_executor_unflushed_handovers_total(?:\{.*\})?) \d+$/m;
+
+/** One admitted call. A hand-over waits for it; a loss does not. */
+export interface Entry<State> {
+  readonly state: State;
+  readonly lease: Lease;
+}
+
+/** An entry that lasts until it is released, or leaves the scope of its `using`. */
+export interface OpenEntry<State> extends Entry<State>, Disposable {
+  /** Releasing twice is harmless. */
+  release(): void;
+}
+
+export interface EnterOptions {
+  /** How long to wait while the shard is loading, moving or without an owner. Default: 0. */
+  patienceMs?: number;
+}
+
+class Call<S> implements OpenEntry<S> {
+  readonly state: S;
+  readonly lease: Lease;
+  #assignment: Assignment<S> | undefined;
+
+  constructor(assignment: Assignment<S>, state: S) {
+    this.state = state;
+    this.lease = assignment.lease;
+    this.#assignment = assignment;
+    assignment.calls.count++;
+    assignment.cost++;
+  }
+
+  release(): void {
+    this.#assignment?.calls.end();
+    this.#assignment = undefined;
+  }
+
+  [Symbol.dispose](): void {
+    this.release();
+  }
+}
+
+/** The shards of this process, as `join` returns them. */
+export class Shards<State> implements AsyncDisposable {
+  readonly #member: Member<State>;
+
+  /** @internal */
+  constructor(member: Member<State>) {
+    this.#member = member;
+  }
+
+  /**
+   * Runs `work` as one call for `key`. On a loaded shard it sends nothing, and `work` starts at once.
+   * @throws NotMine if the key's shard is not served here.
+   */
+  enter<T>(key: string, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
+    return this.#run(this.shardOf(key), work, options);
+  }
+
+  /** Like `enter`, by shard number. */
+  enterShard<T>(shard: number, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
+    return this.#run(shard, work, options);
+  }
+
+  /**
+   * Like `enter`, for a connection. Release the entry when `lease.ending` aborts, or the shard moves without its flush.
+   * `ending` may have aborted by the time you get the entry.
+   */
+  async acquire(key: string, options?: EnterOptions): Promise<OpenEntry<State>> {
+    const shard = this.shardOf(key);
+    return this.#admit(shard) ?? this.#admitLater(shard, options);
+  }
+
+  /** The leases of the shards that admit calls now, in shard order. */
+  held(): Lease[] {
+    const { assignments, valid } = this.#member.host;
+    const leases = [...assignments.values()].filter(({ admits }) => admits && valid).map(({ lease }) => lease);
+    return leases.sort((a, b) => a.shard - b.shard);
+  }
+
+  /** `xxh3_64(key) % shardCount`, of the key in UTF-8. It never changes. */
+  shardOf(key: string): number {
+    if (typeof key !== "string") throw new TypeError(`key: expected a string, got ${typeof key}`);
+    return Number(xxh3.xxh64(key) % BigInt(this.#member.shardCount));
+  }
+
+  get shardCount(): number {
+    return this.#member.shardCount;
+  }
+
+  /**
+   * The owner of `key` in the holder's routing table, which may be stale. It may be this process.
+   * @throws LeaseholdError if the holder cannot be asked.
+   */
+  async ownerOf(key: string): Promise<Owner | undefined> {
+    return ownerIn(await this.#member.requests.locate(this.shardOf(key)));
+  }
+
+  /** This process cannot serve. Its shards are handed over in order, and it gets none until `fit`. */
+  unfit(why: string): void {
+    this.#setUnfit(describe(why));
+  }
+
+  fit(): void {
+    this.#setUnfit(undefined);
+  }
+
+  /** For a readiness probe: the lease is live, and the process is neither unfit nor leaving. */
+  get ready(): boolean {
+    const { holderReady, host, unfit, leaving } = this.#member;
+    return holderReady && host.valid && unfit === undefined && !leaving;
+  }
+
+  /** For a rollout to wait on: nothing is loading, failed or due to move here. Once true, it stays true. */
+  get settled(): boolean {
+    return this.#member.settled;
+  }
+
+  get quotas(): Quotas {
+    return this.#member.reservations;
+  }
+
+  /**
+   * The lease's metrics in the OpenMetrics text format.
+   * @throws LeaseholdError if the holder cannot be asked.
+   */
+  async metrics(): Promise<string> {
+    const text = await this.#member.requests.metrics();
+    // Only this process knows whether a flush ended.
+    return text.replace(UNFLUSHED, (_, name) => `${name} ${this.#member.host.unflushed}`);
+  }
+
+  /**
+   * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes it.
+   * @throws LeaseholdError early, with the server closed, if the process cannot stay in the cluster.
+   */
+  runUntilSignal(server?: Closable): Promise<void> {
+    return runUntilSignal(this, server);
+  }
+
+  /**
+   * Hands every shard over and leaves the cluster. Each shard is served until its turn comes, so keep your server open.
+   * @throws LeaseholdError if the process had to leave earlier, or could not hand over.
+   */
+  leave(): Promise<void> {
+    this.#member.leave();
+    return this.ended();
+  }
+
+  /**
+   * Waits until the membership has ended for good.
+   * @throws LeaseholdError unless it ended with an orderly `leave`.
+   */
+  async ended(): Promise<void> {
+    const error = await this.#member.ended.promise;
+    if (error) throw error;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.leave();
+  }
+
+  #setUnfit(why: string | undefined): void {
+    if (why !== this.#member.unfit) this.#member.claimSoon();
+    this.#member.unfit = why;
+  }
+
+  async #run<T>(shard: number, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
+    const call = this.#admit(shard) ?? (await this.#admitLater(shard, options));
+    try {
+      return await work(call);
+    } finally {
+      call.release();
+    }
+  }
+
+  #admit(shard: number): Call<State> | undefined {
+    const { host } = this.#member;
+    const assignment = host.assignments.get(shard);
+    if (!assignment?.admits || !assignment.loaded || !host.valid) return undefined;
+    return new Call(assignment, assignment.loaded.state);
+  }
+
+  async #admitLater(shard: number, { patienceMs = 0 }: EnterOptions = {}): Promise<Call<State>> {
+    const { host, shardCount } = this.#member;
+    if (!Number.isInteger(shard) || shard < 0 || shard >= shardCount) throw noSuchShard(shard, shardCount);
+    if (!(patienceMs >= 0)) throw new RangeError(`patienceMs: ${patienceMs} is not accepted; expected 0 or more`);
+    const deadline = host.clock() + patienceMs;
+    for (;;) {
+      const refusal = await whyNotMine(this.#member, shard);
+      const loadedMeanwhile = this.#admit(shard);
+      if (loadedMeanwhile) return loadedMeanwhile;
+      const leftMs = deadline - host.clock();
+      if (refusal.owner || leftMs <= 0) throw refusal;
+      await host.nextChange(shard, Math.min(leftMs, ASK_AGAIN_MS));
+      const call = this.#admit(shard);
+      if (call) return call;
+    }
+  }
+}

@@ -1,0 +1,35 @@
+/** Stops a service in the order that costs callers nothing: drain, redirect, close (P5, E5). */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { Deferred, within } from "./waiting.js";
+
+const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** How long callers with a stale routing table are still redirected. */
+const REDIRECT_MS = 1000;
+/** How long the last responses may take. */
+const CLOSE_WITHIN_MS = 2000;
+
+/** A server of `node:http`, `node:https` or `node:net`. */
+export interface Closable {
+  close(closed: () => void): unknown;
+  closeAllConnections?(): void;
+}
+
+/** @internal */
+export async function runUntilSignal(
+  shards: { ended(): Promise<void>; leave(): Promise<void> },
+  server?: Closable,
+): Promise<void> {
+  const signalled = new Deferred();
+  const stop = (): void => signalled.resolve();
+  for (const signal of SIGNALS) process.on(signal, stop);
+  try {
+    await Promise.race([signalled.promise, shards.ended()]);
+    await shards.leave();
+    if (server) await sleep(REDIRECT_MS);
+  } finally {
+    if (server) await within(CLOSE_WITHIN_MS, new Promise<void>((resolve) => server.close(() => resolve())));
+    server?.closeAllConnections?.();
+    for (const signal of SIGNALS) process.off(signal, stop);
+  }
+}

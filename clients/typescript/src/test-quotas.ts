@@ -1,0 +1,94 @@
+/** The quotas of the testkit's pretend cluster. One process gets all of each. */
+
+import type { Clock } from "./clock.js";
+import type { Failure, Outgoing, Reply } from "./wire.js";
+
+/** Slots, a budget that does not renew, or a rate that starts with a full burst. By default, reservations wait in line. */
+export type TestQuota = ({ concurrency: number } | { capacity: number } | { perSecond: number; burst: number }) & {
+  whenExhausted?: "wait" | "reject";
+};
+
+/** How often a waiting reservation is tried again. */
+const RETRY_MS = 5;
+
+type Reserve = Extract<Outgoing, { type: "reserve" }>;
+interface Account {
+  quota: TestQuota;
+  taken: number;
+  refilledAt: number;
+}
+
+function limitOf(quota: TestQuota): number {
+  if ("concurrency" in quota) return quota.concurrency;
+  return "capacity" in quota ? quota.capacity : quota.burst;
+}
+
+/** @internal */
+export class TestQuotas {
+  readonly #clock: Clock;
+  readonly #reply: (message: Reply | Failure) => void;
+  readonly #accounts = new Map<string, Account>();
+  readonly #granted = new Map<number, { account: Account; amount: number }>();
+  readonly #waiting = new Map<number, { request: Reserve; until: number }>();
+  #timer: NodeJS.Timeout | undefined;
+
+  constructor(clock: Clock, reply: (message: Reply | Failure) => void) {
+    this.#clock = clock;
+    this.#reply = reply;
+  }
+
+  define(name: string, quota: TestQuota): void {
+    const account = this.#accounts.get(name) ?? { quota, taken: 0, refilledAt: this.#clock() };
+    this.#accounts.set(name, Object.assign(account, { quota }));
+  }
+
+  reserve(request: Reserve): void {
+    this.#waiting.set(request.line, { request, until: this.#clock() + (request.wait_ms ?? Number.POSITIVE_INFINITY) });
+    this.#serve();
+  }
+
+  settle(id: number, used?: number): void {
+    const grant = this.#granted.get(id);
+    if (grant) {
+      const { account, amount } = grant;
+      const spent = "concurrency" in account.quota ? 0 : (used ?? amount);
+      account.taken = Math.max(0, account.taken - amount + spent);
+    }
+    this.#granted.delete(id);
+    this.#waiting.delete(id);
+    this.#serve();
+  }
+
+  #serve(): void {
+    const blocked = new Set<string>();
+    for (const [id, { request, until }] of this.#waiting) {
+      const reply = this.#decide(request, blocked.has(request.quota), this.#clock() >= until);
+      if (reply) {
+        this.#waiting.delete(id);
+        this.#reply(reply);
+      } else blocked.add(request.quota);
+    }
+    clearTimeout(this.#timer);
+    if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#serve(), RETRY_MS);
+  }
+
+  #decide({ line: to, quota: name, amount }: Reserve, behind: boolean, late: boolean): Reply | Failure | undefined {
+    const account = this.#accounts.get(name);
+    if (!account) return { type: "error", to, code: "QUOTA_UNKNOWN", message: `there is no quota ${name}` };
+    const { quota } = account;
+    const limit = limitOf(quota);
+    if (amount > limit) return { type: "error", to, code: "QUOTA_TOO_LARGE", message: `${name} has only ${limit}` };
+    const now = this.#clock();
+    if ("perSecond" in quota) {
+      account.taken = Math.max(0, account.taken - ((now - account.refilledAt) / 1000) * quota.perSecond);
+    }
+    account.refilledAt = now;
+    if (!behind && account.taken + amount <= limit) {
+      account.taken += amount;
+      this.#granted.set(to, { account, amount });
+      return { type: "reserved", to, slots: "concurrency" in quota };
+    }
+    if (!late && quota.whenExhausted !== "reject") return undefined;
+    return { type: "error", to, code: "QUOTA_EXHAUSTED", message: `${name} is exhausted`, retry_after_ms: 1000 };
+  }
+}

@@ -1,0 +1,249 @@
+/** Test a handler without a manager or a binary. The test plays the holder; the rest is the production code. */
+
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import { randomUUID } from "node:crypto";
+import { bootClock } from "./clock.js";
+import { checkCount, type LeaseOver, type Outcome } from "./errors.js";
+import type { Handler, Lease, Logger } from "./handler.js";
+import { Member } from "./member.js";
+import { checkHandler } from "./options.js";
+import type { Shards } from "./shards.js";
+import { type TestQuota, TestQuotas } from "./test-quotas.js";
+import { Changes } from "./waiting.js";
+import type { Answer, Claim, Location, Outgoing } from "./wire.js";
+
+export type { TestQuota };
+
+/** Longer than any test, so that nothing needs to be renewed. */
+const VALID_MS = 86_400_000;
+const METRICS = `# TYPE leasehold_executor_unflushed_handovers counter
+leasehold_executor_unflushed_handovers_total 0
+# EOF
+`;
+
+export interface TestOptions {
+  /** Default: 10,000. */
+  graceMs?: number;
+  /** How long a step may take beyond the grace before it throws. Default: 60,000. */
+  timeoutMs?: number;
+  logger?: Logger;
+}
+
+/**
+ * A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
+ * A step that makes no sense throws, such as revoking a shard that was never assigned.
+ */
+export class TestShards<State> {
+  /** The handle for the code under test. */
+  readonly shards: Shards<State>;
+  readonly #member: Member<State>;
+  readonly #quotas: TestQuotas;
+  readonly #graceMs: number;
+  readonly #timeoutMs: number;
+  readonly #claimed = new Changes();
+  readonly #leases = new Map<number, Lease>();
+  readonly #givenBack = new Map<Lease, string>();
+  readonly #floors = new Map<number, bigint>();
+  readonly #sets = { own: {} as Record<number, string>, leaving: {} as Record<number, number> };
+  readonly #coming = new Set<number>();
+  #claim!: Claim & { line: number };
+  #answers = 0;
+  #writer = randomUUID();
+  #sleptMs = 0;
+  #frozen = false;
+
+  constructor(handler: Handler<State>, shardCount = 16, options: TestOptions = {}) {
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console } = options;
+    checkHandler(handler);
+    if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
+      throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
+    }
+    const member = new Member({ name: "test", handler, logger, clock: () => bootClock() + this.#sleptMs });
+    this.#member = member;
+    this.#graceMs = graceMs;
+    this.#timeoutMs = timeoutMs;
+    this.#quotas = new TestQuotas(bootClock, (reply) => member.receive(reply));
+    this.shards = member.shards;
+    member.shardCount = shardCount;
+    member.requests.connect((line) => this.#receive(line));
+    member.receive({ type: "hello", holder: "test", grace_ms: graceMs });
+    this.#answer();
+    member.leaveAsked.promise
+      .then(() => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard))))
+      .then(
+        () => member.end(),
+        (error) => member.end(error),
+      );
+  }
+
+  /**
+   * Assigns `shard`, and waits until it is loaded. Its epochs are 1, 3, 5 and so on, and above what `Fenced` reported.
+   * @throws LeaseOver if the handler refused the shard or lost it while loading.
+   */
+  async assign(shard: number): Promise<Lease> {
+    const earlier = this.#leases.get(shard);
+    this.#checkAssignable(shard);
+    if (earlier) await this.revoke(shard);
+    const above = [(earlier?.epoch ?? -1n) + 1n, this.#floors.get(shard) ?? 0n].reduce((a, b) => (a > b ? a : b));
+    this.#sets.own[shard] = String(above + 1n);
+    this.#coming.delete(shard);
+    this.#answer();
+    const assignment = this.#member.host.assignments.get(shard);
+    if (!assignment) throw new Error(`shard ${shard} cannot be assigned: the process is frozen or has left`);
+    const { lease } = assignment;
+    this.#leases.set(shard, lease);
+    await this.#until(`shard ${shard} to load`, () => assignment.admits || lease.ending.aborted);
+    if (assignment.loaded) return lease;
+    await this.revoke(shard);
+    throw lease.over.reason;
+  }
+
+  /** Moves `shard` away in order, and waits until it is released. Returns how its lease ended. */
+  async revoke(shard: number): Promise<Outcome> {
+    const lease = this.#lease(shard);
+    if (shard in this.#sets.own) this.#sets.leaving[shard] = this.#graceMs;
+    delete this.#sets.own[shard];
+    this.#answer();
+    const { assignments } = this.#member.host;
+    await this.#until(`shard ${shard} to be released`, () => assignments.get(shard)?.lease !== lease);
+    if (this.#leases.get(shard) === lease) delete this.#sets.leaving[shard];
+    return (lease.over.reason as LeaseOver).why;
+  }
+
+  /** Takes `shard` away without warning. Waits for `onLost` and running calls, for at most the grace. */
+  async lose(shard: number): Promise<void> {
+    delete this.#sets.own[shard];
+    delete this.#sets.leaving[shard];
+    await this.revoke(shard);
+  }
+
+  /** Waits until the code under test has given `shard` back, or one of its tasks has failed. Returns the reason. */
+  async givenBack(shard: number): Promise<string> {
+    const lease = this.#lease(shard);
+    await this.#until(`shard ${shard} to be given back`, () => lease.ending.aborted);
+    const outcome = await this.revoke(shard);
+    const why = this.#givenBack.get(lease);
+    if (why === undefined) throw new Error(`shard ${shard} was not given back: ${outcome}`);
+    return why;
+  }
+
+  /** Runs `onPrepare`, and throws if that fails. The next `assign` promotes its state. */
+  async prepare(shard: number): Promise<void> {
+    this.#checkAssignable(shard);
+    if (this.#leases.has(shard)) await this.revoke(shard);
+    this.callOff(shard);
+    this.#coming.add(shard);
+    this.#answer();
+    const isPrepared = (): boolean => this.#claim.prepared.includes(shard);
+    const hasFailed = (): boolean => shard in this.#claim.prepare_failed || !this.#coming.has(shard);
+    await this.#until(`shard ${shard} to be prepared`, () => isPrepared() || hasFailed());
+    if (!isPrepared()) throw new Error(this.#claim.prepare_failed[shard] ?? "the move was called off, or went on cold");
+  }
+
+  /** Calls the move of `shard` off: its preparation, or its prepared state, is dropped. */
+  callOff(shard: number): void {
+    this.#coming.delete(shard);
+    this.#answer();
+  }
+
+  /** Acts as if the process had just woken from a pause longer than its lease. Nothing is admitted; no callback has run. */
+  freeze(): void {
+    this.#frozen = true;
+    this.#sleptMs += VALID_MS;
+  }
+
+  /** Ends a `freeze`: every shard and slot is lost, and the process is a new writer. */
+  async thaw(): Promise<void> {
+    this.#frozen = false;
+    this.#writer = randomUUID();
+    this.#coming.clear();
+    this.#answer();
+    await Promise.all([...this.#leases.keys()].map((shard) => this.lose(shard)));
+  }
+
+  /** Defines or changes a quota. */
+  defineQuota(name: string, quota: TestQuota): void {
+    this.#quotas.define(name, quota);
+  }
+
+  /** The calls and costs of the shard's current assignment. */
+  loadOf(shard: number): number {
+    return this.#member.host.assignments.get(shard)?.cost ?? 0;
+  }
+
+  /** What the code under test gave to `unfit`. The testkit moves no shard because of it. */
+  get unfitReason(): string | undefined {
+    return this.#member.unfit;
+  }
+
+  #lease(shard: number): Lease {
+    const lease = this.#leases.get(shard);
+    if (!lease) throw new Error(`shard ${shard} was never assigned`);
+    return lease;
+  }
+
+  #checkAssignable(shard: number): void {
+    checkCount("shard", shard, this.shards.shardCount - 1);
+    if (this.#leases.get(shard)?.ending.aborted === false) throw new Error(`shard ${shard} is assigned already`);
+  }
+
+  /** Waits for a claim that has seen every answer so far, and then for one with which `isDone` holds. */
+  async #until(what: string, isDone: () => boolean): Promise<void> {
+    const answers = this.#answers;
+    const deadline = bootClock() + this.#graceMs + this.#timeoutMs;
+    while (this.#claim.seen < answers || !isDone()) {
+      if (bootClock() >= deadline) throw new Error(`gave up waiting for ${what}`);
+      await this.#claimed.next(100);
+    }
+  }
+
+  /** Says the whole truth, in answer to a claim of this moment. */
+  #answer(): void {
+    if (this.#frozen || !this.#member.claim()) return;
+    const answer: Answer = {
+      type: "shards",
+      answer: ++this.#answers,
+      to: this.#claim.line,
+      valid_ms: VALID_MS,
+      writer: this.#writer,
+      ...structuredClone(this.#sets),
+      prepare: [...this.#coming],
+      ready: true,
+      settled: true,
+    };
+    this.#member.receive(answer);
+  }
+
+  #receive(line: Outgoing): boolean {
+    if (line.type === "claim") this.#note(line);
+    else if (line.type === "settle") this.#quotas.settle(line.reservation, line.used);
+    else {
+      queueMicrotask(() => {
+        if (line.type === "reserve") this.#quotas.reserve(line);
+        else if (line.type === "locate") this.#member.receive(this.#locate(line.shard, line.line));
+        else this.#member.receive({ type: "metrics", to: line.line, text: METRICS });
+      });
+    }
+    return true;
+  }
+
+  #note(claim: Claim & { line: number }): void {
+    this.#claim = claim;
+    for (const [shard, floor] of Object.entries(claim.fenced)) this.#floors.set(Number(shard), floor);
+    for (const [shard, { why }] of Object.entries(claim.refuse)) this.#givenBack.set(this.#lease(Number(shard)), why);
+    this.#claimed.notify();
+  }
+
+  #locate(shard: number, to: number): Location {
+    const at = (reason: string, message: string): Location => ({ type: "location", to, reason, message });
+    const lease = this.#leases.get(shard);
+    if (this.#frozen) return at("SHARDING_NOT_READY", "executor test holds no live lease");
+    if (!lease) return at("SHARD_UNASSIGNED", `shard ${shard} has no owner: the test has not assigned it`);
+    const moving = at("HANDOFF_IN_PROGRESS", `shard ${shard} is being handed off: the test has not moved it yet`);
+    const owner = (name: string, epoch: bigint) => ({ name, address: `${name}.invalid:1`, epoch: String(epoch) });
+    if (shard in this.#sets.own) return { ...moving, owner: owner("test", lease.epoch) };
+    if (shard in this.#sets.leaving) return moving;
+    return { ...at("WRONG_OWNER", `shard ${shard} is owned by other`), owner: owner("other", lease.epoch + 1n) };
+  }
+}

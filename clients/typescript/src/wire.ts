@@ -1,0 +1,99 @@
+/** The lines of docs/holder.md. Epochs may exceed 2^53, so they never pass through a `number`. */
+
+export const VERSION = 1;
+export const MAX_LINE_BYTES = 8 * 1024 * 1024;
+
+/** A string if it has more digits than a `number` is sure to keep. */
+export type WireInteger = number | string;
+type ByShard<T> = Record<number, T>;
+
+export interface Hello {
+  type: "hello";
+  holder: string;
+  grace_ms: number;
+}
+
+export interface Answer {
+  type: "shards";
+  answer: number;
+  to: number;
+  valid_ms: number;
+  shard_count?: number;
+  writer?: string;
+  own?: ByShard<WireInteger>;
+  leaving?: ByShard<number>;
+  why?: ByShard<string>;
+  prepare?: number[];
+  lost_reservations?: number[];
+  ready?: boolean;
+  settled?: boolean;
+  left?: boolean;
+}
+
+export interface Failure {
+  type: "error";
+  to?: number;
+  code: string;
+  message: string;
+  retry_after_ms?: number;
+}
+
+export interface Location {
+  type: "location";
+  to: number;
+  reason: string;
+  message: string;
+  owner?: { name: string; address: string; epoch: WireInteger; tunnelled?: boolean };
+}
+
+export type Reply =
+  Location | { type: "reserved"; to: number; slots?: boolean } | { type: "metrics"; to: number; text: string };
+
+export type Incoming = Hello | Answer | Failure | Reply;
+
+/** The part of a claim that is about shards. */
+export interface Holdings {
+  have: ByShard<bigint>;
+  loading: number[];
+  refuse: ByShard<{ epoch: bigint; why: string }>;
+  fenced: ByShard<bigint>;
+  prepared: number[];
+  prepare_failed: ByShard<string>;
+  calls: ByShard<number>;
+  load: ByShard<number>;
+  failed_writes: number;
+}
+
+export interface Claim extends Holdings {
+  type: "claim";
+  seen: number;
+  reservations: number[];
+  unfit?: string;
+  leave?: true;
+}
+
+export type Request =
+  | { type: "locate"; shard: number }
+  | { type: "reserve"; quota: string; amount: number; wait_ms?: number }
+  | { type: "settle"; reservation: number; used?: number }
+  | { type: "metrics" };
+
+export type Outgoing = (Claim | Request) & { line: number };
+
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+export function decode(line: string): Incoming {
+  const quote = (token: string): string => (/^\d{16,}$/.test(token) ? `"${token}"` : token);
+  const message = JSON.parse(/\d{16}/.test(line) ? line.replace(STRING_OR_NUMBER, quote) : line);
+  if (typeof message?.type !== "string") throw new SyntaxError("the line has no type");
+  return message;
+}
+
+/** Like `JSON.stringify`, with a `bigint` as a number, and without the lone surrogates that UTF-8 cannot carry. */
+export function encode(value: unknown): string {
+  if (typeof value === "bigint") return value.toString();
+  if (typeof value === "string") return JSON.stringify(value.toWellFormed());
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return JSON.stringify(value);
+  const fields = Object.entries(value).filter(([, field]) => field !== undefined);
+  return `{${fields.map(([name, field]) => `"${name}":${encode(field)}`).join(",")}}`;
+}
