@@ -1,0 +1,223 @@
+"""The life of one assignment: load, serve, then hand over or lose."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable
+from enum import Enum
+from typing import TYPE_CHECKING, Any
+
+from ._clock import now
+from ._errors import Fenced, LeaseOver, Lost, Over, reason_text, whole_number
+from ._handler import call, callback
+from ._lease import Lease
+from ._scope import Scope, discard
+
+if TYPE_CHECKING:
+    from ._member import Member
+
+log = logging.getLogger("leasehold")
+
+# The least time that on_lost gets before the shard is released, even when the grace is used up.
+LOST_NOTICE_S = 0.1
+MAX_LOAD = 2**32 - 1
+
+
+class Stage(Enum):
+    """What a hand-over has to wait for next."""
+
+    LOADING = "the load"
+    CALLS = "a call to leave its `async with`"
+    TASKS = "a spawned task to end"
+    FLUSH = "on_revoked to return"
+
+
+class Assignment(Scope):
+    """One shard under one epoch. It is in the claim from its creation until `Member.release`."""
+
+    def __init__(self, member: Member, shard: int, epoch: int, prepared: tuple[Any, ...]) -> None:
+        """`prepared` holds the prepared state, or nothing."""
+        super().__init__()
+        self.member, self.shard, self.epoch, self.writer = member, shard, epoch, member.writer
+        self.lease = Lease(self)
+        self.state: Any = None
+        self.stage = Stage.LOADING
+        self.over: Over | None = None
+        self.ending = False
+        self.grace_end = math.inf
+        self.running = 0
+        self.calls = 0
+        self._begun = False
+        self._may_spawn = True
+        self._load_failed = False
+        self._spawned: set[asyncio.Task[Any]] = set()
+        self._grace_timer: asyncio.TimerHandle | None = None
+        self._tasks_timer: asyncio.TimerHandle | None = None
+        self._winding_down: asyncio.Task[None] | None = None
+        self.start(self._serve([*prepared]))
+
+    def alive(self) -> bool:
+        valid = self.member.check_time()
+        if valid and now() >= self.grace_end:
+            self.lose(Lost.GRACE_OVER)
+        return valid and not self.ended
+
+    def error(self) -> Exception:
+        return LeaseOver(self.over or Over(lost=Lost.LEASE_ENDED))
+
+    async def _serve(self, prepared: list[Any]) -> None:
+        await self._load(prepared)
+        if not self.alive():
+            return
+        self.stage = Stage.CALLS
+        self.member.serving[self.shard] = self
+        self.member.changed()
+        await self.changes.until(lambda: self.ending and not self.running)
+        self.stage = Stage.TASKS
+        await self.changes.until(lambda: all(task.done() for task in self._spawned))
+        self.stage, self._may_spawn = Stage.FLUSH, False
+        if self.alive():
+            await self._flush()
+        if self.alive():
+            self._end(Over())
+
+    async def _load(self, prepared: list[Any]) -> None:
+        self._begun = True
+        promote = callback(self.member.handler, "on_promoted")
+        try:
+            if prepared and promote:
+                self.state = await call(promote, self.lease, prepared.pop())
+            else:
+                prepared.clear()
+                self.state = await call(self.member.handler.on_assigned, self.lease)
+        except Fenced as fenced:
+            log.warning("%s is refused: %s", self.lease, fenced)
+            self.member.raise_floor(self.shard, fenced.recorded)
+            self._end(Over(refused=str(fenced)))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - costs only this shard
+            if self._is_failure(error, "could not be loaded") and self.alive():
+                self.member.refusals[self.shard] = (self.epoch, reason_text(error))
+                self._end(Over(refused=reason_text(error)))
+
+    async def _flush(self) -> None:
+        try:
+            if on_revoked := callback(self.member.handler, "on_revoked"):
+                await call(on_revoked, self.lease, self.state)
+        except Fenced as fenced:
+            self.fenced(fenced.recorded)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - costs only this shard
+            if self._is_failure(error, "could not be flushed") and self.alive():
+                self.lose(Lost.CALLBACK_FAILED)
+
+    def _is_failure(self, error: BaseException, what: str) -> bool:
+        """Logs `error`, unless it is only how the end of the lease interrupted the work."""
+        if self.ended and isinstance(error, asyncio.CancelledError | LeaseOver):
+            return False
+        log.error("%s %s", self.lease, what, exc_info=error)
+        return True
+
+    def sample_load(self) -> int:
+        """What the handler's `load` says, or 0 if it fails."""
+        try:
+            return min(whole_number("load", self.member.handler.load(self.state)), MAX_LOAD)
+        except Exception:
+            if not self._load_failed:
+                log.exception("the handler's load() failed for %s", self.lease)
+            self._load_failed = True
+            return 0
+
+    def spawn(self, work: Awaitable[object]) -> None:
+        if self.alive() and self._may_spawn:
+            task = self.start(work)
+            self._spawned.add(task)
+            task.add_done_callback(self._spawned_task_ended)
+            return
+        discard(work)
+        if not self.ended:
+            log.warning("a task of %s was spawned late in the hand-over, and does not run", self.lease)
+
+    def _spawned_task_ended(self, task: asyncio.Task[Any]) -> None:
+        self._spawned.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if isinstance(error, Fenced):
+            self.fenced(error.recorded)
+        elif error is not None and self._is_failure(error, "is given back, because a task failed"):
+            self.give_back(f"a task failed: {reason_text(error)}")
+
+    def _cancel_spawned(self) -> None:
+        self._may_spawn = False
+        for task in self._spawned:
+            log.warning(
+                "a task of %s outlasted half the grace and is cancelled; let it await lease.ending()", self.lease
+            )
+            task.cancel()
+
+    def give_back(self, why: object) -> None:
+        if self.alive() and not self.ending:
+            self.member.refusals[self.shard] = (self.epoch, reason_text(why))
+            self.revoke(now() + self.member.grace)
+
+    def fenced(self, recorded: int) -> None:
+        self.member.raise_floor(self.shard, recorded)
+        self.lose(Lost.FENCED)
+
+    def revoke(self, grace_end: float) -> None:
+        """Begins the hand-over, or moves its end to what the holder has said last."""
+        if self.ended:
+            return
+        self.grace_end, left = grace_end, grace_end - now()
+        if self.stage is Stage.LOADING:
+            self.lose(Lost.MOVED_WHILE_LOADING)
+            return
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
+        self._grace_timer = self.member.loop.call_later(left, self.lose, Lost.GRACE_OVER)
+        if not self.ending:
+            self._tasks_timer = self.member.loop.call_later(left / 2, self._cancel_spawned)
+            self._stop_admitting()
+
+    def _stop_admitting(self) -> None:
+        self.ending = True
+        self.member.serving.pop(self.shard, None)
+        self.changes.notify()
+        self.member.changed()
+
+    def lose(self, why: Lost) -> None:
+        """E2: a loss interrupts whatever runs. The first cause counts."""
+        if self.ended:
+            return
+        if self.ending and self.stage is not Stage.LOADING:
+            message = "a hand-over ended without its flush; buffered writes may be lost: %s, %s while waiting for %s"
+            log.error(message, self.lease, why, self.stage.value)
+        self.member.lost.add(self.shard)
+        self._end(Over(lost=why))
+
+    def _end(self, over: Over) -> None:
+        if self.ended:
+            return
+        self.over = over
+        self.close()
+        self._stop_admitting()
+        for timer in (self._grace_timer, self._tasks_timer):
+            if timer is not None:
+                timer.cancel()
+        self._winding_down = asyncio.create_task(self._wind_down(over))
+
+    async def _wind_down(self, over: Over) -> None:
+        """E1: keeps the shard until its calls, tasks and callbacks have ended, or the grace has."""
+        if over.lost is not None and self._begun:
+            self.start(self._announce(over.lost))
+        left = max(min(self.grace_end - now(), self.member.grace), LOST_NOTICE_S)
+        if not await self.changes.until(lambda: not self.tasks and not self.running, left):
+            log.warning("a call or a callback of %s outlasted the grace; the shard is released anyway", self.lease)
+            self.close()
+        self.state = None
+        self.member.release(self)
+
+    async def _announce(self, why: Lost) -> None:
+        try:
+            await call(self.member.handler.on_lost, self.lease, why)
+        except Exception:
+            log.exception("on_lost failed for %s", self.lease)

@@ -1,0 +1,63 @@
+"""Numbers the lines to the holder, and matches requests with their answers."""
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from typing import Any
+
+Message = dict[str, Any]
+
+# How long the holder may take for an answer that it has at hand.
+ASK_TIMEOUT_S = 1.0
+MAX_OPEN_REQUESTS = 65_536
+
+
+def failure(code: str, message: str) -> Message:
+    """An error in the form in which the holder sends one."""
+    return {"type": "error", "code": code, "message": message}
+
+
+class Channel:
+    """It outlives connections, since line numbers rise for as long as the process lives."""
+
+    def __init__(self) -> None:
+        self.write: Callable[[Message], None] | None = None
+        self._lines = itertools.count(1)
+        self._open: dict[int, asyncio.Future[Message]] = {}
+
+    def send(self, message: Message) -> int:
+        """Sends `message` if there is a connection, and returns its line number."""
+        line = next(self._lines)
+        if self.write is not None:
+            self.write({**message, "line": line})
+        return line
+
+    def ask(self, request: Message, timeout: float | None = ASK_TIMEOUT_S) -> tuple[int, asyncio.Future[Message]]:
+        """Returns the request's line and its answer to come. Every failure arrives as an answer of the type `error`."""
+        loop = asyncio.get_running_loop()
+        answer: asyncio.Future[Message] = loop.create_future()
+        if self.write is None:
+            answer.set_result(failure("SHARDING_NOT_READY", "this process has no connection to its holder"))
+        elif len(self._open) >= MAX_OPEN_REQUESTS:
+            answer.set_result(failure("OVERLOADED", f"{MAX_OPEN_REQUESTS} requests wait for the holder already"))
+        if answer.done():
+            return next(self._lines), answer
+        line = self.send(request)
+        self._open[line] = answer
+        answer.add_done_callback(lambda _: self._open.pop(line))
+        if timeout is not None:
+            late = failure("SHARDING_NOT_READY", f"the holder did not answer within {timeout:g} s")
+            timer = loop.call_later(timeout, self.answer, line, late)
+            answer.add_done_callback(lambda _: timer.cancel())
+        return line, answer
+
+    def answer(self, line: int, message: Message) -> None:
+        """Completes the request `line`, if it still waits."""
+        waiting = self._open.get(line)
+        if waiting is not None and not waiting.done():
+            waiting.set_result(message)
+
+    def disconnect(self) -> None:
+        self.write = None
+        for line in self._open:
+            self.answer(line, failure("SHARDING_NOT_READY", "the connection to the holder broke"))

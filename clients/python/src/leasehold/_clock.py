@@ -1,0 +1,17 @@
+"""The clock that deadlines are counted on. It runs on while the machine sleeps."""
+
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+
+
+def choose(platform: str) -> Callable[[], float]:
+    """Returns the best clock of `platform`, in seconds."""
+    if platform == "linux" and hasattr(time, "CLOCK_BOOTTIME"):
+        return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    # On macOS this clock counts sleep, and time.monotonic() does not.
+    return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+
+now = choose(sys.platform)

@@ -1,0 +1,121 @@
+"""One assignment of one shard, as the service sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from ._clock import now
+from ._errors import LeaseOver, Over, whole_number
+
+if TYPE_CHECKING:
+    from ._assignment import Assignment
+    from ._quotas import Quotas
+    from ._shards import Shards
+
+T = TypeVar("T")
+
+
+class Lease:
+    """The right to serve one shard under one epoch. Once it is over, it stays over.
+
+    Everything that is not `async` may be used from any thread.
+    """
+
+    __slots__ = ("_assignment",)
+
+    def __init__(self, assignment: Assignment) -> None:
+        self._assignment = assignment
+
+    @property
+    def shard(self) -> int:
+        """The shard's number."""
+        return self._assignment.shard
+
+    @property
+    def epoch(self) -> int:
+        """The fencing token: every new owner gets a higher one. It fits a signed 64-bit column."""
+        return self._assignment.epoch
+
+    @property
+    def writer(self) -> str:
+        """The id of this process's registration. Store it with the epoch: a manager that lost its data repeats epochs."""
+        return self._assignment.writer
+
+    @property
+    def valid_for(self) -> float:
+        """For how many seconds the shard stays yours without more news. In a hand-over, at most the rest of the grace."""
+        # The deadline is read first: one of a later lease is set only after this one has ended.
+        end = min(self._assignment.member.deadline, self._assignment.grace_end)
+        return 0.0 if self._assignment.ended else max(end - now(), 0.0)
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether a hand-over has begun or the lease is over."""
+        return self._assignment.ending or not self.valid_for
+
+    @property
+    def shards(self) -> Shards[Any]:
+        """The shards of this process. Do not await their `leave` in a callback or task: it would wait for its caller."""
+        return self._assignment.member.shards
+
+    @property
+    def quotas(self) -> Quotas:
+        """The cluster's quotas."""
+        return self._assignment.member.quotas
+
+    async def ending(self) -> None:
+        """Waits until a hand-over begins or the lease is over. Long work must then end."""
+        await self._assignment.changes.until(lambda: self._assignment.ending)
+
+    async def over(self) -> Over:
+        """Waits until the lease is over, and says how it ended."""
+        await self._assignment.changes.until(lambda: self._assignment.ended)
+        assert self._assignment.over is not None
+        return self._assignment.over
+
+    def spawn(self, work: Awaitable[object]) -> None:
+        """Runs `work` as a task of this assignment. It should return soon after `ending()`.
+
+        It is cancelled at half the grace and at a loss, and has ended before `on_revoked`. If it raises, the shard is
+        given back. Work that is spawned later than that does not run.
+        """
+        self._assignment.member.on_loop(self._assignment.spawn, work)
+
+    async def guard(self, work: Awaitable[T]) -> T:
+        """Awaits `work` while the lease is valid, which includes a hand-over. Else cancels it and raises `LeaseOver`.
+
+        The clock is read before each step, so work does not go on after a pause that outlasted the lease.
+        """
+        return await self._assignment.guard(work)
+
+    async def write(self, work: Awaitable[T]) -> T:
+        """Like `guard`, for a write to your storage. After three failures in a row, `status` names this process."""
+        member = self._assignment.member
+        try:
+            result = await self.guard(work)
+        except LeaseOver:
+            raise
+        except Exception:
+            member.failed_writes += 1
+            raise
+        member.failed_writes = 0
+        return result
+
+    def fenced(self, recorded: int) -> None:
+        """Reports that storage refused a write because it has recorded the epoch `recorded`. The shard is lost at once."""
+        self._assignment.member.on_loop(self._assignment.fenced, whole_number("recorded", recorded))
+
+    def give_back(self, why: object) -> None:
+        """Begins an orderly hand-over. The shard is offered to others, and `shard-manager explain` quotes `why`."""
+        self._assignment.member.on_loop(self._assignment.give_back, why)
+
+    def add_cost(self, cost: int) -> None:
+        """Adds to the shard's load, for placement by load. Each call that is admitted counts as 1 already."""
+        self._assignment.calls += whole_number("cost", cost)
+
+    def __str__(self) -> str:
+        return f"shard {self.shard} at epoch {self.epoch}"
+
+    def __repr__(self) -> str:
+        return f"<Lease of {self}>"

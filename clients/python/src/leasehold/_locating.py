@@ -1,0 +1,63 @@
+"""The slow path of `enter`: it waits for a shard, or finds out why the call is refused."""
+
+import asyncio
+
+from ._assignment import Assignment
+from ._channel import Message, failure
+from ._clock import now
+from ._member import Member
+from ._not_mine import NotMine, Owner, no_such_shard, unavailable, wrong_owner
+
+# The holder does not announce the shards of others, so a patient call asks again this often.
+ASK_AGAIN_S = 0.02
+
+
+def owner_in(location: Message) -> Owner | None:
+    found = location.get("owner")
+    return Owner(found["name"], found["address"], found["epoch"], bool(found.get("tunnelled"))) if found else None
+
+
+class Locator:
+    def __init__(self, member: Member, name: str) -> None:
+        self._member, self._name = member, name
+        self._asking: dict[int, asyncio.Future[Message]] = {}
+
+    async def locate(self, shard: int) -> Message:
+        """The holder's `location`, or an `error`. Concurrent calls for one shard share a request."""
+        if why := self._member.unusable():
+            return failure("SHARDING_NOT_READY", why)
+        if shard not in self._asking:
+            _, self._asking[shard] = self._member.channel.ask({"type": "locate", "shard": shard})
+            self._asking[shard].add_done_callback(lambda _: self._asking.pop(shard))
+        return await asyncio.shield(self._asking[shard])
+
+    async def wait_or_refuse(self, shard: int, patience: float) -> Assignment:
+        """Returns the assignment once it admits calls. The caller must enter it before its next `await`."""
+        member, give_up = self._member, now() + patience
+        if isinstance(shard, bool) or not isinstance(shard, int):
+            raise TypeError(f"shard must be an int, not {shard!r}")
+        if not 0 <= shard < member.shards.shard_count:
+            raise no_such_shard(shard, member.shard_count)
+        while True:
+            refusal = await self._refusal(shard)
+            if assignment := self._admitting(shard):
+                return assignment
+            if refusal.owner is not None or not now() < give_up or member.forked:
+                raise refusal
+            await member.changes.until(lambda: self._admitting(shard), min(give_up - now(), ASK_AGAIN_S))
+            if assignment := self._admitting(shard):
+                return assignment
+
+    def _admitting(self, shard: int) -> Assignment | None:
+        return self._member.serving.get(shard) if now() < self._member.deadline else None
+
+    async def _refusal(self, shard: int) -> NotMine:
+        here = self._member.assignments.get(shard)
+        if here is not None and here.lease.valid_for:
+            why = "its next owner has not taken over yet" if here.ending else "it is loading here"
+            return unavailable(shard, "HANDOFF_IN_PROGRESS", f"shard {shard} is being handed off: {why}", self._name)
+        location = await self.locate(shard)
+        reason, owner = location.get("reason", "SHARDING_NOT_READY"), owner_in(location)
+        if reason == "WRONG_OWNER" and owner is not None:
+            return wrong_owner(shard, owner)
+        return unavailable(shard, reason, location["message"], self._name)

@@ -1,0 +1,269 @@
+"""The client's side of the holder's protocol: it applies `shards` and makes claims. It does no I/O itself."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import threading
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, ParamSpec
+
+from ._assignment import Assignment, Stage
+from ._channel import Channel, Message
+from ._clock import now
+from ._errors import MAX_NUMBER, LeaseholdError, Lost
+from ._handler import Handler, callback
+from ._preparing import Preparing
+from ._quotas import Ledger, Quotas
+from ._scope import Changes
+
+if TYPE_CHECKING:
+    from ._shards import Shards
+
+log = logging.getLogger("leasehold")
+
+P = ParamSpec("P")
+
+# With more shards than this, one claim gathers the changes of GATHER_S.
+MANY_SHARDS = 64
+GATHER_S = 0.005
+# The event loop's timers stop while the machine sleeps, so the deadline is also checked this often.
+WATCH_S = 1.0
+SAMPLE_LOAD_S = 1.0
+MAX_UNANSWERED_CLAIMS = 4096
+
+
+class Member:
+    """This process's membership in the cluster."""
+
+    loop: asyncio.AbstractEventLoop
+
+    def __init__(self, shards: Shards[Any], handler: Handler[Any]) -> None:
+        self.shards, self.handler = shards, handler
+        self.channel, self.changes = Channel(), Changes()
+        self.preparing, self.ledger, self.quotas = Preparing(self), Ledger(self), Quotas(self)
+        self.started = self.joined = self.forked = self.ended = False
+        self.error: LeaseholdError | None = None
+
+        # What the holder has said.
+        self.holder: str | None = None
+        self.grace = 0.0
+        self.deadline = -math.inf
+        self.shard_count = 0
+        self.writer = ""
+        self.ready = self.settled = False
+        self._seen = 0
+        self._own: dict[int, int] = {}
+        self._leaving: dict[int, int] = {}
+
+        # What this process says.
+        self.assignments: dict[int, Assignment] = {}
+        self.serving: dict[int, Assignment] = {}
+        self.refusals: dict[int, tuple[int, str]] = {}
+        self.lost: set[int] = set()
+        self.failed_writes = 0
+        self.unfit: str | None = None
+        self.leave = False
+        self._floors: dict[int, int] = {}
+        self._load: dict[int, int] = {}
+        self._sampled_at = -math.inf
+
+        self._sent_at: OrderedDict[int, float] = OrderedDict()
+        self._claim_due: asyncio.Handle | None = None
+        self._live = False
+        self._thread = 0
+        self.watch: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        self.started, self.loop, self._thread = True, asyncio.get_running_loop(), threading.get_ident()
+
+    def unusable(self) -> str | None:
+        """Why this object can never ask a holder, if that is so."""
+        if self.forked:
+            return "this process was forked from the one that joined; one member is one process, so join after the fork"
+        return None if self.started else "this process has not joined yet; use `async with` or ShardMiddleware"
+
+    def after_fork(self) -> None:
+        """Runs in the child, where no callback may run and nothing may be sent."""
+        self.forked, self._live, self.deadline, self.channel.write = True, False, -math.inf, None
+
+    def on_loop(self, function: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+        """Calls `function` now if this is the event loop's thread, and else soon."""
+        if self.forked:
+            raise LeaseholdError("SHARDING_NOT_READY", str(self.unusable()))
+        if not self.started or threading.get_ident() == self._thread:
+            function(*args, **kwargs)
+        else:
+            self.loop.call_soon_threadsafe(lambda: function(*args, **kwargs))
+
+    def connected(self, hello: Message, write: Callable[[Message], None]) -> None:
+        """Takes the holder's `hello`. Another holder knows nothing of what the last one granted."""
+        if hello["holder"] != self.holder:
+            self.forget_holder()
+        self.holder, self.grace, self.channel.write = hello["holder"], hello["grace_ms"] / 1000, write
+        self.ledger.send_settlements()
+        self._send_claim()
+
+    def forget_holder(self) -> None:
+        self._lapse()
+        self.ledger.lose_all()
+        self._seen, self._own, self._leaving = 0, {}, {}
+
+    def receive(self, message: Message) -> None:
+        if message["type"] == "shards":
+            self._apply(message)
+        elif message["type"] in ("location", "reserved", "metrics", "error"):
+            self.channel.answer(message["to"], message)
+
+    def check_time(self) -> bool:
+        """Returns whether the last answer still holds. If it has just run out, everything is lost."""
+        if now() < self.deadline:
+            return True
+        if self._live:
+            log.warning("the lease has ended: the holder or the managers were silent, or the event loop was blocked")
+            self._lapse()
+        return False
+
+    def _lapse(self) -> None:
+        self._live, self.deadline = False, -math.inf
+        for assignment in self.assignments.values():
+            assignment.lose(Lost.LEASE_ENDED)
+        self.preparing.keep(())
+        self.ledger.lose_slots()
+        self.changed()
+
+    def _watch_deadline(self) -> None:
+        if self.watch is not None:
+            self.watch.cancel()
+        if self.check_time():
+            self.watch = self.loop.call_later(min(self.deadline - now(), WATCH_S), self._watch_deadline)
+
+    def _apply(self, answer: Message) -> None:
+        # An answer must not revive what ran out before it was read.
+        self.check_time()
+        self.changed()
+        while self._sent_at and next(iter(self._sent_at)) < answer["to"]:
+            self._sent_at.popitem(last=False)
+        sent_at = self._sent_at.get(answer["to"], -math.inf)
+        self._seen = answer["answer"]
+        self._own, self._leaving = _by_shard(answer, "own"), _by_shard(answer, "leaving")
+        self.shard_count = answer.get("shard_count") or self.shard_count
+        self.writer = answer.get("writer") or self.writer
+        self.ready, self.settled = bool(answer.get("ready")), self.settled or bool(answer.get("settled"))
+        self.joined |= self.ready
+        self.ledger.lose(answer.get("lost_reservations", ()))
+        if answer.get("left"):
+            self._lapse()
+            return
+        self.deadline = sent_at + answer["valid_ms"] / 1000
+        self._live |= now() < self.deadline
+        self._watch_deadline()
+        if self._live:
+            self._end_assignments(sent_at, _by_shard(answer, "why"))
+            self._begin_work(answer.get("prepare", ()))
+
+    def _end_assignments(self, sent_at: float, causes: dict[int, str]) -> None:
+        for shard, assignment in self.assignments.items():
+            if assignment.writer != self.writer:
+                assignment.lose(Lost.LEASE_ENDED)
+            elif shard in self._leaving:
+                if assignment.alive():
+                    assignment.revoke(sent_at + self._leaving[shard] / 1000)
+            elif self._own.get(shard) != assignment.epoch:
+                default = Lost.EPOCH_CHANGED if shard in self._own else Lost.LEASE_ENDED
+                assignment.lose(Lost.__members__.get(causes.get(shard, ""), default))
+
+    def _begin_work(self, coming: list[int]) -> None:
+        self.preparing.keep({*coming, *self._own})
+        for shard in self._own:
+            self._assign(shard)
+        for shard in coming:
+            self.preparing.begin(shard)
+
+    def _assign(self, shard: int) -> None:
+        """E8: a shard is loaded once under each epoch, and only after its last assignment has ended."""
+        epoch = self._own.get(shard, 0)
+        if shard not in self.assignments and epoch > self._floors.get(shard, 0):
+            self._floors[shard] = epoch
+            self.lost.discard(shard)
+            self.refusals.pop(shard, None)
+            self.assignments[shard] = Assignment(self, shard, epoch, self.preparing.take(shard))
+
+    def raise_floor(self, shard: int, recorded: int) -> None:
+        self._floors[shard] = max(self._floors.get(shard, 0), recorded)
+        self.changed()
+
+    def release(self, assignment: Assignment) -> None:
+        del self.assignments[assignment.shard]
+        self.changed()
+        if self.check_time():
+            self._assign(assignment.shard)
+
+    def changed(self) -> None:
+        """Wakes those who wait, and sends a claim soon."""
+        self.changes.notify()
+        if self._claim_due is None and self.channel.write is not None:
+            if len(self.assignments) > MANY_SHARDS:
+                self._claim_due = self.loop.call_later(GATHER_S, self._send_claim)
+            else:
+                self._claim_due = self.loop.call_soon(self._send_claim)
+
+    def _send_claim(self) -> None:
+        self.check_time()
+        self._claim_due = None
+        claim = self._claim()
+        before_sending = now()
+        self._sent_at[self.channel.send(claim)] = before_sending
+        if len(self._sent_at) > MAX_UNANSWERED_CLAIMS:
+            self._sent_at.popitem(last=False)
+
+    def _claim(self) -> Message:
+        assignments = self.assignments.items()
+        refuse, fenced = self._objections()
+        optional = {
+            "loading": [shard for shard, it in assignments if it.stage is Stage.LOADING],
+            "refuse": refuse,
+            "fenced": fenced,
+            "prepared": list(self.preparing.states),
+            "prepare_failed": dict(self.preparing.failures),
+            "calls": {shard: min(it.calls, MAX_NUMBER) for shard, it in assignments if it.calls},
+            "load": self._sample_load(),
+            "failed_writes": self.failed_writes,
+            "reservations": list(self.ledger.open),
+            "unfit": self.unfit,
+            "leave": self.leave,
+        }
+        claim = {"type": "claim", "seen": self._seen, "have": {shard: it.epoch for shard, it in assignments}}
+        return claim | {name: value for name, value in optional.items() if value}
+
+    def _objections(self) -> tuple[dict[int, Message], dict[int, int]]:
+        """The refusals and the floors of the shards that the holder still lists."""
+        refuse: dict[int, Message] = {}
+        fenced: dict[int, int] = {}
+        for shard in self._own.keys() | self._leaving.keys():
+            offered, floor = self._own.get(shard), self._floors.get(shard, 0)
+            assignment, refusal = self.assignments.get(shard), self.refusals.get(shard)
+            used_up = shard in self.lost if offered is None else offered <= floor
+            if refusal is not None and offered in (None, refusal[0]) and floor == refusal[0]:
+                refuse[shard] = {"epoch": refusal[0], "why": refusal[1]}
+            elif (assignment is None or assignment.ended) and used_up:
+                fenced[shard] = floor
+        return refuse, fenced
+
+    def _sample_load(self) -> dict[int, int]:
+        if callback(self.handler, "load") and now() >= self._sampled_at + SAMPLE_LOAD_S:
+            self._sampled_at = now()
+            self._load = {shard: it.sample_load() for shard, it in list(self.serving.items())}
+        return {shard: load for shard, load in self._load.items() if load and shard in self.serving}
+
+    def end(self, error: LeaseholdError | None) -> None:
+        """Ends the membership for good. The first cause counts."""
+        if not self.ended:
+            self.ended, self.error = True, error
+            self._lapse()
+
+
+def _by_shard(answer: Message, field: str) -> dict[int, Any]:
+    return {int(shard): value for shard, value in answer.get(field, {}).items()}

@@ -1,0 +1,114 @@
+"""Work that may run only while a lease or a reservation lasts."""
+
+import asyncio
+import inspect
+import types
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import suppress
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+class Changes:
+    """Wakes those who wait for a condition."""
+
+    def __init__(self) -> None:
+        self._next = asyncio.Event()
+
+    def notify(self) -> None:
+        self._next.set()
+        self._next.clear()
+
+    async def until(self, condition: Callable[[], object], timeout: float | None = None) -> bool:
+        """Returns whether `condition` came true within `timeout` seconds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while not condition():
+                    await self._next.wait()
+        return bool(condition())
+
+
+class Scope(ABC):
+    """Runs tasks, and cancels them when it ends. The clock is read before each of their steps."""
+
+    def __init__(self) -> None:
+        self.ended = False
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self.changes = Changes()
+
+    @abstractmethod
+    def alive(self) -> bool:
+        """Reads the clock, and ends the scope if its time is over."""
+
+    @abstractmethod
+    def error(self) -> Exception:
+        """What `guard` raises once the scope has ended."""
+
+    def close(self) -> None:
+        self.ended = True
+        for task in self.tasks:
+            task.cancel()
+        self.changes.notify()
+
+    def start(self, work: Awaitable[T]) -> asyncio.Task[T]:
+        async def run() -> T:
+            return await self._step_through(work)
+
+        def forget(task: asyncio.Task[T]) -> None:
+            discard(work)
+            self.tasks.remove(task)
+            self.changes.notify()
+
+        task = asyncio.create_task(run())
+        self.tasks.add(task)
+        task.add_done_callback(forget)
+        return task
+
+    async def guard(self, work: Awaitable[T]) -> T:
+        if not self.alive():
+            discard(work)
+            raise self.error()
+        caller = asyncio.current_task()
+        assert caller is not None
+        cancellations = caller.cancelling()
+        try:
+            result = await self.start(work)
+        except asyncio.CancelledError:
+            if caller.cancelling() > cancellations or self.alive():
+                raise
+            raise self.error() from None
+        if not self.alive():
+            raise self.error()
+        return result
+
+    @types.coroutine
+    def _step_through(self, work: Awaitable[T]) -> Generator[Any, None, T]:
+        """Awaits `work`. After a pause of the process its wake-up may come before our timer, so a timer is not enough."""
+        steps = work.__await__()
+        thrown: BaseException | None = None
+        while True:
+            try:
+                if not self.ended and not self.alive():
+                    yield  # Receives the cancellation that `alive` has just caused.
+            except asyncio.CancelledError as cancelled:
+                thrown = cancelled
+            try:
+                awaited = steps.send(None) if thrown is None else steps.throw(thrown)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            try:
+                thrown = None
+                yield awaited
+            except BaseException as error:  # noqa: BLE001 - thrown into the work
+                thrown = error
+
+
+def discard(work: Awaitable[object]) -> None:
+    """Ends work that nobody will await. It does nothing to work that has finished."""
+    if inspect.iscoroutine(work):
+        work.close()
+    elif asyncio.isfuture(work):
+        work.cancel()

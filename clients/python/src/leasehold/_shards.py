@@ -1,0 +1,260 @@
+"""The service's handle to its shards."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
+
+from xxhash import xxh3_64_intdigest
+
+from ._assignment import Assignment
+from ._clock import now
+from ._errors import LeaseholdError, reason_text
+from ._handler import Handler, check_handler
+from ._lease import Lease
+from ._link import Link
+from ._locating import Locator, owner_in
+from ._member import Member
+from ._not_mine import Owner
+from ._options import Addresses, Options, for_holder
+from ._quotas import Quotas
+from ._signals import catching_stop
+
+log = logging.getLogger("leasehold")
+
+S = TypeVar("S")
+
+# What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
+JOIN_MARGIN_S = 10.0
+LEAVE_MARGIN_S = 25.0
+
+
+class Connector(Protocol):
+    """What connects a member to a holder, real or pretended."""
+
+    async def run(self) -> None: ...
+    async def close(self) -> None: ...
+
+
+def join(managers: Addresses | None = None, *, handler: Handler[S], **options: Unpack[Options]) -> Shards[S]:
+    """Checks the options, and returns shards that join the cluster in an `async with`, and leave it at its end.
+
+    `managers` are `host:port`, in a list or separated by commas. Give `address`, where callers reach this process, or
+    `name`. Raises `InvalidOption`. The `async with` raises `LeaseholdError` if the process cannot join.
+    """
+    check_handler(handler)
+    checked = for_holder({"managers": managers, **options}, handler)
+    return Shards(handler, checked, lambda member: Link(member, checked))
+
+
+class Entry(Generic[S]):
+    """One call on a shard, in an `async with`. A hand-over waits until the block ends; a loss does not."""
+
+    __slots__ = ("_assignment", "_patience", "_shards", "epoch", "lease", "shard", "state")
+
+    state: S
+    epoch: int
+    lease: Lease
+    _assignment: Assignment
+
+    def __init__(self, shards: Shards[S], shard: int, patience: float) -> None:
+        self._shards = shards
+        self.shard = shard
+        self._patience = patience
+
+    async def __aenter__(self) -> Self:
+        member = self._shards._member
+        assignment = member.serving.get(self.shard)
+        if assignment is None or now() >= member.deadline:
+            assignment = await self._shards._locator.wait_or_refuse(self.shard, self._patience)
+        assignment.running += 1
+        assignment.calls += 1
+        self._assignment = assignment
+        self.state = assignment.state
+        self.epoch = assignment.epoch
+        self.lease = assignment.lease
+        return self
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        assignment = self._assignment
+        assignment.running -= 1
+        if assignment.ending and not assignment.running:
+            assignment.changes.notify()
+
+
+class Shards(Generic[S]):
+    """The shards of this process. `join` makes it. Use it on the event loop on which it joined."""
+
+    def __init__(self, handler: Handler[S], options: dict[str, Any], connect: Callable[[Member], Connector]) -> None:
+        self.handler = handler
+        self._options, self._connect = options, connect
+        self._member = Member(self, handler)
+        self._locator = Locator(self._member, options.get("name") or options["address"])
+        self._leave_timer: asyncio.TimerHandle | None = None
+
+    def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
+        """Admits one call for `key`, in an `async with`, or raises `NotMine`. A shard that is served here costs no I/O.
+
+        It waits up to `patience` seconds while the shard is loading, moving or without an owner.
+        """
+        return Entry(self, xxh3_64_intdigest(key.encode()) % (self._member.shard_count or self.shard_count), patience)
+
+    def enter_shard(self, shard: int, patience: float = 0.0) -> Entry[S]:
+        """Like `enter`, by shard number: for work on a whole shard."""
+        return Entry(self, shard, patience)
+
+    def held(self) -> list[Lease]:
+        """The leases of the shards that admit calls now, in shard order."""
+        serving = dict(self._member.serving)
+        return [serving[shard].lease for shard in sorted(serving)] if now() < self._member.deadline else []
+
+    def shard_of(self, key: str) -> int:
+        """The shard of `key`: `xxh3_64(key) % shard_count`. It never changes."""
+        return xxh3_64_intdigest(key.encode()) % self.shard_count
+
+    @property
+    def shard_count(self) -> int:
+        """How many shards the cluster has. It is known once the process has joined."""
+        if not self._member.shard_count:
+            raise LeaseholdError("SHARDING_NOT_READY", self._member.unusable() or "this process has not joined")
+        return self._member.shard_count
+
+    async def owner_of(self, key: str) -> Owner | None:
+        """The owner of `key`, which may be stale, or this process. `None` if it has none, or the holder cannot say."""
+        return owner_in(await self._locator.locate(self.shard_of(key)))
+
+    def unfit(self, why: object) -> None:
+        """Says that this process cannot serve. Its shards are handed over in order, and it gets none until `fit`."""
+        self._member.on_loop(self._set_unfit, reason_text(why))
+
+    def fit(self) -> None:
+        """Takes back `unfit`. A health check may call either as often as it likes."""
+        self._member.on_loop(self._set_unfit, None)
+
+    def _set_unfit(self, why: str | None) -> None:
+        if why != self._member.unfit:
+            self._member.unfit = why
+            self._member.changed()
+
+    @property
+    def ready(self) -> bool:
+        """For a readiness probe: the lease is live, and the process is neither unfit nor leaving."""
+        member = self._member
+        return member.ready and now() < member.deadline and member.unfit is None and not member.leave
+
+    @property
+    def settled(self) -> bool:
+        """For a rollout to wait on: nothing is loading, failed or due to move here. Once true, it stays true."""
+        return self._member.settled
+
+    @property
+    def quotas(self) -> Quotas:
+        """The cluster's quotas."""
+        return self._member.quotas
+
+    async def metrics(self) -> str:
+        """The lease's metrics in the OpenMetrics text format. Raises `LeaseholdError` if the holder cannot be asked."""
+        self._check_usable()
+        answer = await self._member.channel.ask({"type": "metrics"})[1]
+        if answer["type"] == "error":
+            raise LeaseholdError(answer["code"], answer["message"])
+        return str(answer["text"])
+
+    async def leave(self) -> None:
+        """Hands every shard over and leaves the cluster. Each is served until its turn comes, so keep your server open.
+
+        Afterwards `enter` names the new owners, until the `async with` ends. Raises as `ended` does.
+        """
+        self._check_usable()
+        member = self._member
+        if not member.leave and not member.ended:
+            member.leave = True
+            member.changed()
+            limit = self._options.get("stop_drain_ms", 10_000) / 1000 + member.grace + LEAVE_MARGIN_S
+            late = LeaseholdError("FAILED", f"the holder did not leave the cluster within {limit:g} s")
+            self._leave_timer = member.loop.call_later(limit, member.end, late)
+        await self.ended()
+
+    async def ended(self) -> None:
+        """Waits until the membership has ended for good. Raises `LeaseholdError` if the process could not stay."""
+        self._check_usable()
+        member = self._member
+        await member.changes.until(lambda: member.ended and not member.assignments)
+        if member.error is not None:
+            raise member.error
+
+    async def run_until_signal(self) -> None:
+        """Waits for SIGTERM or SIGINT, then leaves. It ends early as `ended` does. Stop your server afterwards."""
+        self._check_usable()
+        with catching_stop() as stop:
+            await self._run_until(stop.asked)
+
+    async def _run_until(self, stop: asyncio.Event) -> None:
+        member = self._member
+        async with asyncio.TaskGroup() as group:
+            waits = [group.create_task(stop.wait()), group.create_task(member.changes.until(lambda: member.ended))]
+            for pending in (await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED))[1]:
+                pending.cancel()
+        await self.leave()
+
+    def _check_usable(self) -> None:
+        if why := self._member.unusable():
+            raise LeaseholdError("SHARDING_NOT_READY", why)
+
+    async def __aenter__(self) -> Self:
+        member = self._member
+        if member.started:
+            raise RuntimeError("these shards have joined once already; call leasehold.join again")
+        self._connector = self._connect(member)
+        member.start()
+        self._running = asyncio.create_task(self._run())
+        try:
+            limit = self._options.get("join_timeout_ms", 60_000) / 1000 + JOIN_MARGIN_S
+            if not await member.changes.until(lambda: member.joined or member.ended, limit):
+                member.end(LeaseholdError("UNREACHABLE", "the holder did not become ready within join_timeout"))
+            if member.ended:
+                await self.ended()
+        except BaseException as error:
+            if not member.shard_count:
+                member.end(None)
+            await self.__aexit__(type(error), error, None)
+            raise
+        return self
+
+    async def _run(self) -> None:
+        outcome: LeaseholdError | None = LeaseholdError("FAILED", "the connection to the holder was cancelled")
+        try:
+            await self._connector.run()
+            outcome = None
+        except LeaseholdError as error:
+            outcome = error
+            if self._member.joined:
+                log.error("this process cannot stay in the cluster: %s", error)
+        except Exception as error:
+            log.exception("the connection to the holder failed")
+            outcome = LeaseholdError("FAILED", f"the connection to the holder failed: {error!r}")
+        finally:
+            if not self._member.forked:
+                self._member.end(outcome)
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        if self._member.forked:
+            return
+        try:
+            await self.leave()
+        except LeaseholdError as failure:
+            if error is None:
+                raise
+            if failure is not error:
+                log.error("this process could not leave the cluster in order: %s", failure)
+        finally:
+            self._member.end(None)
+            if self._leave_timer is not None:
+                self._leave_timer.cancel()
+            self._running.cancel()
+            try:
+                await asyncio.wait([self._running])
+            finally:
+                await self._connector.close()

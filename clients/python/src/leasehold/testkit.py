@@ -1,0 +1,161 @@
+"""Test a handler without a manager or a holder. The test plays the cluster; the rest is the production code.
+
+async with TestShards(Carts(), 16) as test:
+    shard = test.shards.shard_of("tenant-42")
+    await test.assign(shard)
+    async with test.shards.enter("tenant-42") as cart:
+        ...
+    assert (await test.revoke(shard)).handed_over
+"""
+
+import math
+from collections.abc import Callable
+from typing import Generic, Self, TypeVar
+
+from ._assignment import Assignment, Stage
+from ._errors import LeaseholdError, LeaseOver, Lost, Over
+from ._handler import Handler, check_handler
+from ._lease import Lease
+from ._pretend import PretendHolder, PretendQuota
+from ._shards import Shards
+
+__all__ = ["TestShards"]
+
+S = TypeVar("S")
+
+
+class TestShards(Generic[S]):
+    """A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
+
+    A step that makes no sense raises `ValueError`. One that takes longer than `timeout` seconds raises `TimeoutError`.
+    """
+
+    __test__ = False  # Not a test class for pytest.
+
+    def __init__(self, handler: Handler[S], shard_count: int = 16, *, grace: float = 10, timeout: float = 30) -> None:
+        check_handler(handler)
+        if not 1 <= shard_count <= 65_536:
+            raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
+        self._holder = PretendHolder(shard_count, grace)
+        self.shards: Shards[S] = Shards(handler, {"name": "test"}, self._holder.attach)
+        """The shards to give to the code under test."""
+        self._member, self._timeout = self.shards._member, timeout
+        self._last: dict[int, Assignment] = {}
+
+    async def __aenter__(self) -> Self:
+        await self.shards.__aenter__()
+        return self
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        await self.shards.__aexit__(kind, error, traceback)
+
+    async def assign(self, shard: int) -> Lease:
+        """Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
+
+        Raises `LeaseOver` if the handler refused the shard, or lost it while loading.
+        """
+        self._check_unassigned(shard)
+        await self._until(lambda: self._is_released(shard), f"the release of shard {shard}")
+        self._holder.assign(shard)
+        if shard not in self._member.assignments:
+            raise ValueError("the process is frozen or leaving")
+        assignment = self._last[shard] = self._member.assignments[shard]
+        await self._until(lambda: assignment.stage is not Stage.LOADING or assignment.ended, f"loading shard {shard}")
+        if assignment.stage is Stage.LOADING:
+            raise LeaseOver(await self._released(assignment))
+        return assignment.lease
+
+    async def revoke(self, shard: int) -> Over:
+        """Moves `shard` away in order, and waits until it is released. Returns how its lease ended."""
+        assignment = self._assignment(shard)
+        self._holder.revoke(shard)
+        return await self._released(assignment)
+
+    async def lose(self, shard: int, why: Lost = Lost.LEASE_ENDED) -> None:
+        """Takes `shard` away without warning. Waits for `on_lost` and running calls, for at most the grace."""
+        assignment = self._assignment(shard)
+        self._holder.take_away(shard, why)
+        await self._released(assignment)
+
+    async def given_back(self, shard: int) -> str:
+        """Waits until your code has given `shard` back or a spawned task has failed. Returns the reason."""
+        over = await self._released(self._assignment(shard))
+        if shard not in self._member.refusals:
+            raise ValueError(f"shard {shard} was not given back: {over}")
+        return self._member.refusals[shard][1]
+
+    async def prepare(self, shard: int) -> None:
+        """Says that `shard` is coming, and waits for `on_prepare`. The next `assign` promotes its state.
+
+        Raises `LeaseholdError` with the code `PREPARE_FAILED` if that raises, or the move is called off.
+        """
+        self._check_unassigned(shard)
+        self.call_off(shard)
+        self._holder.prepare(shard, coming=True)
+        preparing = self._member.preparing
+        await self._until(
+            lambda: shard in preparing.states or shard in preparing.failures or shard not in preparing.jobs,
+            f"preparing shard {shard}",
+        )
+        if shard not in preparing.states:
+            raise LeaseholdError("PREPARE_FAILED", preparing.failures.get(shard, "the move was called off"))
+
+    def call_off(self, shard: int) -> None:
+        """Calls the move of `shard` off: its preparation, or its prepared state, is dropped."""
+        self._holder.prepare(shard, coming=False)
+
+    def freeze(self) -> None:
+        """Acts as if the process had just woken from a pause longer than its lease.
+
+        Nothing is admitted, but no callback has run yet. Write through an earlier entry to check that your storage
+        refuses it. The first use of `guard`, `write` or a quota notices the loss.
+        """
+        self._holder.frozen, self._member.deadline = True, -math.inf
+        if self._member.watch is not None:
+            self._member.watch.cancel()
+
+    async def thaw(self) -> None:
+        """Ends a `freeze`: every shard is lost, and the process goes on as a new writer."""
+        self._holder.thaw()
+        await self._until(lambda: not self._member.assignments, "the loss of every shard")
+
+    def define_quota(self, name: str, limit: int, *, slots: bool = False, reject: bool = False) -> None:
+        """Defines or changes a budget that does not renew, or with `slots` a limit of concurrency.
+
+        A reservation waits while too little is left. With `reject` it fails instead.
+        """
+        self._holder.define_quota(name, PretendQuota(limit, slots, reject))
+
+    def load_of(self, shard: int) -> int:
+        """The calls and costs counted in the last assignment of `shard`."""
+        return self._assignment(shard).calls
+
+    @property
+    def unfit_reason(self) -> str | None:
+        """What your code gave to `unfit`, while it is unfit. The testkit moves no shard because of it."""
+        return self._member.unfit
+
+    def _assignment(self, shard: int) -> Assignment:
+        if shard not in self._last:
+            raise ValueError(f"shard {shard} was never assigned")
+        return self._last[shard]
+
+    def _check_unassigned(self, shard: int) -> None:
+        if not 0 <= shard < self.shards.shard_count:
+            raise ValueError(f"there is no shard {shard}: the cluster has {self.shards.shard_count}")
+        if shard in self._last and not self._last[shard].ending:
+            raise ValueError(f"shard {shard} is assigned already")
+
+    def _is_released(self, shard: int) -> bool:
+        return shard not in self._member.assignments and not self._holder.lists(shard)
+
+    async def _released(self, assignment: Assignment) -> Over:
+        shard = assignment.shard
+        await self._until(
+            lambda: self._last[shard] is not assignment or self._is_released(shard), f"the release of shard {shard}"
+        )
+        return await assignment.lease.over()
+
+    async def _until(self, condition: Callable[[], bool], what: str) -> None:
+        if not await self._member.changes.until(condition, self._timeout):
+            raise TimeoutError(f"{what} took longer than {self._timeout:g} s")

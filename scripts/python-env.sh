@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Makes target/python: a virtual environment that imports leasehold from clients/python/src, with the pinned packages
+# of its examples and tests. It does nothing if that is up to date.
+set -euo pipefail
+cd -P "$(dirname "$0")/.."
+
+readonly venv=target/python requirements=clients/python/requirements-dev.txt
+mkdir -p target
+exec 9>"$venv.lock"
+if command -v flock >/dev/null; then flock --wait 600 9; fi
+
+wanted=$(pwd && python3 -V && cat "$requirements")
+[[ -x $venv/bin/python && -e $venv/installed && $(<"$venv/installed") == "$wanted" ]] && exit
+
+# Debian's Python comes without it.
+python3 -c 'import ensurepip' 2>/dev/null || scripts/install.sh python3-venv:/usr/share/doc/python3-venv
+rm -f "$venv/installed"
+# New pins alone are installed in place, so that programs that use the environment keep running.
+if [[ $("$venv/bin/python" -V 2>/dev/null) != "$(python3 -V)" ]]; then python3 -m venv --clear "$venv"; fi
+"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement "$requirements"
+packages=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
+echo "$PWD/clients/python/src" >"$packages/leasehold.pth"
+echo "$wanted" >"$venv/installed"
