@@ -2,6 +2,7 @@
 //! one measures it on a clock that does not: each errs on the safe side. The wall clock, which anybody may step, only ever shows.
 
 use leasehold_model::Tick;
+use leasehold_rpc::platform::Platform;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -22,20 +23,17 @@ pub trait Clock: Send + Sync + 'static {
 /// A clock that any part of a process can share.
 pub type SharedClock = Arc<dyn Clock>;
 
-fn read(id: ClockId) -> Tick {
-    let at = clock_gettime(id);
-    let seconds = u64::try_from(at.tv_sec).expect("steady clocks start at zero");
-    let nanos = u64::try_from(at.tv_nsec).expect("nanoseconds are 0..1_000_000_000");
-    Tick(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
+fn tick(at: Duration) -> Tick {
+    Tick(at.as_secs().saturating_mul(1_000_000_000).saturating_add(at.subsec_nanos().into()))
 }
 
-/// For holders of leases: CLOCK_BOOTTIME, which runs on while the machine sleeps (R10).
+/// For holders of leases: the boot clock, which runs on while the machine sleeps (R10).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HolderClock;
 
 impl Clock for HolderClock {
     fn now(&self) -> Tick {
-        read(ClockId::Boottime)
+        tick(Platform::current().boot_time())
     }
 }
 
@@ -45,7 +43,7 @@ pub struct GranterClock;
 
 impl Clock for GranterClock {
     fn now(&self) -> Tick {
-        read(ClockId::Monotonic)
+        tick(clock_gettime(ClockId::Monotonic).try_into().expect("steady clocks start at zero"))
     }
 }
 

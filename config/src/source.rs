@@ -8,9 +8,16 @@ use std::path::PathBuf;
 /// What every environment variable of the configuration begins with; `__` separates section and name.
 pub const ENV_PREFIX: &str = "LEASEHOLD__";
 
-/// What is read from the environment besides keys: options of the command line.
-pub(crate) const OF_COMMAND_LINE: &[&str] =
-    &["LEASEHOLD_CONFIG", "LEASEHOLD_LOG", "LEASEHOLD_LOG_FORMAT", "LEASEHOLD_MANAGER", "LEASEHOLD_GATEWAY"];
+/// What is read from the environment besides keys: options of the command line and of the client packages.
+pub(crate) const OF_COMMAND_LINE: &[&str] = &[
+    "LEASEHOLD_CONFIG",
+    "LEASEHOLD_LOG",
+    "LEASEHOLD_LOG_FORMAT",
+    "LEASEHOLD_MANAGER",
+    "LEASEHOLD_GATEWAY",
+    "LEASEHOLD_EXECUTOR",
+    "LEASEHOLD_PLATFORM",
+];
 
 /// The inputs, weakest first: the built-in defaults, then these.
 #[derive(Debug, Clone, Default)]

@@ -1,5 +1,6 @@
 //! Keeps work that grows with the cluster off the threads that carry renewals.
 
+use crate::platform::Platform;
 use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
@@ -14,11 +15,9 @@ static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
     builder.build().expect("a runtime without drivers takes nothing from the system")
 });
 
-/// On a core that renewals keep busy, the thread still gets a tenth of the time. Only Linux has a priority for each thread.
+/// On a core that renewals keep busy, the thread still gets a tenth of the time.
 fn lower_priority() {
-    if cfg!(target_os = "linux")
-        && let Err(error) = rustix::process::nice(10)
-    {
+    if let Err(error) = Platform::current().lower_thread_priority() {
         tracing::debug!(%error, "the status is made with the priority of renewals");
     }
 }

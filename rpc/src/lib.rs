@@ -31,6 +31,8 @@ pub mod fuzzing;
 mod guard;
 pub mod manager;
 pub mod managers;
+#[doc(hidden)]
+pub mod platform;
 pub mod probe;
 pub mod routing;
 pub mod security;

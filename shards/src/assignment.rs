@@ -75,6 +75,7 @@ impl Assignment {
         let until = lease.0.revoked.get().map_or(now + host.grace, |until| *until).max(now + LOST_NOTICE);
         timeout_at(until, join3(serving, lease.0.tasks.join(), self.announce(&host, over))).await.ok();
         abort.abort();
+        lease.0.delegations.join().await;
         self.finished.set(()).ok();
     }
 

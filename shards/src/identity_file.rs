@@ -8,9 +8,10 @@ use leasehold_model::ExecutorId;
 use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
 use leasehold_model::protocol::Deregistration;
+use leasehold_rpc::platform::Platform;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -64,8 +65,9 @@ impl IdentityFile {
                 TryLockError::Error(error) => return Err(error),
             }
         }
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        let place = format!("{}/{}/{}", boot.trim(), metadata.dev(), metadata.ino());
+        // Where the boot is not known, no record matches, and a restart after a crash waits for the lease.
+        let boot = Platform::current().boot_id().unwrap_or_else(|| rand::random::<u128>().to_string());
+        let place = format!("{boot}/{}/{}", metadata.dev(), metadata.ino());
         let predecessor = read(&file)?.filter(|record| record.place == place).map(|record| Deregistration {
             executor: record.executor,
             lease_key: LeaseKey(record.lease_key),

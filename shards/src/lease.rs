@@ -3,7 +3,7 @@
 use crate::host::Host;
 use crate::member::Member;
 use crate::tasks::{self, Tasks};
-use crate::{Handler, Lost, Quotas, Refusal, Shards};
+use crate::{Delegation, Handler, Lost, Quotas, Refusal, Shards};
 use leasehold_model::{ShardEpoch, ShardId};
 use std::any::Any;
 use std::fmt;
@@ -36,6 +36,7 @@ pub(crate) struct Terms {
     pub(crate) runtime: Handle,
     pub(crate) grace: Duration,
     pub(crate) tasks: Tasks,
+    pub(crate) delegations: Tasks,
     /// When the grace ends. Set when a hand-over begins.
     pub(crate) revoked: SetOnce<Instant>,
     pub(crate) over: SetOnce<Over>,
@@ -78,6 +79,7 @@ impl Lease {
             runtime: host.runtime.clone(),
             grace: host.grace,
             tasks: Tasks::new(),
+            delegations: Tasks::new(),
             revoked: SetOnce::new(),
             over: SetOnce::new(),
         }))
@@ -148,6 +150,15 @@ impl Lease {
             self.0.member.refuse(self.0.shard, self.0.epoch, Refusal::elsewhere(why));
             self.revoke();
         }
+    }
+
+    /// For a service that lets another process work on the shard, as `shard-executor hold` does. The shard is not released
+    /// while the result exists, even after the grace. Drop it once that process has stopped, or its time has run out.
+    ///
+    /// `None` if the shard is released already.
+    #[must_use]
+    pub fn delegate(&self) -> Option<Delegation> {
+        Some(Delegation { lease: self.clone(), _token: self.0.delegations.token()? })
     }
 
     /// Adds to the load of this shard, for `rebalance.by = "load"`. Each call that is admitted counts as 1 already.

@@ -50,6 +50,7 @@
 
 mod assignment;
 mod builder;
+mod delegation;
 mod error;
 mod handler;
 mod holder;
@@ -72,6 +73,7 @@ mod tunnel;
 mod tests;
 
 pub use builder::{Builder, join, join_via};
+pub use delegation::Delegation;
 pub use error::Error;
 pub use handler::{Handler, Lost, OrRefuse, Refusal};
 pub use lease::{Lease, Over, WriteError};

@@ -110,7 +110,19 @@ impl<H: Handler> Shards<H> {
     /// `None` while the shard is moving or has no owner, and until the first table arrives.
     #[must_use]
     pub fn owner_of(&self, key: &str) -> Option<Owner> {
-        Owner::of(&self.host.member.routing()?, ShardId(self.shard_of(key)))
+        self.owner_of_shard(self.shard_of(key))
+    }
+
+    /// Like [`owner_of`](Self::owner_of), by shard number.
+    #[must_use]
+    pub fn owner_of_shard(&self, shard: u32) -> Option<Owner> {
+        Owner::of(&self.host.member.routing()?, ShardId(shard))
+    }
+
+    /// How long this process's lease lasts without another renewal.
+    #[must_use]
+    pub fn valid_for(&self) -> Duration {
+        self.host.member.lease_left()
     }
 
     /// Says that this process cannot serve. Its shards are handed over in order, and it gets none until [`fit`](Self::fit).

@@ -17,7 +17,7 @@ pub(crate) struct Tasks {
     ended: Arc<SetOnce<()>>,
 }
 
-struct Token(Arc<SetOnce<()>>);
+pub(crate) struct Token(Arc<SetOnce<()>>);
 
 impl Drop for Token {
     fn drop(&mut self) {
@@ -32,6 +32,11 @@ impl Tasks {
         Self { token: Arc::downgrade(&token), own: Mutex::new(Some(token)), ended }
     }
 
+    /// A share of the token, unless [`Self::join`] has ended.
+    pub(crate) fn token(&self) -> Option<Arc<Token>> {
+        self.token.upgrade()
+    }
+
     /// Waits until no task runs. None starts afterwards.
     pub(crate) async fn join(&self) {
         *lock(&self.own) = None;
@@ -43,7 +48,7 @@ impl Tasks {
 pub(crate) fn spawn(lease: &Lease, task: impl Future<Output = ()> + Send + 'static) {
     let executor = &lease.0.member.identity.name;
     let span = tracing::warn_span!(parent: None, "task", %executor, shard = lease.shard(), epoch = lease.epoch());
-    let Some(token) = lease.0.tasks.token.upgrade() else {
+    let Some(token) = lease.0.tasks.token() else {
         if !lease.0.over.initialized() {
             tracing::warn!(parent: &span, "a task was spawned after on_revoked began, and does not run");
         }

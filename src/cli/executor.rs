@@ -2,6 +2,7 @@
 
 use super::agents::{AgentsArgs, DeleteArgs, agents, delete};
 use super::config::{self, ConfigCommand, ConfigOptions};
+use super::hold::{HoldArgs, hold};
 use super::load::{Counting, LoadArgs, counts, load};
 use super::oplog::{self, OplogArgs};
 use super::target::{TargetArgs, until_signal};
@@ -37,6 +38,8 @@ enum Command {
     Serve,
     /// Run a gateway: calls of any agent, over gRPC and HTTP/JSON, are routed to the owner of its shard
     Route(RouteArgs),
+    /// Keep the lease for an application in any language, which talks to it over a Unix socket
+    Hold(HoldArgs),
     /// Call an agent once
     Invoke(InvokeArgs),
     /// Delete an agent with everything it remembers; one that is not there is as good as deleted
@@ -115,9 +118,12 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if let Command::Route(args) = command {
         return route(args, &options, &log).await;
     }
+    if let Command::Hold(args) = command {
+        return hold(args, &log).await;
+    }
     init_logging(&log, QUIET)?;
     match command {
-        Command::Serve | Command::Route(_) => unreachable!("handled above"),
+        Command::Serve | Command::Route(_) | Command::Hold(_) => unreachable!("handled above"),
         Command::Invoke(args) => invoke(args, &options).await,
         Command::Delete(args) => delete(args, &options).await,
         Command::Agents(args) => agents(args, &options).await,

@@ -12,6 +12,7 @@ mod dev;
 mod dev_tls;
 pub mod executor;
 mod history;
+mod hold;
 pub mod load;
 pub mod manager;
 mod oplog;

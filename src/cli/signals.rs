@@ -7,6 +7,7 @@
 //! | SIGHUP | a server goes on; a command stops in order, unless it runs under `nohup` | nothing |
 
 use super::{Exit, Failure};
+use leasehold_rpc::platform::Platform;
 use std::fmt;
 use std::time::Duration;
 use tokio::signal::unix::{self, SignalKind};
@@ -50,7 +51,7 @@ impl Signals {
     /// Exit code 1 when the system refuses.
     pub fn listen() -> Result<Self, Failure> {
         // Asked first: listening replaces what the process inherited.
-        let stops_on_hangup = !hangup_is_ignored();
+        let stops_on_hangup = !Platform::current().ignores_hangup();
         Ok(Self { stops_on_hangup, ..Self::for_server()? })
     }
 
@@ -102,11 +103,4 @@ impl Signals {
             signal = self.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),
         }
     }
-}
-
-/// Whether the process was started with SIGHUP ignored, as `nohup` does. SIGHUP is the lowest bit of the mask.
-fn hangup_is_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 == 1)
 }

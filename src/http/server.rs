@@ -17,12 +17,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use leasehold_gateway::early_answer;
+use leasehold_rpc::platform::Platform;
 use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW};
-use socket2::SockRef;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -135,10 +134,8 @@ pub(crate) async fn serve(
 /// Closing a listener resets the connections in its backlog. A proxy may have sent a request on one, and does not repeat a
 /// POST. It does repeat a refused connection at another server.
 pub(super) fn refuse_new_connections(listener: &TcpListener) -> bool {
-    // No packet arrives on an interface that does not exist.
-    let no_interface = NonZeroU32::new(i32::MAX.unsigned_abs());
-    let bound = SockRef::from(listener).bind_device_by_index_v4(no_interface);
-    bound.inspect_err(|error| tracing::debug!(%error, "the HTTP port takes connections until it closes")).is_ok()
+    let refusing = Platform::current().refuse_new_connections(listener);
+    refusing.inspect_err(|error| tracing::debug!(%error, "the HTTP port takes connections until it closes")).is_ok()
 }
 
 /// The open connections of one listener. Dropping it cuts them.

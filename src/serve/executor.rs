@@ -27,6 +27,7 @@ use leasehold_model::{Address, ExecutorName};
 use leasehold_persistence::oplog::{self, Error as OplogError};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::platform::Platform;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ExecutorServer};
@@ -263,12 +264,12 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), Failure> {
 fn which_store(url: &StorageUrl) -> u64 {
     let known = match url {
         StorageUrl::Sqlite(folder) => {
-            let machine = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-            machine
-                .and_then(|machine| std::fs::metadata(folder).map(|at| format!("{machine}/{}/{}", at.dev(), at.ino())))
+            // The line break is part of the number that earlier releases report.
+            let place = Platform::current().boot_id().zip(std::fs::metadata(folder).ok());
+            place.map(|(machine, at)| format!("{machine}\n/{}/{}", at.dev(), at.ino()))
         }
-        StorageUrl::Postgres(_) => Ok("postgres".to_owned()),
-        StorageUrl::Redis(_) => Ok("redis".to_owned()),
+        StorageUrl::Postgres(_) => Some("postgres".to_owned()),
+        StorageUrl::Redis(_) => Some("redis".to_owned()),
         StorageUrl::Memory | StorageUrl::Etcd(_) => return 0,
     };
     known.map_or(0, |known| xxh3_64(known.as_bytes()) >> 16)

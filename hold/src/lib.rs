@@ -1,0 +1,73 @@
+//! `shard-executor hold`: keeps the lease for one application process, and tells it over a Unix socket what it owns.
+//!
+//! docs/holder.md describes the protocol. This crate is not a public API.
+//!
+//! ```text
+//! listener ─ greeted connections ─▶ session ◀─ callbacks ─ relay ◀─ leasehold-shards
+//!                                    ├ ledger        what the application was told of each shard
+//!                                    ├ reservations  what it has reserved
+//!                                    └ membership    waits for a predecessor, joins, leaves
+//! ```
+
+mod connection;
+mod ledger;
+mod listener;
+mod membership;
+mod options;
+mod predecessor;
+pub mod protocol;
+mod relay;
+mod reservations;
+mod session;
+
+pub use leasehold_shards::Error;
+
+use futures::FutureExt;
+use leasehold_rpc::platform::Platform;
+use listener::Listener;
+use std::path::Path;
+use std::pin::pin;
+
+/// Who started the holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Its application did. It serves only that one, and ends with it.
+    Child,
+    /// A supervisor did. It serves one application after the other.
+    Sidecar,
+}
+
+/// Serves applications on `socket` until `stop`. Then it hands over what they hold.
+///
+/// # Errors
+/// The socket cannot be used, or a child's application could not join or stay.
+pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> Result<(), Error> {
+    let parent = rustix::process::getppid().filter(|_| mode == Mode::Child);
+    let orphaned = async {
+        match parent {
+            Some(parent) => Platform::current().process_ended(parent).await,
+            None => std::future::pending().await,
+        }
+    };
+    let stop = pin!(async {
+        tokio::select! {
+            () = stop => {}
+            () = orphaned => {}
+        }
+    });
+    let stop = stop.shared();
+    let mut listener = Listener::bind(socket, mode).await?;
+    tracing::debug!(socket = %socket.display(), "waiting for an application");
+    loop {
+        let greeted = tokio::select! {
+            biased;
+            () = stop.clone() => return Ok(()),
+            greeted = listener.next() => greeted,
+        };
+        match (session::run(greeted, &mut listener, stop.clone()).await, mode) {
+            (result, Mode::Child) => return result,
+            (Err(error), Mode::Sidecar) => tracing::error!(%error, "the application is not in the cluster"),
+            (Ok(()), Mode::Sidecar) => {}
+        }
+    }
+}

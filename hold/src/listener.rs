@@ -1,0 +1,121 @@
+//! The socket: who may connect, and the first line of each connection.
+
+use crate::connection::Connection;
+use crate::protocol::{Hello, Request, VERSION};
+use crate::{Error, Mode};
+use rustix::process::{Pid, geteuid};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Connections that may be waiting for their first line. Further ones wait to be accepted.
+const MAX_GREETING: usize = 16;
+const HELLO_PATIENCE: Duration = Duration::from_secs(10);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection that has said a valid `hello`.
+pub(crate) struct Greeted {
+    pub(crate) connection: Connection,
+    pub(crate) hello: Hello,
+    /// The application's process, if the kernel confirms that it is the peer. The end of a relay would prove nothing.
+    pub(crate) process: Option<Pid>,
+}
+
+/// Removes the socket when it is dropped.
+pub(crate) struct Listener {
+    socket: UnixListener,
+    path: PathBuf,
+    pub(crate) mode: Mode,
+    greeting: JoinSet<Option<Greeted>>,
+}
+
+impl Listener {
+    pub(crate) async fn bind(path: &Path, mode: Mode) -> Result<Self, Error> {
+        let socket = listen(path).await;
+        let socket = socket.map_err(|error| Error::InvalidOption(format!("--socket {}: {error}", path.display())))?;
+        Ok(Self { socket, path: path.to_owned(), mode, greeting: JoinSet::new() })
+    }
+
+    /// The identity file of an application that names none.
+    pub(crate) fn identity_file(&self) -> PathBuf {
+        self.path.with_added_extension("identity")
+    }
+
+    /// Waits for the next greeted connection. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Greeted {
+        loop {
+            tokio::select! {
+                accepted = self.socket.accept(), if self.greeting.len() < MAX_GREETING => match accepted {
+                    Ok((stream, _)) => drop(self.greeting.spawn(greet(stream))),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot accept a connection");
+                        sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+                Some(greeted) = self.greeting.join_next() => {
+                    if let Ok(Some(greeted)) = greeted {
+                        return greeted;
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        // What cannot be removed does no harm: the next holder takes it over.
+        drop(fs::remove_file(&self.path));
+        if let (Mode::Child, Some(folder)) = (self.mode, self.path.parent()) {
+            drop(fs::remove_file(self.identity_file()));
+            drop(fs::remove_file(crate::predecessor::path(&self.identity_file())));
+            drop(fs::remove_dir(folder));
+        }
+    }
+}
+
+async fn listen(path: &Path) -> io::Result<UnixListener> {
+    if let Ok(existing) = fs::symlink_metadata(path) {
+        if !existing.file_type().is_socket() {
+            return Err(io::Error::other("it exists and is not a socket; choose another path"));
+        }
+        match UnixStream::connect(path).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+            Err(error) => return Err(error),
+            Ok(_) => return Err(io::Error::other("another holder listens there; give each application its own")),
+        }
+    }
+    let socket = UnixListener::bind(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    Ok(socket)
+}
+
+async fn greet(stream: UnixStream) -> Option<Greeted> {
+    let peer = stream.peer_cred().ok().filter(|peer| peer.uid() == geteuid().as_raw());
+    let mut connection = Connection::new(stream);
+    let (code, why) = match peer {
+        None => ("REJECTED", format!("this holder serves only user {}", geteuid().as_raw())),
+        Some(peer) => match timeout(HELLO_PATIENCE, connection.receive()).await.ok()?? {
+            Ok(Request::Hello(hello)) if hello.version != VERSION => {
+                ("UNSUPPORTED_VERSION", format!("version: this holder speaks {VERSION}, not {}", hello.version))
+            }
+            Ok(Request::Hello(hello)) if !(1..=128).contains(&hello.application.len()) => {
+                ("BAD_LINE", "application: expected an id of 1 to 128 bytes".to_owned())
+            }
+            Ok(Request::Hello(hello)) => {
+                let process = hello.pid.filter(|pid| *pid > 0 && Some(*pid) == peer.pid()).and_then(Pid::from_raw);
+                return Some(Greeted { connection, hello, process });
+            }
+            Ok(_) => ("BAD_LINE", "type: the first line must be a hello".to_owned()),
+            Err(why) => ("BAD_LINE", why),
+        },
+    };
+    tracing::warn!(code, why, "a connection is refused");
+    connection.refuse(code, why).await;
+    None
+}

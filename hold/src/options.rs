@@ -1,0 +1,103 @@
+//! The options in an application's `hello`.
+
+use crate::Error;
+use crate::protocol::shortened;
+use leasehold_model::InvalidValue;
+use leasehold_shards::{Builder, join, join_via};
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const DEFAULT_MS: u64 = 10_000;
+const STALL_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 100..=3_600_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Given {
+    managers: Option<String>,
+    via: Option<String>,
+    address: Option<String>,
+    name: Option<String>,
+    service: Option<String>,
+    cluster: Option<String>,
+    zone: Option<String>,
+    weight: Option<u32>,
+    shard_count: Option<u32>,
+    stall_timeout_ms: Option<u64>,
+    grace_ms: Option<u64>,
+    stop_drain_ms: Option<u64>,
+    max_preparing: Option<u32>,
+    prepare_timeout_ms: Option<u64>,
+    join_timeout_ms: Option<u64>,
+    call_timeout_ms: Option<u64>,
+    clock_allowance_ppm: Option<u32>,
+    proxy_from_env: Option<bool>,
+    identity_file: Option<PathBuf>,
+    join_token_file: Option<PathBuf>,
+    tls_ca_file: Option<PathBuf>,
+    tls_cert_file: Option<PathBuf>,
+    tls_key_file: Option<PathBuf>,
+    tls_server_name: Option<String>,
+}
+
+/// What an application has asked for. The library checks its own options when it starts.
+pub(crate) struct Options {
+    pub(crate) builder: Builder,
+    pub(crate) stall_timeout: Duration,
+    pub(crate) grace: Duration,
+    pub(crate) identity_file: PathBuf,
+}
+
+impl Options {
+    pub(crate) fn read(given: serde_json::Value, default_identity_file: &Path) -> Result<Self, Error> {
+        let given: Given = serde_path_to_error::deserialize(given)
+            .map_err(|error| Error::InvalidOption(shortened(error.to_string())))?;
+        let stall_ms = given.stall_timeout_ms.unwrap_or(DEFAULT_MS);
+        if !STALL_TIMEOUTS_MS.contains(&stall_ms) {
+            return Err(invalid("stall_timeout", format!("{stall_ms}ms"), "100 ms to 1 h"));
+        }
+        let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
+        let identity_file = given.identity_file.clone().unwrap_or_else(|| default_identity_file.to_owned());
+        let builder = given.builder()?.grace(grace).identity_file(&identity_file);
+        Ok(Self { builder, stall_timeout: Duration::from_millis(stall_ms), grace, identity_file })
+    }
+}
+
+impl Given {
+    fn builder(self) -> Result<Builder, Error> {
+        let mut builder = match (self.managers, self.via) {
+            (Some(managers), Some(gateways)) => join(managers).via(gateways),
+            (Some(managers), None) => join(managers),
+            (None, Some(gateways)) => join_via(gateways),
+            (None, None) => return Err(invalid("managers", "", "host:port, separated by commas")),
+        };
+        builder = match (self.tls_cert_file, self.tls_key_file) {
+            (Some(cert), Some(key)) => builder.tls_certificate(cert, key),
+            (Some(_), None) => return Err(invalid("tls_key_file", "", "a file, since tls_cert_file is set")),
+            (None, Some(_)) => return Err(invalid("tls_cert_file", "", "a file, since tls_key_file is set")),
+            (None, None) => builder,
+        };
+        let ms = |ms: Option<u64>| ms.map(Duration::from_millis);
+        builder = builder.service(self.service.unwrap_or_else(|| "application".to_owned()));
+        builder = builder.max_preparing(self.max_preparing.unwrap_or(0));
+        builder = self.address.into_iter().fold(builder, Builder::address);
+        builder = self.name.into_iter().fold(builder, Builder::name);
+        builder = self.cluster.into_iter().fold(builder, Builder::cluster);
+        builder = self.zone.into_iter().fold(builder, Builder::zone);
+        builder = self.weight.into_iter().fold(builder, Builder::weight);
+        builder = self.shard_count.into_iter().fold(builder, Builder::shard_count);
+        builder = ms(self.stop_drain_ms).into_iter().fold(builder, Builder::stop_drain);
+        builder = ms(self.prepare_timeout_ms).into_iter().fold(builder, Builder::prepare_timeout);
+        builder = ms(self.join_timeout_ms).into_iter().fold(builder, Builder::join_timeout);
+        builder = ms(self.call_timeout_ms).into_iter().fold(builder, Builder::call_timeout);
+        builder = self.clock_allowance_ppm.into_iter().fold(builder, Builder::clock_allowance_ppm);
+        builder = self.proxy_from_env.into_iter().fold(builder, Builder::proxy_from_env);
+        builder = self.join_token_file.into_iter().fold(builder, Builder::join_token_file);
+        builder = self.tls_ca_file.into_iter().fold(builder, Builder::tls_ca_file);
+        Ok(self.tls_server_name.into_iter().fold(builder, Builder::tls_server_name))
+    }
+}
+
+fn invalid(option: &str, value: impl std::fmt::Display, accepted: &str) -> Error {
+    Error::InvalidOption(InvalidValue::new(option, value, accepted).to_string())
+}

@@ -1,0 +1,82 @@
+//! Which application may still trust an earlier holder.
+//!
+//! The identity file proves that the last holder has ended. Its application may still serve. So a file beside it names
+//! that application for as long as it may hold anything.
+
+use crate::Error;
+use leasehold_rpc::platform::Platform;
+use rustix::fs::{Mode, OFlags};
+use serde::{Deserialize, Serialize};
+use std::fs::{File, TryLockError};
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Every record is padded to this many bytes, so that one write replaces it.
+const RECORD_BYTES: usize = 1024;
+/// How long to wait for a holder that is still handing over for an application that has ended.
+const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_POLL: Duration = Duration::from_millis(10);
+
+/// An application that was told that it owns shards.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) application: String,
+    /// The longest `valid_ms` that it can have been given.
+    pub(crate) stall_timeout: Duration,
+    pub(crate) boot: Option<String>,
+}
+
+/// The locked file.
+pub(crate) struct ApplicationFile {
+    file: File,
+    path: PathBuf,
+}
+
+pub(crate) fn path(identity_file: &Path) -> PathBuf {
+    identity_file.with_added_extension("application")
+}
+
+impl ApplicationFile {
+    /// Locks the file beside `identity_file`. Returns it with the application that may still hold shards.
+    pub(crate) async fn lock(identity_file: &Path) -> Result<(Self, Option<Record>), Error> {
+        let path = path(identity_file);
+        match open(&path).await {
+            Ok((file, record)) => Ok((Self { file, path }, record)),
+            Err(error) => Err(Error::IdentityFile { path, why: error.to_string() }),
+        }
+    }
+
+    /// Names the application that may hold shards from now on. There is no sync, because a reboot ends it.
+    pub(crate) fn write(&self, record: Option<&Record>) -> Result<(), Error> {
+        let text = serde_json::to_string(&record).expect("a record has only strings and numbers");
+        let written = self.file.write_all_at(format!("{text:RECORD_BYTES$}").as_bytes(), 0);
+        written.map_err(|error| Error::IdentityFile { path: self.path.clone(), why: error.to_string() })
+    }
+}
+
+async fn open(path: &Path) -> io::Result<(File, Option<Record>)> {
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
+    let until = Instant::now() + LOCK_PATIENCE;
+    while let Err(error) = file.try_lock() {
+        match error {
+            TryLockError::WouldBlock if Instant::now() < until => sleep(LOCK_POLL).await,
+            TryLockError::WouldBlock => {
+                return Err(io::Error::other("a running process has locked it; give each process its own file"));
+            }
+            TryLockError::Error(error) => return Err(error),
+        }
+    }
+    let mut bytes = Vec::new();
+    (&file).take(2 * RECORD_BYTES as u64).read_to_end(&mut bytes)?;
+    // A power failure can leave zeros in place of a record.
+    if bytes.iter().all(|byte| *byte == 0) {
+        return Ok((file, None));
+    }
+    let foreign = |_| io::Error::other("no holder has written it; remove it or choose another path");
+    let record = serde_json::from_slice::<Option<Record>>(&bytes).map_err(foreign)?;
+    Ok((file, record.filter(|record| record.boot == Platform::current().boot_id())))
+}

@@ -1,0 +1,237 @@
+//! The lines on the socket.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) const VERSION: u32 = 1;
+/// Bytes of one line without its end. A claim of 65,536 shards takes about half.
+pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
+/// Bytes of a complaint. The parser's own quote the input.
+const MAX_COMPLAINT: usize = 512;
+
+/// A line of the application.
+#[derive(Debug)]
+pub enum Request {
+    /// The first line of a connection.
+    Hello(Hello),
+    /// The application's whole state.
+    Claim(Box<Claim>),
+    /// Who owns a shard?
+    Locate(Locate),
+    /// Takes from a quota.
+    Reserve(Reserve),
+    /// Ends a reservation.
+    Settle(Settle),
+    /// Asks for the metrics.
+    Metrics(Numbered),
+    /// A type of a later version.
+    Other(Numbered),
+}
+
+/// See [`Request::Hello`].
+#[derive(Debug, Deserialize)]
+pub struct Hello {
+    pub(crate) version: u32,
+    // Another version may do without these, and must hear that its version is the problem.
+    #[serde(default)]
+    pub(crate) application: String,
+    pub(crate) pid: Option<i32>,
+    #[serde(default)]
+    pub(crate) options: serde_json::Map<String, serde_json::Value>,
+}
+
+/// See [`Request::Claim`].
+#[derive(Debug, Default, Deserialize)]
+pub struct Claim {
+    pub(crate) line: u64,
+    pub(crate) seen: u64,
+    pub(crate) have: BTreeMap<u32, u64>,
+    #[serde(default)]
+    pub(crate) loading: BTreeSet<u32>,
+    #[serde(default)]
+    pub(crate) refuse: BTreeMap<u32, Refused>,
+    #[serde(default)]
+    pub(crate) fenced: BTreeMap<u32, u64>,
+    #[serde(default)]
+    pub(crate) prepared: BTreeSet<u32>,
+    #[serde(default)]
+    pub(crate) prepare_failed: BTreeMap<u32, String>,
+    #[serde(default)]
+    pub(crate) calls: BTreeMap<u32, u64>,
+    #[serde(default)]
+    pub(crate) load: BTreeMap<u32, u32>,
+    #[serde(default)]
+    pub(crate) failed_writes: u64,
+    #[serde(default)]
+    pub(crate) reservations: BTreeSet<u64>,
+    pub(crate) unfit: Option<String>,
+    #[serde(default)]
+    pub(crate) leave: bool,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Refused {
+    pub(crate) epoch: u64,
+    pub(crate) why: String,
+}
+
+/// See [`Request::Locate`].
+#[derive(Debug, Deserialize)]
+pub struct Locate {
+    pub(crate) line: u64,
+    pub(crate) shard: u32,
+}
+
+/// See [`Request::Reserve`].
+#[derive(Debug, Deserialize)]
+pub struct Reserve {
+    pub(crate) line: u64,
+    pub(crate) quota: String,
+    pub(crate) amount: u64,
+    pub(crate) wait_ms: Option<u64>,
+}
+
+/// See [`Request::Settle`].
+#[derive(Debug, Deserialize)]
+pub struct Settle {
+    pub(crate) reservation: u64,
+    pub(crate) used: Option<u64>,
+}
+
+/// A request without fields of its own.
+#[derive(Debug, Deserialize)]
+pub struct Numbered {
+    pub(crate) line: u64,
+}
+
+/// Reads one line without its end.
+///
+/// # Errors
+/// What is wrong, and in which field.
+pub fn parse(line: &[u8]) -> Result<Request, String> {
+    #[derive(Deserialize)]
+    struct Typed {
+        r#type: String,
+    }
+    // serde would also read a struct from an array.
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err("the line is not a JSON object".to_owned());
+    }
+    // Two passes: a tagged enum would copy the line, and could not read numbers as keys.
+    Ok(match read::<Typed>(line)?.r#type.as_str() {
+        "hello" => Request::Hello(read(line)?),
+        "claim" => Request::Claim(read(line)?),
+        "locate" => Request::Locate(read(line)?),
+        "reserve" => Request::Reserve(read(line)?),
+        "settle" => Request::Settle(read(line)?),
+        "metrics" => Request::Metrics(read(line)?),
+        _ => Request::Other(read(line)?),
+    })
+}
+
+fn read<T: DeserializeOwned>(line: &[u8]) -> Result<T, String> {
+    // The path is tracked only for a line that fails.
+    serde_json::from_slice(line).map_err(|error| {
+        let tracked = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(line));
+        shortened(tracked.map_or_else(|error| error.to_string(), |_| error.to_string()))
+    })
+}
+
+pub(crate) fn shortened(mut complaint: String) -> String {
+    complaint.truncate(complaint.floor_char_boundary(MAX_COMPLAINT));
+    complaint
+}
+
+/// A line of the holder.
+#[derive(Debug, Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub(crate) enum Reply {
+    Hello {
+        version: u32,
+        holder: String,
+        grace_ms: u64,
+    },
+    Shards(Box<Answer>),
+    Location {
+        to: u64,
+        reason: &'static str,
+        message: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        owner: Option<Owner>,
+    },
+    Reserved {
+        to: u64,
+        slots: bool,
+    },
+    Metrics {
+        to: u64,
+        text: String,
+    },
+    Error {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        to: Option<u64>,
+        code: &'static str,
+        message: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retry_after_ms: Option<u64>,
+    },
+}
+
+impl Reply {
+    /// The refusal of the request `to`.
+    pub(crate) fn refusal(to: u64, code: &'static str, message: impl Into<String>) -> Self {
+        Self::Error { to: Some(to), code, message: message.into(), retry_after_ms: None }
+    }
+}
+
+/// The whole truth, in answer to a claim.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Answer {
+    pub(crate) answer: u64,
+    pub(crate) to: u64,
+    pub(crate) valid_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) writer: Option<String>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) own: BTreeMap<u32, u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) leaving: BTreeMap<u32, u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) why: BTreeMap<u32, &'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) prepare: Vec<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost_reservations: Vec<u64>,
+    #[serde(flatten)]
+    pub(crate) status: Status,
+}
+
+/// Where the membership stands.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct Status {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shard_count: Option<u32>,
+    pub(crate) ready: bool,
+    pub(crate) settled: bool,
+    pub(crate) left: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Owner {
+    name: String,
+    address: String,
+    epoch: u64,
+    tunnelled: bool,
+}
+
+impl From<leasehold_shards::Owner> for Owner {
+    fn from(leasehold_shards::Owner { name, address, epoch, tunnelled, .. }: leasehold_shards::Owner) -> Self {
+        Self { name, address, epoch, tunnelled }
+    }
+}
+
+/// Whole milliseconds, rounded down.
+pub(crate) fn millis(span: std::time::Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}

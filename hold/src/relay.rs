@@ -1,0 +1,100 @@
+//! The library's callbacks. Each tells the session, and returns when the application has done its part.
+
+use leasehold_shards::{Delegation, Handler, Lease, Lost, Refusal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use tokio::sync::{mpsc, oneshot};
+
+/// Takes the outcome of a load or a preparation. Dropping it refuses the shard.
+pub(crate) type Loaded = oneshot::Sender<Result<(), Refusal>>;
+/// How many things a shard has in memory. Its address also tells one preparation from the next.
+pub(crate) type Gauge = Arc<AtomicU32>;
+
+pub(crate) enum Callback {
+    Assigned {
+        delegation: Delegation,
+        loaded: Loaded,
+        load: Gauge,
+    },
+    Prepare {
+        shard: u32,
+        prepared: Loaded,
+        load: Gauge,
+    },
+    CalledOff {
+        shard: u32,
+        load: Gauge,
+    },
+    /// The hand-over is complete when `flushed` is dropped.
+    Revoked {
+        shard: u32,
+        flushed: oneshot::Sender<()>,
+    },
+    Lost {
+        shard: u32,
+    },
+}
+
+/// The queue has no bound of its own: an assignment or a preparation sends three messages at most, and waits for the session.
+pub(crate) struct Relay(pub(crate) mpsc::UnboundedSender<Callback>);
+
+pub(crate) struct State {
+    load: Gauge,
+    /// Of a preparation: its shard, and whom to tell when it is dropped.
+    preparation: Option<(u32, mpsc::UnboundedSender<Callback>)>,
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        if let Some((shard, session)) = &self.preparation {
+            drop(session.send(Callback::CalledOff { shard: *shard, load: Arc::clone(&self.load) }));
+        }
+    }
+}
+
+impl Relay {
+    /// A send fails only if the session has ended, and then the application holds nothing.
+    fn tell(&self, callback: Callback) {
+        drop(self.0.send(callback));
+    }
+
+    async fn load(&self, state: State, callback: impl FnOnce(Loaded, Gauge) -> Callback) -> Result<State, Refusal> {
+        let (loaded, outcome) = oneshot::channel();
+        self.tell(callback(loaded, Arc::clone(&state.load)));
+        outcome.await.map_err(|_| Refusal::elsewhere("the application has ended"))?.map(|()| state)
+    }
+}
+
+impl Handler for Relay {
+    type State = State;
+
+    async fn on_assigned(&self, lease: &Lease) -> Result<State, Refusal> {
+        let delegation = lease.delegate().ok_or_else(|| Refusal::elsewhere("the lease is over"))?;
+        let state = State { load: Gauge::default(), preparation: None };
+        self.load(state, |loaded, load| Callback::Assigned { delegation, loaded, load }).await
+    }
+
+    async fn on_prepare(&self, shard: u32) -> Result<State, Refusal> {
+        let state = State { load: Gauge::default(), preparation: Some((shard, self.0.clone())) };
+        self.load(state, |prepared, load| Callback::Prepare { shard, prepared, load }).await
+    }
+
+    /// The preparation lives on meanwhile, so that no answer lists the shard in neither `prepare` nor `own`.
+    async fn on_promoted(&self, lease: &Lease, _prepared: State) -> Result<State, Refusal> {
+        self.on_assigned(lease).await
+    }
+
+    async fn on_revoked(&self, lease: &Lease, _: State) {
+        let (flushed, done) = oneshot::channel();
+        self.tell(Callback::Revoked { shard: lease.shard(), flushed });
+        done.await.ok();
+    }
+
+    async fn on_lost(&self, lease: &Lease, _: Lost) {
+        self.tell(Callback::Lost { shard: lease.shard() });
+    }
+
+    fn load(&self, state: &State) -> u32 {
+        state.load.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,301 @@
+//! The conversation with one application, over any number of connections.
+
+use crate::connection::Connection;
+use crate::ledger::Ledger;
+use crate::listener::{Greeted, Listener};
+use crate::membership::Membership;
+use crate::options::Options;
+use crate::protocol::{Answer, Claim, Locate, Numbered, Reply, Request, Status, VERSION, millis};
+use crate::relay::{Callback, Relay};
+use crate::reservations::Reservations;
+use crate::{Error, Mode};
+use futures::FutureExt;
+use futures::future::OptionFuture;
+use leasehold_rpc::platform::Platform;
+use leasehold_shards::Shards;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+const SHORTEST_BEAT: Duration = Duration::from_millis(5);
+const LONGEST_BEAT: Duration = Duration::from_secs(1);
+/// How often the session looks at promises and at the membership while nothing happens.
+const TICK: Duration = Duration::from_millis(50);
+/// How long a holder that was told to stop and has left waits for the application to close the connection.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// Serves the application of `first` until it has left the cluster and closed its connection, or has ended.
+pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Future<Output = ()>) -> Result<(), Error> {
+    let Greeted { connection, hello, process } = first;
+    let options = match Options::read(hello.options.into(), &listener.identity_file()) {
+        Ok(options) => options,
+        Err(error) => return fail(Some(connection), error).await,
+    };
+    let (membership, (relay, mut callbacks)) = (Membership::default(), mpsc::unbounded_channel());
+    let mut session = Session::new(&membership, hello.application.clone(), &options);
+    session.connect(connection);
+    let mut left = pin!(membership.run(hello.application, options, Relay(relay)).fuse());
+    let mut ended = pin!(OptionFuture::from(process.map(|pid| Platform::current().process_ended(pid).fuse())));
+    let (mut stop, mut stopped, mut left_at) = (pin!(stop.fuse()), false, None::<Instant>);
+    while left_at.is_none_or(|at| session.connection.is_some() && !(stopped && at.elapsed() >= LINGER)) {
+        let wake_at = session.act();
+        tokio::select! {
+            Some(()) = &mut ended => session.abandon("the application has ended"),
+            Some(line) = OptionFuture::from(session.connection.as_mut().map(Connection::receive)) => session.read(line),
+            Some(callback) = callbacks.recv() => {
+                session.note(callback);
+                (0..callbacks.len()).filter_map(|_| callbacks.try_recv().ok()).for_each(|it| session.note(it));
+            }
+            reply = session.reservations.next() => session.send(reply),
+            greeted = listener.next() => session.greet(greeted, listener.mode),
+            () = &mut stop => {
+                stopped = true;
+                membership.leaving.set(()).ok();
+            }
+            result = &mut left => match result {
+                Ok(()) => (session.has_left, left_at) = (true, Some(Instant::now())),
+                Err(error) => return fail(session.connection, error).await,
+            },
+            () = sleep_until(wake_at) => {}
+        }
+    }
+    Ok(())
+}
+
+async fn fail(connection: Option<Connection>, error: Error) -> Result<(), Error> {
+    let code = match &error {
+        Error::InvalidOption(_) | Error::IdentityFile { .. } => "INVALID_OPTION",
+        Error::Unreachable(_) => "UNREACHABLE",
+        Error::Rejected(_) => "REJECTED",
+        Error::Failed(_) | _ => "FAILED",
+    };
+    OptionFuture::from(connection.map(|connection| connection.refuse(code, error.to_string()))).await;
+    Err(error)
+}
+
+/// Whether the application can be trusted with shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Speaking,
+    /// Every promise has ended.
+    Silent,
+    /// It has ended, or another has taken its place.
+    Gone,
+}
+
+struct Session<'a> {
+    membership: &'a Membership,
+    id: String,
+    application: String,
+    stall_timeout: Duration,
+    grace: Duration,
+    connection: Option<Connection>,
+    ledger: Ledger,
+    reservations: Reservations,
+    health: Health,
+    /// What the application says of itself.
+    unfit: Option<String>,
+    has_left: bool,
+    /// The latest claim's number, and when it was read if it has no answer yet.
+    claim: (u64, Option<Instant>),
+    answers: u64,
+    /// What the last answer on this connection said.
+    told: Option<Status>,
+    next_beat: Instant,
+    /// When the application counts as silent, unless a claim comes.
+    silent_at: Instant,
+}
+
+impl<'a> Session<'a> {
+    fn new(membership: &'a Membership, application: String, options: &Options) -> Self {
+        Self {
+            membership,
+            id: uuid::Uuid::new_v4().to_string(),
+            application,
+            stall_timeout: options.stall_timeout,
+            grace: options.grace,
+            connection: None,
+            ledger: Ledger::new(options.grace),
+            reservations: Reservations::default(),
+            health: Health::Speaking,
+            unfit: None,
+            has_left: false,
+            claim: (0, None),
+            answers: 0,
+            told: None,
+            next_beat: Instant::now(),
+            silent_at: Instant::now() + options.stall_timeout,
+        }
+    }
+
+    fn shards(&self) -> Option<&'a Shards<Relay>> {
+        self.membership.joined.get()
+    }
+
+    fn greet(&mut self, Greeted { connection, hello, .. }: Greeted, mode: Mode) {
+        if hello.application == self.application && self.health != Health::Gone {
+            return self.connect(connection);
+        }
+        if mode == Mode::Sidecar && self.health == Health::Silent {
+            self.abandon("another application has taken the place of a silent one");
+        }
+        tokio::spawn(connection.refuse("BUSY", "another application uses this holder".to_owned()));
+    }
+
+    fn connect(&mut self, connection: Connection) {
+        self.disconnect();
+        self.connection = Some(connection);
+        self.send(Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace) });
+    }
+
+    /// The end of a connection proves nothing, so it releases nothing.
+    fn disconnect(&mut self) -> Option<Connection> {
+        (self.claim.1, self.told) = (None, None);
+        self.reservations.stop_waiting();
+        self.connection.take()
+    }
+
+    fn send(&mut self, reply: Reply) {
+        if self.connection.as_ref().is_some_and(|connection| !connection.send(reply)) {
+            self.disconnect();
+        }
+    }
+
+    /// Hands everything over at once. Reservations stay until the membership has ended, so that their slots linger.
+    fn abandon(&mut self, why: &str) {
+        if self.ledger.len() > 0 {
+            tracing::error!(shards = self.ledger.len(), "{why}; its shards are handed over without a flush");
+        }
+        (self.health, self.unfit) = (Health::Gone, Some(why.to_owned()));
+        self.report_fitness();
+        self.disconnect();
+        self.ledger.clear();
+        self.membership.leaving.set(()).ok();
+    }
+
+    fn note(&mut self, callback: Callback) {
+        if self.health != Health::Gone {
+            self.ledger.note(Instant::now(), callback);
+        }
+    }
+
+    fn read(&mut self, line: Option<Result<Request, String>>) {
+        let reply = match (line, self.shards()) {
+            (None, _) => return drop(self.disconnect()),
+            (Some(Err(why)), _) => return self.refuse_line(why),
+            (Some(Ok(Request::Hello(_))), _) => return self.refuse_line("type: only the first line is a hello".into()),
+            (Some(Ok(Request::Claim(claim))), _) => return self.hear(*claim),
+            (Some(Ok(Request::Settle(settle))), _) => return self.reservations.settle(settle),
+            (Some(Ok(Request::Other(Numbered { line }))), _) => {
+                Some(Reply::refusal(line, "INVALID_FIELD", "type: this holder does not know it"))
+            }
+            (Some(Ok(Request::Locate(locate))), Some(shards)) => Some(self.locate(shards, &locate)),
+            (Some(Ok(Request::Reserve(reserve))), Some(shards)) => self.reservations.reserve(shards.quotas(), reserve),
+            (Some(Ok(Request::Metrics(Numbered { line }))), Some(shards)) => {
+                Some(Reply::Metrics { to: line, text: shards.metrics() })
+            }
+            (Some(Ok(Request::Reserve(reserve))), None) => Some(not_joined(reserve.line)),
+            (Some(Ok(Request::Locate(Locate { line, .. }) | Request::Metrics(Numbered { line }))), None) => {
+                Some(not_joined(line))
+            }
+        };
+        reply.into_iter().for_each(|reply| self.send(reply));
+    }
+
+    fn refuse_line(&mut self, why: String) {
+        tracing::warn!(why, "a line of the application is refused; its shards stay");
+        self.disconnect().map(|connection| tokio::spawn(connection.refuse("BAD_LINE", why)));
+    }
+
+    fn hear(&mut self, claim: Claim) {
+        if claim.seen > self.answers {
+            return self.refuse_line(format!("seen: {} was not sent; the last answer is {}", claim.seen, self.answers));
+        }
+        // E3: a late or doubled claim changes nothing.
+        if claim.line <= self.claim.0 && self.answers > 0 {
+            return;
+        }
+        if self.health == Health::Silent {
+            tracing::info!("the application speaks again");
+        }
+        (self.health, self.claim) = (Health::Speaking, (claim.line, Some(Instant::now())));
+        self.ledger.hear(&claim);
+        self.reservations.hear(&claim);
+        if claim.have.is_empty() {
+            self.membership.holds_nothing.set(()).ok();
+        }
+        if claim.leave {
+            self.membership.leaving.set(()).ok();
+        }
+        self.unfit = claim.unfit;
+    }
+
+    fn locate(&self, shards: &Shards<Relay>, &Locate { line, shard }: &Locate) -> Reply {
+        // Entering would count a call.
+        let refusal = if self.ledger.owns(shard) { None } else { shards.enter_shard(shard).err() };
+        let (reason, message) = match refusal {
+            Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
+            None => ("HANDOFF_IN_PROGRESS", format!("shard {shard} is loading here; try again")),
+        };
+        Reply::Location { to: line, reason, message, owner: shards.owner_of_shard(shard).map(Into::into) }
+    }
+
+    /// Does what is due. Returns when to look again.
+    fn act(&mut self) -> Instant {
+        let now = Instant::now();
+        self.ledger.expire(now);
+        if self.health == Health::Speaking && self.claim.1.is_none() && now >= self.silent_at {
+            tracing::warn!(shards = self.ledger.len(), "the application is silent; its shards go to others");
+            self.health = Health::Silent;
+        }
+        self.report_fitness();
+        let status = Status {
+            shard_count: self.shards().map(Shards::shard_count),
+            ready: self.shards().is_some_and(Shards::ready),
+            settled: self.shards().is_some_and(Shards::settled),
+            left: self.has_left,
+        };
+        let has_news = self.told != Some(status) || (self.ledger.has_changed() && self.shards().is_some());
+        match self.claim.1 {
+            Some(read) if has_news || now >= self.next_beat => self.answer(now, read, status),
+            Some(_) => return self.next_beat.min(now + TICK),
+            None => {}
+        }
+        now + TICK
+    }
+
+    fn report_fitness(&self) {
+        let silent = (self.health == Health::Silent).then_some("the application is silent");
+        match (self.shards(), silent.or(self.unfit.as_deref())) {
+            (Some(shards), Some(why)) => shards.unfit(why),
+            (Some(shards), None) => shards.fit(),
+            (None, _) => {}
+        }
+    }
+
+    /// Answers the latest claim. The application sent it before `read`, so it counts every time from no later than that.
+    fn answer(&mut self, now: Instant, read: Instant, status: Status) {
+        self.answers += 1;
+        // Read before the shards: a deadline of a later lease is set only after those of the earlier one are over.
+        let lease_left = self.shards().map_or(Duration::ZERO, Shards::valid_for);
+        let valid = if lease_left.is_zero() { lease_left } else { self.stall_timeout.min(now - read + lease_left) };
+        let mut answer =
+            Answer { answer: self.answers, to: self.claim.0, valid_ms: millis(valid), status, ..Answer::default() };
+        if self.shards().is_some() {
+            self.ledger.tell(now, read, &mut answer);
+        }
+        answer.lost_reservations = self.reservations.lost();
+        let beat = if valid.is_zero() { TICK } else { (valid / 12).clamp(SHORTEST_BEAT, LONGEST_BEAT) };
+        // Near the end of a lease `valid` is too short to expect the next claim within it.
+        self.silent_at = self.silent_at.max(read + valid).max(now + self.stall_timeout.min(LONGEST_BEAT));
+        (self.claim.1, self.told, self.next_beat) = (None, Some(status), now + beat);
+        self.send(Reply::Shards(Box::new(answer)));
+    }
+}
+
+fn not_joined(line: u64) -> Reply {
+    let (message, retry_after_ms) =
+        ("the holder has not joined the cluster yet".to_owned(), Some(millis(LONGEST_BEAT)));
+    Reply::Error { to: Some(line), code: "SHARDING_NOT_READY", message, retry_after_ms }
+}

@@ -1,0 +1,193 @@
+//! The calls that only Linux has, each with a portable fallback. `LEASEHOLD_PLATFORM=portable` selects the fallbacks on Linux.
+
+use rustix::io::Errno;
+use rustix::process::{Pid, getppid, test_kill_process};
+use rustix::time::{ClockId, clock_gettime};
+use std::io;
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::net::TcpListener;
+
+/// The variable that selects the platform.
+const VARIABLE: &str = "LEASEHOLD_PLATFORM";
+/// How often the fallback looks for a process.
+const PROCESS_POLL: Duration = Duration::from_millis(20);
+/// The wall clock must gain this much between two readings to count as a sleep. Less is noise, or NTP at work.
+const SHORTEST_SLEEP: Duration = Duration::from_millis(50);
+
+/// Which calls are used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Platform {
+    /// Those of Linux.
+    #[cfg(target_os = "linux")]
+    Linux,
+    /// Only those of POSIX.
+    Portable,
+}
+
+impl Platform {
+    /// The platform of this process.
+    #[must_use]
+    #[inline]
+    pub fn current() -> Self {
+        static CURRENT: LazyLock<Platform> = LazyLock::new(|| match std::env::var_os(VARIABLE) {
+            #[cfg(target_os = "linux")]
+            chosen if chosen.as_ref().is_none_or(|chosen| chosen != "portable") => Platform::Linux,
+            _ => Platform::Portable,
+        });
+        *CURRENT
+    }
+
+    /// Steady time that runs on while the machine sleeps. The fallback takes each forward step of the wall clock for a
+    /// sleep, which can cost a lease and never extends one.
+    #[must_use]
+    #[inline]
+    pub fn boot_time(self) -> Duration {
+        static SLEEPS: Mutex<Sleeps> = Mutex::new(Sleeps { last: None, total: Duration::ZERO });
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Linux => read(ClockId::Boottime),
+            Self::Portable => {
+                let mut sleeps = SLEEPS.lock().unwrap_or_else(PoisonError::into_inner);
+                sleeps.add_to(read(ClockId::Monotonic), UNIX_EPOCH.elapsed().unwrap_or_default())
+            }
+        }
+    }
+
+    /// What tells this run of this machine from every other. The fallback does not know.
+    #[must_use]
+    pub fn boot_id(self) -> Option<String> {
+        Some(self.read_proc("sys/kernel/random/boot_id")?.trim().to_owned())
+    }
+
+    /// Whether the process was started with SIGHUP ignored, as `nohup` does. The fallback guesses: `nohup` takes the
+    /// terminal away from standard output.
+    #[must_use]
+    pub fn ignores_hangup(self) -> bool {
+        let Some(status) = self.read_proc("self/status") else { return !io::IsTerminal::is_terminal(&io::stdout()) };
+        let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+        // SIGHUP is the lowest bit.
+        mask.is_some_and(|mask| mask & 1 == 1)
+    }
+
+    fn read_proc(self, path: &str) -> Option<String> {
+        (self != Self::Portable).then(|| std::fs::read_to_string(format!("/proc/{path}")).ok())?
+    }
+
+    /// Resolves when the process has ended, never before. Unless it is this one's parent, the fallback notices only once
+    /// the process has been reaped.
+    pub async fn process_ended(self, pid: Pid) {
+        #[cfg(target_os = "linux")]
+        if self == Self::Linux {
+            match linux::process_ended(pid).await {
+                Ok(()) => return,
+                // Before Linux 5.3, or under a filter of system calls.
+                Err(error) => tracing::debug!(%error, "no pidfd; the process is polled"),
+            }
+        }
+        let is_parent = getppid() == Some(pid);
+        while test_kill_process(pid) != Err(Errno::SRCH) && (!is_parent || getppid() == Some(pid)) {
+            tokio::time::sleep(PROCESS_POLL).await;
+        }
+    }
+
+    /// Lowers the priority of the calling thread.
+    ///
+    /// # Errors
+    /// Only Linux has a priority for each thread.
+    pub fn lower_thread_priority(self) -> io::Result<()> {
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Linux => Ok(rustix::process::nice(10).map(drop)?),
+            Self::Portable => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// Makes the kernel refuse new connections and keep the backlog.
+    ///
+    /// # Errors
+    /// Only Linux can, from 5.7 on.
+    pub fn refuse_new_connections(self, listener: &TcpListener) -> io::Result<()> {
+        match (self, socket2::SockRef::from(listener)) {
+            // No packet arrives on an interface that does not exist.
+            #[cfg(target_os = "linux")]
+            (Self::Linux, socket) => socket.bind_device_by_index_v4(std::num::NonZeroU32::new(i32::MAX.unsigned_abs())),
+            (Self::Portable, _) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+#[inline]
+fn read(clock: ClockId) -> Duration {
+    Duration::try_from(clock_gettime(clock)).expect("steady clocks start at zero")
+}
+
+/// The time by which the wall clock has jumped ahead of the steady one.
+struct Sleeps {
+    /// The last steady and wall times.
+    last: Option<(Duration, Duration)>,
+    total: Duration,
+}
+
+impl Sleeps {
+    fn add_to(&mut self, steady: Duration, wall: Duration) -> Duration {
+        let (last_steady, last_wall) = self.last.replace((steady, wall)).unwrap_or((steady, wall));
+        let gained = wall.saturating_sub(last_wall).saturating_sub(steady - last_steady);
+        if gained >= SHORTEST_SLEEP {
+            self.total += gained;
+        }
+        steady + self.total
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use rustix::io::Errno;
+    use rustix::process::{Pid, PidfdFlags, pidfd_open};
+    use tokio::net::unix::pipe;
+
+    pub(super) async fn process_ended(pid: Pid) -> std::io::Result<()> {
+        let process = match pidfd_open(pid, PidfdFlags::empty()) {
+            Err(Errno::SRCH) => return Ok(()),
+            // Only its readiness is used. `AsyncFd` would need unsafe code.
+            opened => pipe::Receiver::from_owned_fd_unchecked(opened?)?,
+        };
+        process.readable().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn the_portable_clock_counts_a_sleep_and_never_goes_back() {
+        let mut sleeps = Sleeps { last: None, total: Duration::ZERO };
+        let mut at = |steady, wall| sleeps.add_to(Duration::from_secs(steady), Duration::from_secs(wall)).as_secs();
+        assert_eq!([at(10, 1000), at(11, 1001)], [10, 11]);
+        assert_eq!(at(12, 1062), 72, "a minute of sleep");
+        assert_eq!([at(13, 500), at(14, 501)], [73, 74], "the wall clock was set back");
+        assert_eq!(at(15, 512), 85, "a sleep after that counts too");
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_process_is_noticed_on_each_platform_and_not_before() {
+        for platform in [Platform::current(), Platform::Portable] {
+            let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+            let mut ended = std::pin::pin!(platform.process_ended(Pid::from_child(&child)));
+            assert!(tokio::time::timeout(3 * PROCESS_POLL, &mut ended).await.is_err());
+            child.kill().unwrap();
+            child.wait().unwrap();
+            tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap();
+            assert!(platform.process_ended(Pid::from_child(&child)).now_or_never().is_some());
+        }
+    }
+
+    #[test]
+    fn the_portable_platform_reads_nothing_in_proc() {
+        assert_eq!(Platform::Portable.boot_id(), None);
+        assert_eq!(Platform::current().boot_id().is_some(), Platform::current() != Platform::Portable);
+    }
+}
