@@ -80,7 +80,7 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
+verify: lint test-node build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
 	$(CARGO) test --locked --workspace --doc --quiet
 	$(CARGO) nextest run --locked --workspace --tests
 
@@ -99,7 +99,7 @@ test-upgrade: tools ## build an earlier release from git and upgrade its running
 build-tests: protoc
 	$(CARGO) test --locked --workspace --tests --no-run
 
-lint: protoc ## formatting, clippy, ruff and mypy
+lint: protoc lint-node ## formatting, clippy, ruff and mypy
 	scripts/lint-python.sh
 	$(CARGO) fmt --all --check
 	@missing=$$(grep -vxFf model/clippy.toml clippy.toml); [ -z "$$missing" ] || \
@@ -238,3 +238,25 @@ test-page: page-tools ## drive the operator's page in Chromium against real clus
 
 screenshots: page-tools ## take the pictures of the page in docs/images
 	node tests/page/screenshots.mjs
+
+# The TypeScript package. BIN names a folder of binaries to use instead of building them.
+.PHONY: lint-node test-node npm test-npm test-rooms
+NODE_TEST = scripts/node-env.sh node --test --test-reporter=spec
+lint-node: ## tsc and Biome on the TypeScript package, its examples and its tests; part of `make lint`
+	scripts/lint-node.sh
+
+test-node: ## the unit tests of the TypeScript package; part of `make test`
+	@scripts/node-env.sh
+	$(NODE_TEST) --test-timeout=120000 clients/typescript/build/test/*.test.js
+
+npm: ## pack the TypeScript package with both binaries into target/dist
+	scripts/npm-pack.sh
+
+test-npm: npm ## install that package outside the checkout, run the manual's service twice, and kill one copy
+	$(NODE_TEST) clients/typescript/e2e/npm.test.mjs
+
+test-rooms: ## two tabs in Chromium chat through the gateway while every copy is restarted or killed
+	@scripts/install.sh chromium:chromium postgresql-15:/usr/lib/postgresql/15/bin/initdb
+	@[ -d target/page/node_modules ] || scripts/node-env.sh npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
+	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(CARGO) build --locked --bins)
+	$(NODE_TEST) clients/typescript/e2e/rooms.test.mjs

@@ -1,0 +1,56 @@
+// A new user's first minutes with the tarball that `make npm` builds.
+import assert from "node:assert/strict";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { test } from "node:test";
+import { freePort, Processes } from "./processes.mjs";
+
+const [, version] = readFileSync("Cargo.toml", "utf8").match(/^version = "(.*)"/m);
+const tarball = resolve(`target/dist/leasehold-${version}.tgz`);
+const KEYS = [...Array.from({ length: 200 }, (_, index) => `user-${index}`), "zoë", "東京", "a/b c"];
+
+function withoutRust() {
+  const { LEASEHOLD_EXECUTOR: _, PATH, ...rest } = process.env;
+  const isClean = (folder) => ["cargo", "rustc", "shard-executor"].every((name) => !existsSync(join(folder, name)));
+  return { ...rest, PATH: PATH.split(":").filter(isClean).join(":") };
+}
+
+// Visits every key through the gateway, and returns the ports that answered.
+async function visitAll(gateway) {
+  const ports = new Set();
+  for (const key of KEYS) {
+    const headers = { "Leasehold-Key": encodeURIComponent(key) };
+    const response = await fetch(gateway, { headers, signal: AbortSignal.timeout(60_000) });
+    const text = await response.text();
+    const [, answered, port] = text.match(/^visit \d+ of (.*), at port (\d+)\n$/) ?? [];
+    assert.deepEqual([response.status, answered], [200, key], text);
+    ports.add(Number(port));
+  }
+  return ports;
+}
+
+test("the manual's service runs from the tarball, and one copy answers every key after a kill of the other", async (t) => {
+  const project = new Processes(t, withoutRust());
+  project.run("npm", "init", "-y");
+  project.run("npm", "install", "--no-audit", "--no-fund", tarball);
+  const [, example] = readFileSync("docs/typescript.md", "utf8").match(/```js\n(.*?)```/s);
+  writeFileSync(join(project.folder, "visits.mjs"), example);
+
+  const { child: dev, managers, gateway } = await project.dev("npx", ["--no", "shard-manager", "dev", "--bare"]);
+  const ports = [await freePort(), await freePort()];
+  const [first, second] = ports.map((port) => project.start("node", ["visits.mjs", managers, port]));
+  await project.until("both copies to answer", async () => (await visitAll(gateway)).size === 2);
+
+  first.kill("SIGKILL");
+  await project.until("the first copy's holder to end", () => first.closed);
+  assert.deepEqual([...(await visitAll(gateway))], [ports[1]]);
+
+  second.kill("SIGTERM");
+  await project.until("the second copy and its holder to end", () => second.closed);
+  assert.equal(second.exitCode, 0, second.log);
+  assert.doesNotMatch(second.log, /lost|leasehold:/);
+
+  dev.kill("SIGTERM");
+  await project.until("SIGTERM to reach dev through npx", () => dev.closed);
+  assert.match(dev.log, /SIGTERM: stopping/);
+});

@@ -1,0 +1,133 @@
+/**
+ * Likes of posts: read from memory, written to PostgreSQL. A shard is loaded while its owner still serves it, so a move
+ * costs callers only the time to catch up.
+ *
+ * Usage: `likes MANAGERS ADDRESS DATABASE_URL`. Then `PUT /likes/post-7/alice`, `GET /likes/post-7` and `GET /settled`.
+ * `LIKES_LOAD_MS=2000` makes loading a shard as slow as that of a large one.
+ */
+
+import { once } from "node:events";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import { tmpdir } from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Fenced, type Handler, join, type Lease, NotMine } from "leasehold";
+import pg from "pg";
+
+const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
+  CREATE TABLE IF NOT EXISTS like_cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
+  CREATE TABLE IF NOT EXISTS like_shard (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL,
+    position bigint NOT NULL DEFAULT 0);
+  CREATE TABLE IF NOT EXISTS like_log (shard bigint, position bigint, epoch bigint, writer text, post text, fan text,
+    PRIMARY KEY (shard, position))`;
+const COUNT = `INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
+  WHERE old.shard_count = $1`;
+const CLAIM = `INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+  WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)`;
+/**
+ * The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would
+ * not do: a lower number could commit later, and catching up would skip it.
+ */
+const ADD = `WITH next AS (UPDATE like_shard SET position = position + 1
+    WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
+  INSERT INTO like_log SELECT $1, position, $2, $3, $4, $5 FROM next`;
+const READ = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
+/** How long a call waits for a shard that is moving. */
+const PATIENCE = { patienceMs: 2000 };
+
+class Posts {
+  readonly fans = new Map<string, Set<string>>();
+  /** How far the log has been read. `pg` returns a `bigint` column as a string. */
+  position = "0";
+
+  add(post: string, fan: string): void {
+    this.fans.set(post, (this.fans.get(post) ?? new Set<string>()).add(fan));
+  }
+}
+
+const [managers, address, database, ...rest] = process.argv.slice(2);
+const loadMs = Number(process.env.LIKES_LOAD_MS ?? 0);
+if (!managers || !address || !database || rest.length > 0 || !(loadMs >= 0)) {
+  console.error("usage: [LIKES_LOAD_MS=MILLISECONDS] likes MANAGERS ADDRESS DATABASE_URL");
+  process.exit(1);
+}
+const pool = new pg.Pool({ connectionString: database, connectionTimeoutMillis: 30_000, idleTimeoutMillis: 600_000 });
+pool.on("error", (error) => console.error(`an idle connection to the database broke: ${error.message}`));
+
+/** Runs a statement with the lease's shard, epoch and writer as $1, $2 and $3. It changes no row if it is fenced. */
+async function fenced(sql: string, lease: Lease, ...values: string[]): Promise<void> {
+  const { rowCount } = await pool.query(sql, [lease.shard, lease.epoch, lease.writer, ...values]);
+  if (rowCount !== 0) return;
+  const { rows } = await pool.query("SELECT epoch FROM like_shard WHERE shard = $1", [lease.shard]);
+  throw new Fenced(rows[0].epoch);
+}
+
+async function catchUp(shard: number, posts: Posts): Promise<Posts> {
+  for (const { position, post, fan } of (await pool.query(READ, [shard, posts.position])).rows) {
+    posts.add(post, fan);
+    posts.position = position;
+  }
+  return posts;
+}
+
+async function load(shard: number, signal: AbortSignal): Promise<Posts> {
+  await sleep(loadMs, undefined, { signal });
+  return catchUp(shard, new Posts());
+}
+
+const handler: Handler<Posts> = {
+  async onAssigned(lease) {
+    await fenced(CLAIM, lease); // from here on the database refuses every earlier owner
+    return load(lease.shard, lease.ending);
+  },
+  onPrepare: load,
+  async onPromoted(lease, prepared) {
+    await fenced(CLAIM, lease); // claim first: until then the last owner may still write
+    return catchUp(lease.shard, prepared);
+  },
+  onLost: (lease, why) => console.log(`lost ${lease}: ${why}`),
+};
+
+await pool.query(SCHEMA);
+// Rows are stored by shard, so another shard count would not find them. The first start records the count.
+const shardCount = (await pool.query("SELECT shard_count FROM like_cluster")).rows[0]?.shard_count;
+const identityFile = `${tmpdir()}/likes-${address}.identity`;
+const shards = await join(managers, { address, handler, shardCount, identityFile });
+if ((await pool.query(COUNT, [shards.shardCount])).rowCount === 0) {
+  throw new Error("the database belongs to a cluster with another shard count");
+}
+
+/** Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date. */
+function add(post: string, fan: string): Promise<string> {
+  return shards.enter(
+    post,
+    async ({ state, lease }) => {
+      await lease.write(() => fenced(ADD, lease, post, fan));
+      state.add(post, fan);
+      return `stored in ${lease}\n`;
+    },
+    PATIENCE,
+  );
+}
+
+async function answer({ method, url = "" }: IncomingMessage, response: ServerResponse): Promise<unknown> {
+  const [route, post, fan, ...more] = url.replace(/\?.*/, "").split("/").slice(1).map(decodeURIComponent);
+  // A rollout waits for this before it stops the next process.
+  if (route === "settled" && post === undefined) return response.writeHead(shards.settled ? 200 : 503).end();
+  if (route !== "likes" || !post || more.length > 0) return response.writeHead(404).end();
+  if (method === "PUT" && fan) return response.end(await add(post, fan));
+  if (method !== "GET" || fan !== undefined) return response.writeHead(405).end();
+  const fans = await shards.enter(post, ({ state }) => [...(state.fans.get(post) ?? [])].sort(), PATIENCE);
+  return response.setHeader("content-type", "application/json").end(JSON.stringify(fans));
+}
+
+const server = createServer((request, response) => {
+  answer(request, response).catch((error) => {
+    if (error instanceof NotMine) error.respond(response);
+    else if (error instanceof Fenced) response.writeHead(503).end("the post has a new owner; try again\n");
+    else response.writeHead(error instanceof URIError ? 400 : 500).end(`${error}\n`);
+  });
+});
+const colon = address.lastIndexOf(":");
+await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
+await shards.runUntilSignal(server); // drains while the server still answers, and then closes it
+await pool.end();

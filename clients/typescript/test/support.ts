@@ -1,0 +1,111 @@
+/** A handler that records its calls, and a holder that says only what the test tells it to. */
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { createInterface } from "node:readline";
+import type { TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Handler, type JoinOptions, join, type Logger, type Shards } from "leasehold";
+import { TestShards } from "leasehold/testkit";
+
+/** Longer than any test. */
+export const LONG_MS = 600_000;
+const PATIENCE_MS = 30_000;
+
+export async function until<T>(ask: () => T): Promise<NonNullable<T>> {
+  for (const deadline = performance.now() + PATIENCE_MS; performance.now() < deadline; await sleep(2)) {
+    const answer = ask();
+    if (answer) return answer;
+  }
+  assert.fail(`waited in vain for ${ask}`);
+}
+
+export function gate(): { opened: Promise<void>; open: () => void } {
+  let open = (): void => {};
+  const opened = new Promise<void>((resolve) => {
+    open = resolve;
+  });
+  return { opened, open };
+}
+
+export function recorder(overrides: Partial<Handler<string>> = {}) {
+  const events: string[] = [];
+  const logs: string[] = [];
+  const logger: Logger = { warn: (text) => logs.push(`warn ${text}`), error: (text) => logs.push(`error ${text}`) };
+  const handler: Handler<string> = {
+    onAssigned(lease) {
+      events.push(`assigned ${lease.shard}@${lease.epoch}`);
+      return `state ${lease.shard}@${lease.epoch}`;
+    },
+    onRevoked: (_, state) => events.push(`flushed ${state}`),
+    onLost: (lease, why) => events.push(`lost ${lease.shard}@${lease.epoch} ${why}`),
+    ...overrides,
+  };
+  return { events, logs, logger, handler };
+}
+
+/** A testkit with one shard, so that every key is in shard 0. */
+export function kit(overrides: Partial<Handler<string>> = {}, graceMs = LONG_MS) {
+  const { handler, logger, events, logs } = recorder(overrides);
+  const cluster = new TestShards(handler, 1, { graceMs, logger, timeoutMs: PATIENCE_MS });
+  return { cluster, shards: cluster.shards, events, logs };
+}
+
+// biome-ignore lint/suspicious/noExplicitAny: tests look at arbitrary JSON
+type Line = Record<string, any>;
+
+export class ScriptedHolder {
+  readonly path = `${mkdtempSync(`${tmpdir()}/holder-`)}/holder.sock`;
+  readonly lines: Line[] = [];
+  /** The lines as they were sent. */
+  text = "";
+  greeting: Line = { type: "hello", version: 1, holder: "first", grace_ms: LONG_MS };
+  socket: Socket | undefined;
+  answers = 0;
+
+  async listen(t: TestContext): Promise<this> {
+    const server = createServer((socket) => {
+      this.socket = socket;
+      const lines = createInterface(socket).on("error", () => socket.destroy());
+      lines.on("line", (text) => {
+        this.text += text;
+        this.lines.push(JSON.parse(text));
+        if (this.lines.at(-1)?.type === "hello") this.send(this.greeting);
+      });
+    });
+    t.after(() => {
+      // This ends the membership for good.
+      this.socket?.end(`${JSON.stringify({ type: "error", code: "FAILED", message: "the test is over" })}\n`);
+      server.close();
+      rmSync(this.path.replace("/holder.sock", ""), { recursive: true });
+    });
+    await once(server.listen(this.path), "listening");
+    return this;
+  }
+
+  async join(options: Partial<JoinOptions<string>> & { handler: Handler<string> }): Promise<Shards<string>> {
+    const joining = join("m:1", { name: "a", socket: this.path, ...options });
+    await this.answer({});
+    return joining;
+  }
+
+  send(line: Line): void {
+    this.socket?.write(`${JSON.stringify(line).replace(/"(\d+)n"/g, "$1")}\n`);
+  }
+
+  line(type: string, matches: (line: Line) => unknown = () => true): Promise<Line> {
+    const latest = (): Line | undefined => this.lines.findLast((line) => line.type === type);
+    return until(() => [latest()].find((line) => line && matches(line)));
+  }
+
+  /** Answers the latest claim, and returns the claim that has seen the answer. Write a long integer as `"123n"`. */
+  async answer(fields: Line): Promise<Line> {
+    const { line: to } = await this.line("claim", ({ seen }) => seen === this.answers);
+    const answer = ++this.answers;
+    this.send({ type: "shards", answer, to, valid_ms: LONG_MS, shard_count: 1, writer: "w", ready: true, ...fields });
+    return fields.left ? {} : this.line("claim", ({ seen }) => seen === answer);
+  }
+}
