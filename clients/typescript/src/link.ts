@@ -21,7 +21,7 @@ const JOIN_MARGIN_MS = 5000;
 const LEAVE_MARGIN_MS = 25_000;
 const REJOIN_AFTER_MS = 5000;
 /** How long the connection stays open after leaving, so that refused calls still name the new owners. */
-const LINGER_MS = 2000;
+const LINGER_MS = 5000;
 /** Timers stand still while the machine sleeps, so the clock is read at least this often. */
 const WATCH_EVERY_MS = 250;
 
@@ -88,6 +88,7 @@ export class Link<S> {
     }
     if (message.type === "hello") {
       this.#greeted = true;
+      this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));
     }
     this.#member.receive(message);
@@ -109,7 +110,8 @@ export class Link<S> {
     if (exit && !this.#greeted) {
       return this.#end(new LeaseholdError("FAILED", `the holder ended at its start (${exit}); see its output above`));
     }
-    const problem = this.#left ? "it was stopped" : describe(exit ?? error ?? "it closed the connection");
+    const ending = exit && `it ended with ${exit}`;
+    const problem = this.#left ? "it was stopped" : describe(ending ?? error ?? "it closed the connection");
     if (this.#member.leaving && !valid) {
       return this.#end(new LeaseholdError("UNREACHABLE", `could not hand over without the holder: ${problem}`));
     }

@@ -119,9 +119,11 @@ export function checkHandler(handler: unknown): void {
 
 /** @internal Rewrites a message of the holder with the names that the user wrote. Quoted values stay. */
 export function inUserTerms(message: string): string {
-  const userName = (word: string): string | undefined =>
-    Object.keys(KINDS).find((name) => wireName(name) === word || wireName(name) === `${word}_ms`);
-  return message.replace(/"[^"]*"|\b[a-z]+(?:_[a-z]+)+\b|^grace(?=:)/g, (word) => userName(word) ?? word);
+  const userName = (word: string): string => {
+    const plain = word.replace(/^cluster\./, "").replace(".", "_");
+    return Object.keys(KINDS).find((name) => [plain, `${plain}_ms`].includes(wireName(name))) ?? word;
+  };
+  return message.replace(/"[^"]*"|(?<![\w/.-])[a-z]+(?:[._][a-z]+)+|^grace(?=:)/g, userName);
 }
 
 function suggestion(name: string): string {

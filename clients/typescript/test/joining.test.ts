@@ -28,9 +28,9 @@ test("a wrong option fails at once, under the name that the user wrote", async (
 
 test("the holder gets options under its names, and its objection comes back under the user's", async (t) => {
   const holder = await new ScriptedHolder().listen(t);
-  holder.greeting = { type: "error", code: "INVALID_OPTION", message: 'stall_timeout_ms: "shard_count" is wrong' };
+  holder.greeting = { type: "error", code: "INVALID_OPTION", message: 'tls.ca_file: "shard_count", stall_timeout' };
   const options = { name: "a", socket: holder.path, stallTimeoutMs: 1, handler: { ...handler, onPrepare: () => "" } };
-  await assert.rejects(join(["m:1", "m:2"], options), { message: 'stallTimeoutMs: "shard_count" is wrong' });
+  await assert.rejects(join(["m:1", "m:2"], options), { message: 'tlsCaFile: "shard_count", stallTimeoutMs' });
   const expected = { managers: "m:1,m:2", name: "a", stall_timeout_ms: 1, max_preparing: 8, service: "joining.test" };
   assert.deepEqual((await holder.line("hello")).options, expected);
 });
