@@ -43,9 +43,10 @@ demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rota
 	tests/demos/run.sh demo_secure
 
 .PHONY: demo-day library-outside
-demo-day: tools ## a service that loads slowly is restarted, scaled and crashed, judged by its callers; SHORT=1 for a part
+demo-day: tools ## a service that loads slowly is restarted, scaled and crashed, judged by its callers; SHORT=1 for a part; SERVICE=python or node
 	$(CARGO) build --locked --bins --example likes
-	python3 -B tests/demos/demo_day.py $(if $(SHORT),--short)
+	$(if $(filter python node,$(SERVICE)),scripts/$(SERVICE)-env.sh)
+	python3 -B tests/demos/demo_day.py --service $(or $(SERVICE),rust) $(if $(SHORT),--short)
 
 library-outside: tools ## build examples/carts.rs in an empty project against the last commit, then kill, freeze and restart it under load
 	$(CARGO) build --locked --bins
@@ -87,6 +88,12 @@ verify: lint test-node build-tests ## formatting, clippy, doc tests and all test
 .PHONY: test-compat build-tests lint licenses doc
 test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
+
+# build-tests leaves the binaries in target/debug. BIN names another folder.
+.PHONY: test-clients
+test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
+	@scripts/python-env.sh && scripts/node-env.sh
+	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)
 
 .PHONY: test-upgrade
 # The release that `make test-upgrade` starts from: 0.1.0.
