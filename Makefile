@@ -81,7 +81,7 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint test-node build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
+verify: lint test-python test-node build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
 	$(CARGO) test --locked --workspace --doc --quiet
 	$(CARGO) nextest run --locked --workspace --tests
 
@@ -125,9 +125,10 @@ fix: ## format, apply clippy's suggestions, rewrite samples and the configuratio
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) run -p leasehold-config --example write_samples
 
-BUILD_BENCH = $(CARGO) build --locked --release --features unfenced --example bench --example visits --bin shard-manager
+BUILD_BENCH = $(CARGO) build --locked --release --features unfenced --example bench --example visits --bins
 BENCH = $${CARGO_TARGET_DIR:-target}/release/examples/bench
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
+	@scripts/install.sh wrk:wrk
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
 
@@ -137,9 +138,9 @@ test-crowd: tools ## start 600 `visits` processes at once; they must settle, and
 	$(BENCH) test-crowd
 
 # Each target for SECONDS; new inputs are kept in target/corpus, those worth keeping are copied to fuzz/corpus by hand, where `make test` plays them.
-fuzz: protoc ## feed every decoder, the configuration and the agent types with bytes for SECONDS each (600)
+fuzz: protoc ## feed every decoder, the configuration and the agent types with bytes for SECONDS each (600); ONLY=holder for one
 	@$(CARGO) fuzz --version >/dev/null 2>&1 || $(CARGO) install cargo-fuzz --locked
-	@for target in $$(ls fuzz/corpus); do \
+	@for target in $(or $(ONLY),$$(ls fuzz/corpus)); do \
 	  mkdir -p target/corpus/$$target; echo "$$target: $(SECONDS) s"; \
 	  $(CARGO) fuzz run --sanitizer none --target-dir target/fuzz $$target target/corpus/$$target fuzz/corpus/$$target -- \
 	    -max_total_time=$(SECONDS) -max_len=4096 -timeout=10 -print_final_stats=1 -verbosity=0 || exit 1; \
@@ -267,3 +268,15 @@ test-rooms: ## two tabs in Chromium chat through the gateway while every copy is
 	@[ -d target/page/node_modules ] || scripts/node-env.sh npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
 	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(CARGO) build --locked --bins)
 	$(NODE_TEST) clients/typescript/e2e/rooms.test.mjs
+
+# The Python package. BIN names a folder of binaries to use instead of building them.
+.PHONY: test-python wheel test-wheel
+test-python: ## the unit tests of the Python package; part of `make test`
+	@scripts/python-env.sh
+	target/python/bin/python -B -m pytest --quiet clients/python
+
+wheel: $(if $(BIN),,protoc) ## build the Python wheel with both binaries in target/dist
+	CARGO="$(CARGO)" scripts/wheel.sh "$(BIN)"
+
+test-wheel: wheel ## install that wheel outside the checkout, run the manual's service twice, and kill one copy
+	python3 -B clients/python/tests/wheel_check.py

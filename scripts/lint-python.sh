@@ -23,6 +23,7 @@ while read -r file; do
 done <<<"$found"
 
 ((${#files[@]} == 0)) || "$tools/bin/ruff" check "${files[@]}"
-# A checked file may import and call exempt ones.
+# A checked file may import and call exempt ones. Other packages come from the environment of the examples.
+scripts/python-env.sh
 ((${#sources[@]} == 0)) || "$tools/bin/python" -m mypy --strict --allow-untyped-calls --follow-imports=silent \
-  --cache-dir=target/mypy "${sources[@]}"
+  --python-executable=target/python/bin/python --cache-dir=target/mypy "${sources[@]}"

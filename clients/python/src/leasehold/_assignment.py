@@ -59,10 +59,13 @@ class Assignment(Scope):
         self.start(self._serve([*prepared]))
 
     def alive(self) -> bool:
-        valid = self.member.check_time()
-        if valid and now() >= self.grace_end:
+        if self.member.forked:
+            return False
+        if not self.member.check_time():
+            self.lose(Lost.LEASE_ENDED)
+        elif now() >= self.grace_end:
             self.lose(Lost.GRACE_OVER)
-        return valid and not self.ended
+        return not self.ended
 
     def error(self) -> Exception:
         return LeaseOver(self.over or Over(lost=Lost.LEASE_ENDED))
@@ -96,7 +99,7 @@ class Assignment(Scope):
             log.warning("%s is refused: %s", self.lease, fenced)
             self.member.raise_floor(self.shard, fenced.recorded)
             self._end(Over(refused=str(fenced)))
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - costs only this shard
+        except BaseException as error:  # noqa: BLE001 - costs only this shard
             if self._is_failure(error, "could not be loaded") and self.alive():
                 self.member.refusals[self.shard] = (self.epoch, reason_text(error))
                 self._end(Over(refused=reason_text(error)))
@@ -107,12 +110,14 @@ class Assignment(Scope):
                 await call(on_revoked, self.lease, self.state)
         except Fenced as fenced:
             self.fenced(fenced.recorded)
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - costs only this shard
+        except BaseException as error:  # noqa: BLE001 - costs only this shard
             if self._is_failure(error, "could not be flushed") and self.alive():
                 self.lose(Lost.CALLBACK_FAILED)
 
     def _is_failure(self, error: BaseException, what: str) -> bool:
         """Logs `error`, unless it is only how the end of the lease interrupted the work."""
+        if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
+            raise error
         if self.ended and isinstance(error, asyncio.CancelledError | LeaseOver):
             return False
         log.error("%s %s", self.lease, what, exc_info=error)
@@ -186,11 +191,12 @@ class Assignment(Scope):
 
     def lose(self, why: Lost) -> None:
         """E2: a loss interrupts whatever runs. The first cause counts."""
-        if self.ended:
+        if self.ended or self.member.forked:
             return
         if self.ending and self.stage is not Stage.LOADING:
             message = "a hand-over ended without its flush; buffered writes may be lost: %s, %s while waiting for %s"
             log.error(message, self.lease, why, self.stage.value)
+            self.member.unflushed += 1
         self.member.lost.add(self.shard)
         self._end(Over(lost=why))
 

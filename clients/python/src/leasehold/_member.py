@@ -63,7 +63,7 @@ class Member:
         self.serving: dict[int, Assignment] = {}
         self.refusals: dict[int, tuple[int, str]] = {}
         self.lost: set[int] = set()
-        self.failed_writes = 0
+        self.failed_writes = self.unflushed = 0
         self.unfit: str | None = None
         self.leave = False
         self._floors: dict[int, int] = {}
@@ -211,7 +211,6 @@ class Member:
                 self._claim_due = self.loop.call_soon(self._send_claim)
 
     def _send_claim(self) -> None:
-        self.check_time()
         self._claim_due = None
         claim = self._claim()
         before_sending = now()
@@ -253,7 +252,7 @@ class Member:
         return refuse, fenced
 
     def _sample_load(self) -> dict[int, int]:
-        if callback(self.handler, "load") and now() >= self._sampled_at + SAMPLE_LOAD_S:
+        if callback(self.handler, "load") and self._sampled_at + SAMPLE_LOAD_S <= now() < self.deadline:
             self._sampled_at = now()
             self._load = {shard: it.sample_load() for shard, it in list(self.serving.items())}
         return {shard: load for shard, load in self._load.items() if load and shard in self.serving}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
 
@@ -29,6 +30,7 @@ S = TypeVar("S")
 # What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
 JOIN_MARGIN_S = 10.0
 LEAVE_MARGIN_S = 25.0
+UNFLUSHED = re.compile(r"^(leasehold_executor_unflushed_handovers_total\S* )\d+$", re.MULTILINE)
 
 
 class Connector(Protocol):
@@ -160,7 +162,8 @@ class Shards(Generic[S]):
         answer = await self._member.channel.ask({"type": "metrics"})[1]
         if answer["type"] == "error":
             raise LeaseholdError(answer["code"], answer["message"])
-        return str(answer["text"])
+        # Only this process knows whether a flush has ended.
+        return UNFLUSHED.sub(rf"\g<1>{self._member.unflushed}", answer["text"])
 
     async def leave(self) -> None:
         """Hands every shard over and leaves the cluster. Each is served until its turn comes, so keep your server open.

@@ -1,28 +1,18 @@
 """ASGI middleware: it joins at start-up, enters the shard of each request, and drains before the server closes."""
 
 import asyncio
-import logging
-import signal
-from collections.abc import Awaitable, Callable, MutableMapping
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ._errors import LeaseholdError
 from ._lease import Lease
+from ._lifespan import App, Event, Lifespan, Receive, Scope, Send
 from ._not_mine import NotMine
 from ._shards import Shards
-from ._signals import Stop, catching_stop
-
-log = logging.getLogger("leasehold")
 
 __all__ = ["ShardMiddleware", "key_from_header", "key_from_path"]
 
-Scope = MutableMapping[str, Any]
-Event = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Event]]
-Send = Callable[[Event], Awaitable[None]]
-App = Callable[[Scope, Receive, Send], Awaitable[None]]
 KeyFunction = Callable[[Scope], str | None]
 
 SERVICE_RESTART, TRY_AGAIN_LATER = 1012, 1013
@@ -61,11 +51,12 @@ def key_from_path(pattern: str) -> KeyFunction:
 class ShardMiddleware:
     """Add it with `app.add_middleware(ShardMiddleware, shards=leasehold.join(...))`.
 
-    It joins after your own start-up code, and leaves before your shutdown code. On SIGTERM or SIGINT it hands every shard
-    over, redirects for `linger` seconds, and only then lets the server stop. `NotMine` becomes its HTTP response.
+    It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code.
+    On SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop.
+    `NotMine` becomes its HTTP response.
 
-    If `key` returns a key for a request, its shard is entered with `patience` until the response has ended, and the entry
-    is `request.state.entry`. Such a WebSocket is closed with code 1012 when a hand-over begins or the shard is lost.
+    If `key` returns a key for a request, its shard is entered with `patience` until the response has ended, and the
+    entry is `request.state.entry`. Such a WebSocket is closed with code 1012 at a hand-over or a loss.
     """
 
     def __init__(
@@ -75,7 +66,7 @@ class ShardMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
-            await _Lifespan(self._shards, self._linger, receive, send).run(self._app, scope)
+            await Lifespan(self._shards, self._linger, receive, send).run(self._app, scope)
             return
         reply = _Reply(scope, send)
         try:
@@ -92,7 +83,7 @@ class ShardMiddleware:
 
     async def _enter(self, key: str, scope: Scope, receive: Receive, reply: "_Reply") -> None:
         async with self._shards.enter(key, self._patience) as entry:
-            scope = {**scope, "state": {**scope.get("state", {}), "entry": entry}}
+            scope["state"] = {**scope.get("state", {}), "entry": entry}
             if scope["type"] == "http":
                 await self._app(scope, receive, reply.send)
                 return
@@ -143,90 +134,3 @@ class _Reply:
         await lease.ending()
         with suppress(OSError):  # The client has gone already.
             await self.send({"type": "websocket.close", "code": SERVICE_RESTART, "reason": "the shard is moving"})
-
-
-class _Lifespan:
-    """Puts the membership between the application's start-up and its shutdown."""
-
-    def __init__(self, shards: Shards[Any], linger: float, receive: Receive, send: Send) -> None:
-        self._shards, self._linger, self._server_receive, self._server_send = shards, linger, receive, send
-        self._membership = AsyncExitStack()
-        self._startup: Event | None = None
-        self._answered = self._serving = False
-        self._failure: str | None = None
-
-    async def run(self, app: App, scope: Scope) -> None:
-        self._startup = await self._server_receive()
-        async with self._membership:
-            try:
-                await app(scope, self._receive, self._send)
-            except Exception:
-                # ASGI reads an exception before the first answer as "this application has no lifespan".
-                if self._answered:
-                    raise
-                log.debug("the application's lifespan ended with an exception", exc_info=True)
-            if not self._answered:
-                self._startup = None
-                await self._send({"type": "lifespan.startup.complete"})
-                await self._receive()
-                await self._send({"type": "lifespan.shutdown.complete"})
-
-    async def _receive(self) -> Event:
-        event, self._startup = self._startup, None
-        if event is not None:
-            return event
-        # After a failed join the server sends no shutdown, but the application must still close what it has opened.
-        event = {"type": "lifespan.shutdown"} if self._failure else await self._server_receive()
-        try:
-            await self._membership.aclose()
-        except LeaseholdError as error:
-            self._failure = f"leasehold: {error.code}: {error}"
-        return event
-
-    async def _send(self, event: Event) -> None:
-        self._answered = True
-        if event["type"] == "lifespan.startup.complete":
-            try:
-                await self._join()
-            except Exception as error:  # noqa: BLE001 - the server shows it and ends
-                self._failure = f"leasehold cannot join: {getattr(error, 'code', type(error).__name__)}: {error}"
-                return
-        elif self._failure and event["type"].startswith("lifespan.shutdown."):
-            phase = "shutdown" if self._serving else "startup"
-            event = {
-                "type": f"lifespan.{phase}.failed",
-                "message": f"{self._failure}\n{event.get('message', '')}".strip(),
-            }
-        await self._server_send(event)
-
-    async def _join(self) -> None:
-        stop = self._membership.enter_context(catching_stop())
-        joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
-        asked = asyncio.create_task(stop.asked.wait())
-        asked.add_done_callback(lambda _: joining.cancel())
-        try:
-            await joining
-        except asyncio.CancelledError:
-            if not stop.asked.is_set():
-                raise
-            raise LeaseholdError("FAILED", "the process was stopped") from None
-        finally:
-            asked.cancel()
-        self._serving = True
-        self._membership.callback(asyncio.create_task(self._drain_then_stop(stop)).cancel)
-
-    async def _drain_then_stop(self, stop: Stop) -> None:
-        try:
-            await self._shards._run_until(stop.asked)
-        except LeaseholdError:
-            # The shutdown reports the error. The signal makes the exit code say so too.
-            if stop.previous:
-                stop.pass_on(signal.SIGTERM)
-            return
-        await asyncio.sleep(self._linger)
-        # Uvicorn raises a signal that it has seen again at its end, so its exit code would be 143.
-        server = getattr(stop.previous.get(signal.SIGTERM), "__self__", None)
-        if server is not None and hasattr(server, "should_exit"):
-            server.should_exit = True
-        elif stop.previous:
-            stop.pass_on(signal.SIGTERM)

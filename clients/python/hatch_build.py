@@ -1,0 +1,88 @@
+"""Puts shard-manager and shard-executor into the wheel, and tags it for the platforms on which they run.
+
+They come from the folder LEASEHOLD_BIN_DIR if that is set, and else from a release build of the checkout.
+"""
+
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from elftools.elf.dynamic import DynamicSection
+from elftools.elf.elffile import ELFFile
+from elftools.elf.gnuversions import GNUVerNeedSection
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+PROGRAMS = ("shard-manager", "shard-executor")
+MACHINES = {"EM_X86_64": "x86_64", "EM_AARCH64": "aarch64"}
+# A manylinux wheel may count on these.
+SYSTEM_LIBRARIES = re.compile(r"(libc|libm|libdl|librt|libpthread|libgcc_s|ld-linux[\w-]*)\.so\.\d+")
+OLDEST_GLIBC_MINOR = 17
+
+
+class ProgramsHook(BuildHookInterface[Any]):
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        checkout = Path(self.root).parent.parent
+        given = os.environ.get("LEASEHOLD_BIN_DIR")
+        built = Path(given) if given else build(checkout)
+        self._stage = tempfile.TemporaryDirectory()
+        programs = [stripped_copy(built / name, Path(self._stage.name)) for name in PROGRAMS]
+        build_data["shared_scripts"] = {str(program): program.name for program in programs}
+        build_data["extra_metadata"] = {str(checkout / "LICENSE"): "LICENSE"}
+        build_data["pure_python"] = False
+        build_data["tag"] = f"py3-none-{platform_tag(programs)}"
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._stage.cleanup()
+
+
+def build(checkout: Path) -> Path:
+    """Makes a release build, and returns its folder."""
+    cargo, protoc = os.environ.get("CARGO") or "cargo", os.environ.get("PROTOC") or "protoc"
+    if not shutil.which(cargo):
+        sys.exit(f"leasehold: {cargo} was not found. Install Rust, or install a wheel that `make wheel` has built.")
+    if not shutil.which(protoc):
+        sys.exit(f"leasehold: {protoc} was not found. On Debian: apt-get install protobuf-compiler libprotobuf-dev")
+    target = checkout / (os.environ.get("CARGO_TARGET_DIR") or "target")
+    command = [cargo, "build", "--locked", "--release", "--bins", "--target-dir", str(target)]
+    if code := subprocess.run(command, cwd=checkout, check=False).returncode:
+        sys.exit(f"leasehold: `{' '.join(command)}` ended with {code}")
+    return target / os.environ.get("CARGO_BUILD_TARGET", "") / "release"
+
+
+def stripped_copy(program: Path, folder: Path) -> Path:
+    if not program.is_file():
+        sys.exit(f"leasehold: there is no {program}")
+    copy = Path(shutil.copyfile(program, folder / program.name))
+    copy.chmod(0o755)
+    if not shutil.which("strip") or subprocess.run(["strip", copy], check=False).returncode:
+        print(f"leasehold: {program.name} could not be stripped, and keeps its symbols", file=sys.stderr)
+    return copy
+
+
+def platform_tag(programs: list[Path]) -> str:
+    """On Linux: the programs' processor, and the newest glibc that they need."""
+    if sys.platform == "darwin":
+        return f"macosx_{platform.mac_ver()[0].split('.')[0]}_0_{platform.machine()}"
+    machines, libraries, versions = set(), set(), set()
+    for program in programs:
+        with program.open("rb") as file:
+            elf = ELFFile(file)
+            machines.add(elf["e_machine"])
+            for section in elf.iter_sections():
+                if isinstance(section, DynamicSection):
+                    libraries |= {vars(tag)["needed"] for tag in section.iter_tags("DT_NEEDED")}
+                elif isinstance(section, GNUVerNeedSection):
+                    versions |= {version.name for _, needed in section.iter_versions() for version in needed}
+    if len(machines) != 1:
+        sys.exit(f"leasehold: the programs are for different processors: {sorted(machines)}")
+    machine = MACHINES.get(machines.pop(), platform.machine())
+    minors = [int(found[1]) for version in versions if (found := re.match(r"GLIBC_2\.(\d+)", version))]
+    if not minors or not all(SYSTEM_LIBRARIES.fullmatch(library) for library in libraries):
+        return f"linux_{machine}"
+    return f"manylinux_2_{max(OLDEST_GLIBC_MINOR, *minors)}_{machine}"

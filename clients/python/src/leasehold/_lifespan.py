@@ -1,0 +1,115 @@
+"""The membership of an ASGI application, from its start-up to its shutdown."""
+
+import asyncio
+import logging
+import signal
+from collections.abc import Awaitable, Callable, MutableMapping
+from contextlib import AsyncExitStack
+from typing import Any
+
+from ._errors import LeaseholdError
+from ._shards import Shards
+from ._signals import Stop, catching_stop
+
+log = logging.getLogger("leasehold")
+
+Scope = MutableMapping[str, Any]
+Event = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Event]]
+Send = Callable[[Event], Awaitable[None]]
+App = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+
+class Lifespan:
+    """Puts the membership between the application's start-up and its shutdown."""
+
+    def __init__(self, shards: Shards[Any], linger: float, receive: Receive, send: Send) -> None:
+        self._shards, self._linger, self._server_receive, self._server_send = shards, linger, receive, send
+        self._joins = not shards._member.started
+        self._membership = AsyncExitStack()
+        self._startup: Event | None = None
+        self._answered = self._serving = False
+        self._failure: str | None = None
+
+    async def run(self, app: App, scope: Scope) -> None:
+        self._startup = await self._server_receive()
+        async with self._membership:
+            try:
+                await app(scope, self._receive, self._send)
+            except Exception:
+                # ASGI reads an exception before the first answer as "this application has no lifespan".
+                if self._answered:
+                    raise
+                log.debug("the application's lifespan ended with an exception", exc_info=True)
+            if not self._answered:
+                self._startup = None
+                await self._send({"type": "lifespan.startup.complete"})
+                await self._receive()
+                await self._send({"type": "lifespan.shutdown.complete"})
+
+    async def _receive(self) -> Event:
+        event, self._startup = self._startup, None
+        if event is not None:
+            return event
+        # After a failed join the server sends no shutdown, but the application must still close what it has opened.
+        event = {"type": "lifespan.shutdown"} if self._failure else await self._server_receive()
+        try:
+            await self._membership.aclose()
+        except LeaseholdError as error:
+            self._failure = f"leasehold: {error.code}: {error}"
+        return event
+
+    async def _send(self, event: Event) -> None:
+        self._answered = True
+        if event["type"] == "lifespan.startup.complete":
+            try:
+                await self._begin()
+            except Exception as error:  # noqa: BLE001 - the server shows it and ends
+                self._failure = f"leasehold cannot join: {getattr(error, 'code', type(error).__name__)}: {error}"
+                return
+        elif self._failure and event["type"].startswith("lifespan.shutdown."):
+            phase = "shutdown" if self._serving else "startup"
+            event = {
+                "type": f"lifespan.{phase}.failed",
+                "message": f"{self._failure}\n{event.get('message', '')}".strip(),
+            }
+        await self._server_send(event)
+
+    async def _begin(self) -> None:
+        stop = self._membership.enter_context(catching_stop())
+        if self._joins:
+            await self._join(stop)
+        else:
+            self._membership.push_async_callback(self._shards.leave)
+        self._serving = True
+        self._membership.callback(asyncio.create_task(self._drain_then_stop(stop)).cancel)
+
+    async def _join(self, stop: Stop) -> None:
+        """Joining may take a minute, so a signal breaks it off."""
+        joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
+        asked = asyncio.create_task(stop.asked.wait())
+        asked.add_done_callback(lambda _: joining.cancel())
+        try:
+            await joining
+        except asyncio.CancelledError:
+            if not stop.asked.is_set():
+                raise
+            raise LeaseholdError("FAILED", "the process was stopped") from None
+        finally:
+            asked.cancel()
+
+    async def _drain_then_stop(self, stop: Stop) -> None:
+        """E5: the server hears of the stop only after the hand-over."""
+        failed = False
+        try:
+            await self._shards._run_until(stop.asked)
+            await asyncio.sleep(self._linger)
+        except LeaseholdError:
+            # The shutdown reports the error. Unless the service's own `async with` raises it, the exit code must tell.
+            failed = self._joins
+        # Uvicorn raises a signal that it has seen again at its end, which makes the exit code 143.
+        server = getattr(stop.previous.get(signal.SIGTERM), "__self__", None)
+        if server is not None and hasattr(server, "should_exit") and not failed:
+            server.should_exit = True
+        elif stop.previous:
+            stop.pass_on(signal.SIGTERM)
