@@ -91,6 +91,8 @@ test-compat: tools ## open the stores and run the programs of earlier releases; 
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients
+verify: SHORT = 1
+verify: test-clients
 test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)

@@ -164,3 +164,15 @@ def test_an_application_whose_name_was_taken_ends_with_an_error(world: World) ->
     world.start("h1").holds(2)
     assert first.logs("ended").value in ("REJECTED", "FAILED")
     assert first.exit_code() == 1
+
+
+def test_a_new_holder_does_not_join_a_cluster_in_which_keys_have_other_shards(world: World) -> None:
+    world.cluster(2)
+    relay, managers = world.relay_to_manager()
+    h1 = world.start("h1", managers=managers)
+    h1.holds(2)
+    world.cluster(3)
+    relay.target = world.manager_socket()
+    h1.holder().kill()
+    assert h1.logs("ended").value == "REJECTED"
+    assert len(h1.events("assigned")) == 2

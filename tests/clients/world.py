@@ -152,7 +152,8 @@ class App(Child):
         return dict(sorted(self.ask("held")))
 
     def holds(self, count: int) -> dict[int, int]:
-        return wait_for(f"{self.name} to hold {count} shards", lambda: len(held := self.held()) == count and held)
+        what = f"{self.name} to hold {count} shards"
+        return wait_for(what, lambda: [held] if len(held := self.held()) == count else [])[0]
 
     @property
     def address(self) -> str:
@@ -219,10 +220,13 @@ class World:
         self.relays.append(Relay(f"{path}.relay", path))
         return self.relays[-1], f"{path}.relay"
 
-    def relay_to_manager(self) -> tuple[Relay, str]:
+    def manager_socket(self) -> tuple[str, int]:
         host, port = self.manager.split(":")
-        self.relays.append(Relay((host, 0), (host, int(port))))
-        return self.relays[-1], f"{host}:{self.relays[-1].listener.getsockname()[1]}"
+        return host, int(port)
+
+    def relay_to_manager(self) -> tuple[Relay, str]:
+        self.relays.append(Relay(("127.0.0.1", 0), self.manager_socket()))
+        return self.relays[-1], f"127.0.0.1:{self.relays[-1].listener.getsockname()[1]}"
 
     def launch(self, name: str, script: dict[str, Any] | None = None, **options: Any) -> App:
         """Starts an application. `options` are those of Python's `join`, and `None` leaves one at its default.

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""A day in the life of a service that needs 2 s to load a shard: five copies of examples/likes.rs on PostgreSQL.
+"""A day in the life of a service that needs 2 s to load a shard: five copies of the example `likes` on PostgreSQL.
 
 They go through a rolling restart, scaling to eight and back, a join while the database refuses claims, a crash loop, a
 hot spot and a restart of the manager. Exit code 0: during planned changes callers saw no error and no slow call, no
 acknowledged write is missing, and whenever a shard was not served for a second, the status said so and history has that
 time. The logs are kept if something failed.
+
+Callers of the Rust service know its processes and follow 421. Those of the Python and Node.js services know only a gateway.
 """
 
 import argparse
@@ -18,6 +20,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from demo import LEASE
 from demo_cluster import PATIENCE, Failed, allow, say, wait_for
@@ -31,23 +34,61 @@ SLOWEST_CALL = 0.25
 OUTAGE = 1.0
 # A caller's wait also has its pause between attempts, and the call itself.
 HISTORY_TOLERANCE = 0.3
+LOOK_PAUSE = 0.25
 WHOLE_S = 600.0
 REFUSE_CLAIMS = """CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no claims''; END';
     CREATE TRIGGER refuse BEFORE UPDATE OF epoch ON like_shard FOR EACH ROW EXECUTE FUNCTION refuse()"""
+ROOT = Path(__file__).resolve().parents[2]
+# The services that use a holder. scripts/python-env.sh and scripts/node-env.sh make these files.
+BEHIND_A_GATEWAY = {
+    "python": [ROOT / "target/python/bin/python", "-B", ROOT / "clients/python/examples/likes.py"],
+    "node": [ROOT / "target/node/bin/node", ROOT / "clients/typescript/build/examples/likes.js"],
+}
 
 
 class Likes(Services):
     """PostgreSQL, a manager that places by load, and copies of the example."""
+
+    def __init__(self, options: argparse.Namespace, folder: str) -> None:
+        super().__init__(options, folder)
+        *self.interpreter, self.program = BEHIND_A_GATEWAY.get(options.service, [self.bin / "examples/likes"])
+
+    def forwarding_gateway(self) -> str:
+        """Starts it, and returns its HTTP address."""
+        settings = (f"route.managers={self.manager_grpc}", "route.forward=http", "route.key=path:/likes/{key}")
+        self.serve("gateway", "shard-executor", "route", "listen.grpc=127.0.0.1:0", *settings)
+        return self.http["gateway"]
 
     def manager(self) -> None:
         settings = ("store.url=sqlite:manager.db", f"cluster.shard_count={self.shards}", "rebalance.by=load")
         listen = f"listen.grpc={self.manager_grpc}"
         self.serve("manager", "shard-manager", "serve", listen, self.profile, "rebalance.settle=1s", *settings)
 
+    def end(self) -> None:
+        """Holders are in sessions of their own, and would go on looking for the manager."""
+        holders = []
+        try:
+            for name in filter(self.runs, self.executors):
+                for children in Path(f"/proc/{self.processes[name].pid}/task").glob("*/children"):
+                    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                        holders += [os.pidfd_open(int(pid)) for pid in children.read_text().split()]
+        finally:
+            super().end()
+        for holder in holders:
+            with contextlib.suppress(ProcessLookupError):
+                signal.pidfd_send_signal(holder, signal.SIGKILL)
+
     def is_settled(self, name: str) -> bool:
+        if not self.runs(name):
+            raise Failed(f"{name} ended with {self.processes[name].returncode}; see {name}.log")
         with contextlib.suppress(OSError, http.client.HTTPException):
             return request(self.executors[name], "GET", "/settled")[0] == http.HTTPStatus.OK
         return False
+
+    def owners(self) -> list[str]:
+        """The address of each shard's owner."""
+        rows = json.loads(self.run("shard-manager", "shards", "--json", "--manager", self.manager_grpc))
+        return [row.get("address") for row in rows]
 
     def recorded_outage(self, call: Call) -> float:
         """For how many seconds history says that the shard was not served while this call waited."""
@@ -62,6 +103,7 @@ class Day:
 
     def __init__(self, cluster: Likes, options: argparse.Namespace) -> None:
         self.cluster, self.short = cluster, options.short
+        self.through_gateway = options.service in BEHIND_A_GATEWAY
         self.operator = Operator(cluster)
         self.callers: list[Caller] = []
         self.addresses: list[str] = []
@@ -77,8 +119,11 @@ class Day:
         posts: dict[int, str] = {}
         for number in itertools.takewhile(lambda _: len(posts) < self.cluster.shards, range(100 * self.cluster.shards)):
             posts[json.loads(self.cluster.get("manager", f"/v1/where/post-{number}"))["shard"]] = f"post-{number}"
+        known = [self.cluster.forwarding_gateway()] if self.through_gateway else self.addresses
         # Shard 0 is called 44 times a second, shard 1 24 times, and so on down to 4 times.
-        self.callers = [Caller(self.addresses, at, post, 1 / (4 + 40 / (at + 1))) for at, post in sorted(posts.items())]
+        self.callers = [Caller(known, at, post, 1 / (4 + 40 / (at + 1))) for at, post in sorted(posts.items())]
+        for caller in self.callers:
+            caller.follows_redirects = not self.through_gateway
         for thread in (self.operator, *self.callers):
             thread.start()
         self.wait_until_served()
@@ -175,18 +220,19 @@ class Day:
         self.cluster.rows("DROP TRIGGER refuse ON like_shard")
         self.wait_until_settled(name)
         address = self.cluster.executors[name]
-        wait_for(f"{name} to serve a tenth of the calls", lambda: self.share_of(address) >= 0.1)
+        wait_for(f"{name} to serve a tenth of the calls", lambda: self.share_of(address) >= 0.1, pause=LOOK_PAUSE)
         self.wait_until_served()
         out = {call.shard for call in self.calls_since(began) if call.took >= OUTAGE + BUSY}
         if len(out) > PROCESSES + 1:
             raise Failed(f"more than one shard for each process went out of service: {sorted(out)}")
 
-    def shards_at(self, address: str) -> list[int]:
-        return [caller.shard for caller in self.callers if caller.calls[-1].address == address]
+    def owners(self) -> list[str]:
+        """Where each shard is. Callers of a gateway do not see that."""
+        return self.cluster.owners() if self.through_gateway else [it.calls[-1].address for it in self.callers]
 
     def share_of(self, address: str) -> float:
         rates = [1 / caller.pause for caller in self.callers]
-        return sum(rates[shard] for shard in self.shards_at(address)) / sum(rates)
+        return sum(rate for rate, owner in zip(rates, self.owners(), strict=True) if owner == address) / sum(rates)
 
     def crash_loop(self) -> None:
         """It dies while it serves, and then again and again before a shard is loaded."""
@@ -201,8 +247,12 @@ class Day:
     def hot_spot(self) -> None:
         hot = self.callers[-1]
         usual, hot.pause, hot.reads_only = hot.pause, 0.002, True
-        alone = [hot.shard]
-        wait_for("the hot shard to have a process to itself", lambda: self.shards_at(hot.calls[-1].address) == alone)
+
+        def is_alone() -> bool:
+            owners = self.owners()
+            return bool(owners[hot.shard]) and owners.count(owners[hot.shard]) == 1
+
+        wait_for("the hot shard to have a process to itself", is_alone, pause=LOOK_PAUSE)
         hot.pause, hot.reads_only = usual, False
 
     def restart_manager(self) -> None:
@@ -237,9 +287,9 @@ class Day:
 if __name__ == "__main__":
     parser = arguments(__doc__)
     parser.add_argument("--short", action="store_true", help="one restart, the refused claims and a short crash loop")
+    parser.add_argument("--service", choices=["rust", *BEHIND_A_GATEWAY], default="rust", help="its language")
     parser.set_defaults(shards=100)
     options = parser.parse_args()
-    options.service = f"{options.bin}/examples/likes"
     os.environ["LIKES_LOAD_MS"] = f"{LOAD_TIME * 1000:.0f}"
     allow(WHOLE_S)
     sys.exit(perform(Day, Likes, options))

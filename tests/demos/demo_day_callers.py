@@ -31,7 +31,7 @@ class Call:
 
 
 class Caller(threading.Thread):
-    """Likes and reads one post. It follows 421. Every other answer but 200 is an error, and it asks another process."""
+    """Likes and reads one post. It may follow 421. Every other answer but 200 is an error, and it asks any address again."""
 
     def __init__(self, addresses: list[str], shard: int, post: str, pause: float) -> None:
         super().__init__(daemon=True)
@@ -40,6 +40,7 @@ class Caller(threading.Thread):
         self.acknowledged = 0
         self.stale_reads = 0
         self.reads_only = False
+        self.follows_redirects = True
         self.stopped = threading.Event()
         self.address = addresses[0]
         self.connection = http.client.HTTPConnection(self.address, timeout=PATIENCE)
@@ -66,7 +67,7 @@ class Caller(threading.Thread):
                 call.ended, call.address = time.time(), self.address
                 self.calls.append(call)
                 return body
-            if outcome == "421" and redirects < MOST_REDIRECTS:
+            if outcome == "421" and self.follows_redirects and redirects < MOST_REDIRECTS:
                 redirects += 1
                 self.turn_to(response.headers["Leasehold-Owner"].split()[1])
             else:

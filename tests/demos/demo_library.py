@@ -45,6 +45,8 @@ def request(address, method, path, timeout=TIMEOUT):
 class Services(Cluster):
     """PostgreSQL, a manager, and copies of the example."""
 
+    interpreter = ()  # what runs the example, if it is a script
+
     def __init__(self, options, folder):
         super().__init__(options, folder)
         self.program = Path(options.service or self.bin / "examples/carts").resolve()
@@ -80,8 +82,9 @@ class Services(Cluster):
     def executor(self, name):
         """Starts a copy of the example, always at the same address."""
         address = self.executors.setdefault(name, f"127.0.0.1:{free_port()}")
-        command = [self.program, self.manager_grpc, address, self.database]
-        self.launch(name, command, env=os.environ | {"TMPDIR": str(self.folder)})
+        command = [*self.interpreter, self.program, self.manager_grpc, address, self.database]
+        env = {"TMPDIR": str(self.folder), "LEASEHOLD_EXECUTOR": str(self.bin / "shard-executor")}
+        self.launch(name, command, env=os.environ | env)
 
     def end(self):
         try:
