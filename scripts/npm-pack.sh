@@ -14,7 +14,7 @@ scripts/node-env.sh
 PATH=$PWD/target/node/bin:$PATH
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-mkdir -p "$stage/bin" target/dist
+mkdir -p "$stage/bin" "$stage/libexec" target/dist
 dist=$PWD/target/dist
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 
@@ -22,10 +22,12 @@ version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
 clients/typescript/node_modules/.bin/tsc -p clients/typescript --outDir "$stage/dist"
 cp clients/typescript/package.json LICENSE "$stage"
 cp docs/typescript.md "$stage/README.md"
-install -s "$BIN/shard-manager" "$BIN/shard-executor" "$stage/bin"
+for binary in shard-manager shard-executor; do
+  install -s "$BIN/$binary" "$stage/libexec"
+  install clients/typescript/launch.sh "$stage/bin/$binary"
+done
 
 cd "$stage"
-# The commands are the binaries themselves. No script stands between them and a signal.
 npm pkg set "version=$version" bin.shard-manager=bin/shard-manager bin.shard-executor=bin/shard-executor \
   "os[0]=$(node -p process.platform)" "cpu[0]=$(node -p process.arch)"
 npm pkg delete devDependencies imports

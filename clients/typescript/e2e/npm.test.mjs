@@ -1,6 +1,6 @@
 // A new user's first minutes with the tarball that `make npm` builds.
 import assert from "node:assert/strict";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { freePort, Processes } from "./processes.mjs";
@@ -53,4 +53,11 @@ test("the manual's service runs from the tarball, and one copy answers every key
   dev.kill("SIGTERM");
   await project.until("SIGTERM to reach dev through npx", () => dev.closed);
   assert.match(dev.log, /SIGTERM: stopping/);
+
+  const { child: again } = await project.dev("npx", ["--no", "shard-manager", "dev", "--bare"]);
+  process.kill(-again.pid, "SIGINT"); // as Ctrl-C does
+  await project.until("SIGINT to reach dev", () => again.closed);
+  assert.match(again.log, /SIGINT: stopping/);
+  const leftBehind = readdirSync(project.folder).filter((name) => name.startsWith("leasehold-"));
+  assert.deepEqual(leftBehind, []);
 });

@@ -17,8 +17,6 @@ export async function freePort() {
   return port;
 }
 
-export const hasEnded = (child) => child.exitCode !== null || child.signalCode !== null;
-
 export class Processes {
   folder = mkdtempSync(join(tmpdir(), "leasehold-node-"));
   children = [];
@@ -75,7 +73,11 @@ export class Processes {
   // A holder shares its application's stderr, so an application is `closed` only when its holder has ended too.
   async #stop() {
     for (const child of this.children.toReversed()) {
-      if (!hasEnded(child)) process.kill(-child.pid, child.signal);
+      try {
+        if (!child.closed) process.kill(-child.pid, child.signal);
+      } catch (error) {
+        if (error.code !== "ESRCH") throw error;
+      }
       await this.until(`the end of ${child.spawnfile}`, () => child.closed);
     }
     rmSync(this.folder, { recursive: true });

@@ -14,7 +14,7 @@ const MAX_TMPDIR_BYTES = 60;
 const STOP_WITHIN_MS = 5000;
 
 function executor(): string {
-  const packaged = fileURLToPath(new URL("../bin/shard-executor", import.meta.url));
+  const packaged = fileURLToPath(new URL("../libexec/shard-executor", import.meta.url));
   return process.env.LEASEHOLD_EXECUTOR || (existsSync(packaged) ? packaged : "shard-executor");
 }
 

@@ -37,6 +37,7 @@ export class Link<S> {
   #limit: NodeJS.Timeout | undefined;
   #watchdog: NodeJS.Timeout | undefined;
   #lastProblem = "it does not answer";
+  #busy = false;
   #pauseMs = FIRST_PAUSE_MS;
   #greeted = false;
   #joined = false;
@@ -117,6 +118,8 @@ export class Link<S> {
     }
     if (this.#joined && problem !== this.#lastProblem) logger.warn(`leasehold: no holder, trying again: ${problem}`);
     this.#lastProblem = problem;
+    // A busy holder closes the connection at once, so its word may be lost to a failed write.
+    this.#busy ||= error instanceof LeaseholdError && error.code === "BUSY";
     const justLeft = this.#left && !error;
     await this.#wakeUp.next(justLeft ? REJOIN_AFTER_MS : this.#pauseMs);
     this.#pauseMs = Math.min(this.#pauseMs * 2, MAX_PAUSE_MS);
@@ -143,7 +146,7 @@ export class Link<S> {
     const { joinTimeoutMs = 60_000 } = this.#options;
     const giveUp = (): void => {
       const message = `could not join through the holder at ${this.#holder.socket}: ${this.#lastProblem}`;
-      this.#end(new LeaseholdError("UNREACHABLE", message));
+      this.#end(new LeaseholdError(this.#busy && !this.#greeted ? "BUSY" : "UNREACHABLE", message));
     };
     this.#setLimit(joinTimeoutMs, () => {
       if (this.#greeted || this.#holder instanceof ChildHolder) this.#setLimit(JOIN_MARGIN_MS, giveUp);

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { join } from "leasehold";
-import { recorder, ScriptedHolder } from "./support.js";
+import { LONG_MS, recorder, ScriptedHolder } from "./support.js";
 
 const { handler, logger } = recorder();
 
@@ -46,6 +46,19 @@ test("a sidecar that stays away fails the join after its timeout", async (t) => 
   const socket = `${(await new ScriptedHolder().listen(t)).path}.absent`;
   const joining = join("m:1", { name: "a", handler, logger, socket, joinTimeoutMs: 50 });
   await assert.rejects(joining, { code: "UNREACHABLE", message: /holder\.sock\.absent/ });
+});
+
+test("a sidecar that stays busy is tried again, and fails the join with its code", async (t) => {
+  const holder = await new ScriptedHolder().listen(t);
+  holder.greeting = { type: "error", code: "BUSY", message: "another application is connected" };
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const joining = join("m:1", { name: "a", handler, logger, socket: holder.path, joinTimeoutMs: LONG_MS });
+  while (holder.lines.length < 2) {
+    await new Promise((resolve) => setImmediate(resolve));
+    t.mock.timers.tick(0.01);
+  }
+  t.mock.timers.tick(LONG_MS);
+  await assert.rejects(joining, { code: "BUSY" });
 });
 
 test("a second worker of node:cluster with the same address is refused, and one with its own is a member", async (t) => {

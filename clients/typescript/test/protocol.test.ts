@@ -47,6 +47,17 @@ test("a silent holder costs the shard, which is never loaded again under that ep
   assert.deepEqual(events, ["assigned 0@7", "lost 0@7 LEASE_ENDED", "assigned 0@8"]);
 });
 
+test("a fresh answer does not revive a lease that ended during a pause", async (t) => {
+  const { holder, events, shards } = await joined(t);
+  await holder.answer({ own: { 0: 7 } });
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + LONG_MS);
+  shards.unfit("to send a claim");
+  await holder.line("claim", ({ unfit }) => unfit);
+  assert.deepEqual((await holder.answer({ own: { 0: 7 } })).fenced, { 0: 7 });
+  assert.deepEqual(events, ["assigned 0@7", "lost 0@7 LEASE_ENDED"]);
+});
+
 test("a new epoch is loaded only after the calls of the old one have ended", async (t) => {
   const { holder, events, shards } = await joined(t);
   await holder.answer({ own: { 0: 7 } });
