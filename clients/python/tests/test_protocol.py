@@ -111,6 +111,7 @@ async def a_broken_connection_changes_nothing_but_another_holder_loses_everythin
         await holder.claim(seen=0, have={})
         assert handler.events[1:] == [("lost", 3, Lost.LEASE_ENDED)]
         assert len({hello["application"] for hello in holder.sent("hello")}) == 1
+        assert holder.sent("hello")[-1]["options"]["shard_count"] == 16
 
 
 async def refused_calls_share_one_question_and_survive_a_broken_connection():

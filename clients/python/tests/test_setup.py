@@ -42,6 +42,11 @@ def a_wrong_option_fails_at_once(options, message):
         leasehold.join("m:1", **{"address": "a:1", "handler": Recorder()} | options)
 
 
+def the_holders_messages_get_our_option_names():
+    said = "tls.ca_file, cluster.join_token_file, grace_ms, /etc/tls.key"
+    assert _options.in_our_names(said) == "tls_ca_file, join_token_file, grace, /etc/tls.key"
+
+
 def options_get_the_holders_form_and_our_defaults(monkeypatch):
     class Warm(Recorder):
         async def on_prepare(self, shard):

@@ -141,6 +141,9 @@ class Link:
 
         member = self._member
         hello = {"type": "hello", "version": VERSION, "application": self._application, "pid": os.getpid()}
+        if member.shard_count:
+            # A key's shard never changes, so a later holder must not join a cluster with another count.
+            self._options["shard_count"] = member.shard_count
         write(hello | {"options": self._options})
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             while (message := await _read(reader))["type"] != "hello":

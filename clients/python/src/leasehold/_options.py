@@ -101,6 +101,8 @@ def milliseconds(name: str, seconds: object) -> int:
 
 def in_our_names(message: str) -> str:
     """Rewrites a message of the holder, so that it names options as `join` does."""
+    message = re.sub(r"\btls\.(?=(ca|cert|key)_file|server_name)", "tls_", message)
+    message = message.replace("cluster.join_token_file", "join_token_file")
     return re.sub(rf"\b({'|'.join(_DURATIONS)})_ms\b", r"\1", message)
 
 
