@@ -39,12 +39,12 @@ class Lease:
 
     @property
     def writer(self) -> str:
-        """The id of this process's registration. Store it with the epoch: a manager that lost its data repeats epochs."""
+        """This process's registration. Store it with the epoch: a manager that lost its data repeats epochs."""
         return self._assignment.writer
 
     @property
     def valid_for(self) -> float:
-        """For how many seconds the shard stays yours without more news. In a hand-over, at most the rest of the grace."""
+        """Seconds that the shard stays yours without a renewal. In a hand-over, at most the rest of the grace."""
         # The deadline is read first: one of a later lease is set only after this one has ended.
         end = min(self._assignment.member.deadline, self._assignment.grace_end)
         return 0.0 if self._assignment.ended else max(end - now(), 0.0)
@@ -56,7 +56,7 @@ class Lease:
 
     @property
     def shards(self) -> Shards[Any]:
-        """The shards of this process. Do not await their `leave` in a callback or task: it would wait for its caller."""
+        """The shards of this process. Do not await `leave` in a callback or task: it would wait for its caller."""
         return self._assignment.member.shards
 
     @property
@@ -103,7 +103,7 @@ class Lease:
         return result
 
     def fenced(self, recorded: int) -> None:
-        """Reports that storage refused a write because it has recorded the epoch `recorded`. The shard is lost at once."""
+        """Reports that storage refused a write, having recorded the epoch `recorded`. The shard is lost at once."""
         self._assignment.member.on_loop(self._assignment.fenced, whole_number("recorded", recorded))
 
     def give_back(self, why: object) -> None:

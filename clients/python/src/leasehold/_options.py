@@ -19,7 +19,7 @@ MAX_SECONDS = 10**9
 
 
 class Options(TypedDict, total=False):
-    """Durations are in seconds. `None` selects the default. The manual's pages on the holder and the library say more."""
+    """Durations are in seconds. `None` selects the default. docs/holder.md and docs/library.md say more."""
 
     address: str | None
     name: str | None

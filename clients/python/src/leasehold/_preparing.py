@@ -17,7 +17,7 @@ log = logging.getLogger("leasehold")
 
 
 class Preparing:
-    """A shard is in `jobs` from its start until it is promoted or called off. Its outcome is in `states` or `failures`."""
+    """A shard is in `jobs` until it is promoted or called off. Its outcome is in `states` or `failures`."""
 
     def __init__(self, member: Member) -> None:
         self._member = member

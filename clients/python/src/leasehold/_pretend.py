@@ -1,7 +1,6 @@
 """The testkit's holder. It speaks the protocol's messages in memory."""
 
 import asyncio
-import itertools
 import uuid
 from dataclasses import dataclass
 from typing import Self
@@ -32,7 +31,7 @@ class PretendHolder:
         self.frozen = False
         self._shard_count, self._grace = shard_count, grace
         self._writer = str(uuid.uuid4())
-        self._answers = itertools.count(1)
+        self._answers = 0
         self._claim: Message = {}
         self._claimed_at = 0.0
         self._epochs: dict[int, int] = {}
@@ -120,6 +119,8 @@ class PretendHolder:
         self._member.receive(message | {"to": line})
 
     def _take_claim(self, claim: Message) -> None:
+        if claim["seen"] < self._answers:
+            return  # It may speak of an earlier assignment, and the next claim is on its way.
         for shard, floor in claim.get("fenced", {}).items():
             self._epochs[shard] = max(self._epochs[shard], floor)
             self._drop(shard)
@@ -139,9 +140,9 @@ class PretendHolder:
         truth = said | {"writer": self._writer, "why": dict(self._why), "left": left}
         if self.frozen or self._member.ended or truth == self._said:
             return
-        self._said = truth
+        self._said, self._answers = truth, self._answers + 1
         leaving = {shard: (end - self._claimed_at) * 1000 for shard, end in self._leaving.items()}
-        answer = {"type": "shards", "answer": next(self._answers), "valid_ms": VALID_MS, "leaving": leaving}
+        answer = {"type": "shards", "answer": self._answers, "valid_ms": VALID_MS, "leaving": leaving}
         self._reply(
             self._claim["line"], truth | answer | {"shard_count": self._shard_count, "ready": True, "settled": True}
         )

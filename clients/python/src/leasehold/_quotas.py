@@ -74,7 +74,7 @@ class Ledger:
 
 
 class Reservation:
-    """A part of a quota. End it with `used`, `cancel` or `release`, or hold it in an `async with`. The first end counts.
+    """A part of a quota. `used`, `cancel`, `release` or an `async with` ends it. The first end counts.
 
     A reservation that is garbage-collected is released within a second.
     """
@@ -158,7 +158,7 @@ class Quotas:
         self._member = member
 
     def reserve(self, name: str, amount: int = 1, timeout: float | None = None) -> PendingReservation:
-        """Reserves `amount` of the quota `name`, or raises `QuotaError`. Await the result, or use it in an `async with`.
+        """Reserves `amount` of the quota `name`, or raises `QuotaError`. Use it with `await` or `async with`.
 
         It waits for `timeout` seconds at most. Without one, it waits as the quota says, until the lease ends.
         """

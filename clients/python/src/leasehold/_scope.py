@@ -85,7 +85,7 @@ class Scope(ABC):
 
     @types.coroutine
     def _step_through(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`. After a pause of the process its wake-up may come before our timer, so a timer is not enough."""
+        """Awaits `work`. A timer is not enough: after a pause of the process, the work may wake first."""
         steps = work.__await__()
         thrown: BaseException | None = None
         while True:
