@@ -122,7 +122,8 @@ class Member:
         if now() < self.deadline:
             return True
         if self._live:
-            log.warning("the lease has ended: the holder or the managers were silent, or the event loop was blocked")
+            if self.assignments or not self.leave:
+                log.warning("the lease has ended: the holder or managers were silent, or the event loop was blocked")
             self._lapse()
         return False
 
