@@ -131,6 +131,7 @@ BUILD_BENCH = $(CARGO) build --locked --release --features unfenced --example be
 BENCH = $${CARGO_TARGET_DIR:-target}/release/examples/bench
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
 	@scripts/install.sh wrk:wrk
+	@scripts/python-env.sh && scripts/node-env.sh
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
 

@@ -14,14 +14,22 @@ use std::os::unix::ffi::OsStringExt;
 pub type Target = fn(&[u8]);
 
 /// Every target by its name, which is its corpus' too.
-pub const ALL: [(&str, Target); 6] = [
+pub const ALL: [(&str, Target); 7] = [
     ("messages", messages),
     ("stored", stored),
     ("archive", archive),
     ("entries", entries),
     ("configuration", configuration),
     ("agents", agents),
+    ("holder", holder),
 ];
+
+/// Bytes as a line of an application. A complaint must stay short, whatever it quotes.
+pub fn holder(bytes: &[u8]) {
+    if let Err(complaint) = leasehold_hold::protocol::parse(bytes) {
+        assert!((1..=512).contains(&complaint.len()), "{complaint}");
+    }
+}
 
 /// Bytes as any message of `leasehold.v1`, the first of them says which.
 pub fn messages(bytes: &[u8]) {

@@ -40,6 +40,10 @@ impl Key {
     pub(crate) fn accepted(&self) -> String {
         if *self == crate::uses::AGENTS_USES {
             leasehold_model::uses::ACCEPTED.to_owned()
+        } else if *self == crate::forwarding::KEY {
+            format!("one or more of {}", leasehold_model::forwarding::ACCEPTED_KEYS)
+        } else if *self == crate::forwarding::TRUSTED_PROXIES {
+            crate::forwarding::ACCEPTED_PROXIES.to_owned()
         } else {
             self.kind.accepted()
         }

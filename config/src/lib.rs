@@ -25,6 +25,7 @@ mod asked;
 mod error;
 mod executor;
 mod file;
+mod forwarding;
 mod gateway;
 mod key;
 mod keys;
@@ -104,6 +105,8 @@ pub struct Loaded<T> {
     pub security: SecuritySettings,
     /// A gateway's `[tunnels]`, if `tunnels.address` is set.
     pub tunnels: Option<Tunnels>,
+    /// How a gateway forwards requests to services.
+    pub forwarding: leasehold_model::forwarding::Settings,
     /// `agents.uses`, for `AgentTypes::with_uses`. Only [`load_with_security`] returns any.
     pub uses: Vec<QuotaUse>,
     /// What is allowed and probably not meant; to be logged at start.
@@ -128,6 +131,7 @@ impl<T> From<T> for Loaded<T> {
             service: None,
             security,
             tunnels: None,
+            forwarding: std::default::Default::default(),
             uses,
             warnings,
             uplink: None,
@@ -184,6 +188,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
     let tunnels = tunnels::read(&mut reader, T::keys());
+    let forwarding = forwarding::read(&mut reader, T::keys());
     let uses = uses::read(&mut reader, T::keys());
     let Reader { mut problems, mut warnings, mut shown, .. } = reader;
     // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
@@ -204,6 +209,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         service,
         security,
         tunnels,
+        forwarding,
         uses,
         warnings,
         uplink,

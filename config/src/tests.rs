@@ -583,7 +583,12 @@ struct Setting {
 
 fn setting(keys: &[&'static Key], g: &mut Gen) -> Setting {
     let key = *g.choose(keys).unwrap();
-    let text = if key.path == "agents.uses" { "t.m=q:1,t.*=none".to_owned() } else { accepted_text(key.kind, g) };
+    let text = match key.path {
+        "agents.uses" => "t.m=q:1,t.*=none".to_owned(),
+        "route.key" => "path:/rooms/{key},cookie:room".to_owned(),
+        "route.trusted_proxies" => "10.0.0.0/8,::1".to_owned(),
+        _ => accepted_text(key.kind, g),
+    };
     Setting { key, text, way: u8::arbitrary(g) % 3 }
 }
 

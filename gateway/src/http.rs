@@ -15,7 +15,7 @@ use crate::router::{Router, RouterError, WITHIN_MOST};
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
 use leasehold_model::message::{Invocation, InvocationAnswer};
@@ -28,6 +28,9 @@ use uuid::Uuid;
 
 /// The largest body that is read: 1 MiB.
 pub(super) const BODY_MOST: usize = 1024 * 1024;
+
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const TIMEOUT: HeaderName = HeaderName::from_static("leasehold-timeout");
 
 #[derive(Clone)]
 pub(crate) struct Gateway {
@@ -174,14 +177,14 @@ pub(crate) fn read_body(headers: &HeaderMap, body: Result<Bytes, BytesRejection>
 }
 
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    text(headers, "idempotency-key", "1 to 128 visible ASCII characters", |key| {
+    text(headers, &IDEMPOTENCY_KEY, "1 to 128 visible ASCII characters", |key| {
         (1..=128).contains(&key.len()).then(|| key.to_owned())
     })
 }
 
 pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let range = Duration::from_millis(1)..=WITHIN_MOST;
-    text(headers, "leasehold-timeout", "a duration such as 5s or 250ms, 1ms to 1h", |text| {
+    text(headers, &TIMEOUT, "a duration such as 5s or 250ms, 1ms to 1h", |text| {
         humantime::parse_duration(text).ok().filter(|within| range.contains(within))
     })
 }
@@ -189,12 +192,12 @@ pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
 /// The header `name`, if it is there, as `parse` reads it. Two of them are refused.
 pub(crate) fn text<T>(
     headers: &HeaderMap,
-    name: &str,
+    name: &HeaderName,
     accepted: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, Problem> {
     let Some(value) = headers.get(name) else { return Ok(None) };
-    let count = headers.get_all(name).iter().count();
+    let (count, name) = (headers.get_all(name).iter().count(), name.as_str());
     if count > 1 {
         return Err(Problem::invalid(InvalidValue::new(name, format!("{count} headers"), "one header of this name")));
     }

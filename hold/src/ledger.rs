@@ -197,7 +197,10 @@ impl Ledger {
     /// Releases the going shards whose last promise has ended.
     pub(crate) fn expire(&mut self, now: Instant) {
         for (_, going) in self.going.extract_if(.., |_, going| going.entry.promised <= Some(now)) {
-            going.entry.delegation.lose(if now < going.until { Lost::LeaseEnded } else { Lost::GraceOver });
+            // An application that never heard of the hand-over was silent, which is logged once for all its shards.
+            if going.told.is_some() {
+                going.entry.delegation.lose(if now < going.until { Lost::LeaseEnded } else { Lost::GraceOver });
+            }
             self.changed = true;
         }
     }

@@ -1,6 +1,7 @@
 //! The application's reservations, by the line that asked for each.
 
 use crate::protocol::{Claim, Reply, Reserve, Settle, millis};
+use leasehold_model::quota::Limit;
 use leasehold_shards::{QuotaError, Quotas, Reservation};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,6 +74,12 @@ impl Reservations {
     /// Ends every wait. Its connection has ended.
     pub(crate) fn stop_waiting(&mut self) {
         std::mem::take(&mut self.waiting).values().for_each(AbortHandle::abort);
+    }
+
+    /// Frees the slots of an application that has been `silent` for longer than they linger.
+    pub(crate) fn expire(&mut self, quotas: &Quotas, silent: Duration) {
+        let linger = |reservation: &Reservation| quotas.limit(reservation.resource()).map(Limit::linger);
+        self.held.retain(|_, reservation| !reservation.holds_slots() || linger(reservation) > Some(silent));
     }
 
     pub(crate) fn lost(&self) -> Vec<u64> {

@@ -246,8 +246,13 @@ impl<'a> Session<'a> {
         let now = Instant::now();
         self.ledger.expire(now);
         if self.health == Health::Speaking && self.claim.1.is_none() && now >= self.silent_at {
-            tracing::warn!(shards = self.ledger.len(), "the application is silent; its shards go to others");
+            if !self.has_left {
+                tracing::warn!(shards = self.ledger.len(), "the application is silent; its shards go to others");
+            }
             self.health = Health::Silent;
+        }
+        if let Some(shards) = self.shards().filter(|_| self.health == Health::Silent) {
+            self.reservations.expire(shards.quotas(), now - self.silent_at);
         }
         self.report_fitness();
         let status = Status {

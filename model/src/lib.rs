@@ -52,6 +52,7 @@ pub mod election;
 pub mod error;
 pub mod fence;
 pub mod follow;
+pub mod forwarding;
 pub mod history;
 pub mod holder;
 pub mod host_report;

@@ -5,8 +5,8 @@ mod connecting;
 use crate::guard::guarded;
 use crate::security::Security;
 use crate::security::client::{Identity, Protocol};
-use crate::status;
 use crate::tunnel::{CONNECTION_WINDOW, Proxy, STREAM_WINDOW, Timing, Tunnel, Via, headers};
+use crate::{http1, status};
 use futures::future::{BoxFuture, Either, MapOk};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -223,20 +223,21 @@ impl Dialer {
         address: &Address,
         request: http::Request<()>,
     ) -> Result<http::Response<Body>, CallError> {
+        self.open_http1(address).await?.send(request.map(|()| Body::empty())).await
+    }
+
+    /// Opens an HTTP/1.1 connection.
+    ///
+    /// # Errors
+    /// `Unreachable`, with the cause.
+    #[doc(hidden)]
+    pub async fn open_http1(&self, address: &Address) -> Result<http1::Connection, CallError> {
         let within = self.settings.connect_timeout;
-        let connect = async {
-            let io = TokioIo::new(self.connect_http1(address, within).await?);
-            hyper::client::conn::http1::handshake(io).await.map_err(io::Error::other)
-        };
-        let (mut sender, connection) = tokio::time::timeout(within, connect)
+        let connect = async { http1::Connection::start(self.connect_http1(address, within).await?).await };
+        tokio::time::timeout(within, connect)
             .await
             .map_err(|_| CallError::Unreachable(format!("no connection within {within:?}")))?
-            .map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))?;
-        tokio::spawn(connection);
-        let answer = sender.send_request(request.map(|()| Body::empty())).await;
-        answer
-            .map(|answer| answer.map(Body::new))
-            .map_err(|error| CallError::Unknown(status::with_causes(error.to_string(), &error)))
+            .map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))
     }
 
     /// A connection for HTTP/1, such as an upgrade request to a gateway.

@@ -29,6 +29,8 @@ mod encode;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod guard;
+#[doc(hidden)]
+pub mod http1;
 pub mod manager;
 pub mod managers;
 #[doc(hidden)]

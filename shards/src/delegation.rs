@@ -1,5 +1,6 @@
 //! A lease that another process acts on.
 
+use crate::handler::Objection;
 use crate::tasks::Token;
 use crate::{Lease, Lost, Over, Refusal};
 use std::fmt;
@@ -23,7 +24,7 @@ impl Delegation {
     pub fn lose(&self, why: Lost) {
         let terms = &self.lease.0;
         if self.lease.end(Over::Lost(why)) && !terms.revoked.initialized() {
-            terms.member.refuse(terms.shard, terms.epoch, Refusal::fenced(terms.epoch.get()));
+            terms.member.refuse(terms.shard, terms.epoch, Refusal(Objection::Dropped));
         }
     }
 }

@@ -107,6 +107,8 @@ pub struct Refusal(pub(crate) Objection);
 pub(crate) enum Objection {
     Elsewhere(String),
     Fenced(u64),
+    /// The process that the lease was delegated to has lost it.
+    Dropped,
     /// The answer of the default `on_prepare`.
     DoesNotPrepare,
 }
@@ -153,6 +155,7 @@ impl fmt::Display for Refusal {
         match &self.0 {
             Objection::Elsewhere(why) => f.write_str(why),
             Objection::Fenced(recorded) => write!(f, "storage has recorded epoch {recorded} for another writer"),
+            Objection::Dropped => f.write_str("the shard was dropped"),
             Objection::DoesNotPrepare => f.write_str("the handler has no on_prepare"),
         }
     }

@@ -195,6 +195,7 @@ fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, an
             let recorded = ShardEpoch::new(recorded.max(epoch.get())).ok();
             holder.do_send(Fenced { shard, held: epoch, recorded });
         }
+        Err(Refusal(Objection::Dropped)) => holder.do_send(FromHost(HostEvent::Dropped { shard, epoch })),
         // This includes an epoch too high for the manager to exceed, so that an operator sees it.
         Err(refusal) => holder.do_send(FromHost(HostEvent::Refused { shard, epoch, reason: refusal.to_string() })),
     }

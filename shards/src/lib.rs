@@ -1,7 +1,7 @@
 //! Hold shards in your own Rust service.
 //!
 //! A `shard-manager` decides which process owns which shard. This crate joins its cluster, keeps the lease on a thread
-//! of its own, and calls your [`Handler`] when a shard comes or goes. It runs in any tokio program on Linux.
+//! of its own, and calls your [`Handler`] when a shard comes or goes. It runs in any tokio program.
 //!
 //! ```no_run
 //! use leasehold_shards::{Handler, Lease, Lost, Refusal};
@@ -41,6 +41,7 @@
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
 //! | fence writes | [`Lease`] |
 //! | run connections and background loops | [`Lease::spawn`], [`Lease::ending`] |
+//! | let another process work on a shard | [`Lease::delegate`] |
 //! | give one shard back | [`Lease::give_back`] |
 //! | share a limit with other processes | [`Shards::quotas`], [`Reservation`] |
 //! | test a handler without a manager | [`testkit`] |

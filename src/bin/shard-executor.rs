@@ -4,6 +4,10 @@ use leasehold::cli::{self, abort_on_panic, keep_private};
 use leasehold::runtime;
 use std::process::ExitCode;
 
+/// A gateway spends much of its time allocating, on several threads.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     abort_on_panic("shard-executor");
     keep_private();

@@ -6,6 +6,7 @@ use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, number, say
 use crate::agents::QuotaUse;
 use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
 use leasehold_config::{ManagerConfig, Sources, load_with_security};
+use leasehold_model::forwarding::KeySource;
 use leasehold_model::quota::QuotaChange;
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::manager::Manager;
@@ -21,9 +22,12 @@ pub struct DevOptions {
     /// How many executors
     #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16))]
     executors: u8,
-    /// Start no executors: your own service holds the shards (docs/library.md)
+    /// Start no executors: your own service holds the shards (docs/library.md, python.md, typescript.md)
     #[arg(long, conflicts_with = "executors")]
     bare: bool,
+    /// Where the gateway finds the key of a request without Leasehold-Key, such as path:/rooms/{key} (may be repeated)
+    #[arg(long, value_name = "SOURCE", value_delimiter = ',', requires = "bare")]
+    key: Vec<KeySource>,
     /// How many shards
     #[arg(long, default_value_t = 64, value_parser = number::<u32>(1, 65_536))]
     shards: u32,
@@ -131,7 +135,7 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
     let cluster = tokio::select! {
-        cluster = Cluster::launch(&plan, &transport.security, &options.uses) => cluster?,
+        cluster = Cluster::launch(&plan, &transport.security, &options.uses, &options.key) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
     for (name, definition) in quotas {
@@ -167,7 +171,11 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
     let (running, to_try) = if *executors == 0 {
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),
-            format!("cargo run --example visits -- {} 127.0.0.1:8081\n  curl {url}/v1/where/alice", manager.grpc),
+            format!(
+                "cargo run --example visits -- {} 127.0.0.1:8081    # or your service, in any language\
+                 \n  curl -H 'Leasehold-Key: alice' {url}/alice\n  curl {url}/v1/where/alice",
+                manager.grpc
+            ),
         )
     } else {
         (

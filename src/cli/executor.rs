@@ -8,7 +8,7 @@ use super::oplog::{self, OplogArgs};
 use super::target::{TargetArgs, until_signal};
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, show};
 use crate::serve::certificate;
-use crate::serve::gateway::GatewayProcess;
+use crate::serve::gateway::{GatewayProcess, service_dialer};
 use clap::{Parser, Subcommand};
 use leasehold_config::{ExecutorConfig, GatewayConfig};
 use leasehold_gateway::router::{MayHaveRun, WITHIN_MOST};
@@ -36,7 +36,7 @@ pub struct Cli {
 enum Command {
     /// Run an executor until it is told to stop
     Serve,
-    /// Run a gateway: calls of any agent, over gRPC and HTTP/JSON, are routed to the owner of its shard
+    /// Run a gateway: HTTP requests with a key, and calls of agents, are routed to the owner of their shard
     Route(RouteArgs),
     /// Keep the lease for an application in any language, which talks to it over a Unix socket
     Hold(HoldArgs),
@@ -133,7 +133,9 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Config { route: true, command } => {
             if let ConfigCommand::Check = command {
                 let loaded = options.load::<GatewayConfig>(Vec::new())?;
-                certificate::check_gateway(&Security::load(&loaded.security)?, loaded.tunnels.as_ref())?;
+                let security = Security::load(&loaded.security)?;
+                certificate::check_gateway(&security, loaded.tunnels.as_ref())?;
+                service_dialer(&loaded, &security)?;
             }
             config::run::<GatewayConfig>(&options, &command)
         }

@@ -13,8 +13,9 @@ use crate::cli::{Exit, Failure};
 use crate::serve::gateway::GatewayProcess;
 use crate::serve::manager::ManagerProcess;
 use executor::ExecutorThread;
-use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, ManagerConfig, Sources, load};
+use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, Loaded, ManagerConfig, Sources, load};
 use leasehold_model::ExecutorName;
+use leasehold_model::forwarding::{KeySource, Scheme};
 use leasehold_model::status::Detail;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
@@ -88,11 +89,16 @@ impl Cluster {
     /// # Errors
     /// Whatever part could not start, by name.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
-        Self::launch(plan, &Security::default(), &[]).await
+        Self::launch(plan, &Security::default(), &[], &[]).await
     }
 
-    /// `uses` are the methods that reserve quotas.
-    pub(crate) async fn launch(plan: &Plan, security: &Security, uses: &[QuotaUse]) -> Result<Self, Failure> {
+    /// `uses` are the methods that reserve quotas, and `keys` is the gateway's `route.key`.
+    pub(crate) async fn launch(
+        plan: &Plan,
+        security: &Security,
+        uses: &[QuotaUse],
+        keys: &[KeySource],
+    ) -> Result<Self, Failure> {
         let types = AgentTypes::new(shipped()).with_uses(uses).resolve_uses();
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         // A port that was free a moment ago may be another dev's by now: then any will do.
@@ -100,8 +106,8 @@ impl Cluster {
             Err(_) => Self::manager(plan, security, ANY_PORT, ANY_PORT).await?,
             Ok(manager) => manager,
         };
-        let gateway = match Self::gateway(&manager, security, port(7490), port(7491)).await {
-            Err(_) => Self::gateway(&manager, security, ANY_PORT, ANY_PORT).await?,
+        let gateway = match Self::gateway(&manager, security, keys, port(7490), port(7491)).await {
+            Err(_) => Self::gateway(&manager, security, keys, ANY_PORT, ANY_PORT).await?,
             Ok(gateway) => gateway,
         };
         let mut cluster = Self { manager, gateway, executors: BTreeMap::new(), types };
@@ -134,6 +140,7 @@ impl Cluster {
     async fn gateway(
         manager: &ManagerProcess,
         security: &Security,
+        keys: &[KeySource],
         grpc: SocketAddr,
         http: SocketAddr,
     ) -> Result<GatewayProcess, Failure> {
@@ -142,7 +149,9 @@ impl Cluster {
             format!("listen.grpc={grpc}"),
             format!("listen.http={http}"),
         ])?;
-        GatewayProcess::launch(&config.into(), security).await
+        let mut loaded = Loaded::from(config);
+        (loaded.forwarding.scheme, loaded.forwarding.keys) = (Some(Scheme::Http), keys.to_vec());
+        GatewayProcess::launch(&loaded, security).await
     }
 
     fn add(&mut self, number: usize, plan: &Plan, security: &Security) -> Result<(), Failure> {

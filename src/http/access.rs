@@ -7,7 +7,6 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use futures::FutureExt;
 use leasehold_gateway::forward::Forwarder;
 use leasehold_rpc::security::Denied;
 use leasehold_rpc::security::rules::Rule;
@@ -19,7 +18,8 @@ use tower::ServiceExt;
 /// Routes behind access control. A listener serves nothing else.
 #[derive(Clone)]
 pub(crate) struct Guarded {
-    pub(super) routes: Router,
+    routes: Router,
+    forwarder: Option<Arc<Forwarder>>,
     pub(super) access: Access,
 }
 
@@ -28,21 +28,22 @@ impl Guarded {
         // axum lists its paths only in `Debug`. The test of all routes reads them from this line.
         tracing::debug!(?routes, "HTTP routes");
         // `with_state` builds the handlers once, instead of for each request.
-        Self { routes: routes.layer(from_fn_with_state(access.clone(), check)).with_state(()), access: access.clone() }
+        let routes = routes.layer(from_fn_with_state(access.clone(), check)).with_state(());
+        Self { routes, forwarder: None, access: access.clone() }
     }
 
-    /// Gives each request with `Leasehold-Key` to `forwarder`, which checks the caller itself.
+    /// Gives each request with a key to `forwarder`, which checks the caller itself.
     pub(crate) fn forwarding(self, forwarder: Arc<Forwarder>) -> Self {
-        let Self { routes, access } = self;
-        let choose = tower::service_fn(move |request: Request| {
-            if !Forwarder::wants(request.headers()) {
-                return routes.clone().oneshot(request).left_future();
-            }
-            let (forwarder, peer) = (Arc::clone(&forwarder), Peer::of(request.extensions()));
-            let forwarded = async move { Ok(forwarder.answer(&peer, request.map(Body::new)).await.into_response()) };
-            forwarded.boxed().right_future()
-        });
-        Self { routes: Router::new().fallback_service(choose), access }
+        Self { forwarder: Some(forwarder), ..self }
+    }
+
+    pub(super) async fn answer(&self, peer: &Peer, mut request: Request) -> Response {
+        if let Some(forwarder) = self.forwarder.as_ref().filter(|forwarder| forwarder.wants(&request)) {
+            return forwarder.answer(peer, request.map(Body::new)).await.into_response();
+        }
+        request.extensions_mut().insert(peer.clone());
+        let Ok(response) = self.routes.clone().oneshot(request).await;
+        response
     }
 }
 

@@ -1,47 +1,68 @@
 //! What holds for every request and answer, whatever the route.
 
+use super::Guarded;
 use super::server::{SILENCE, Stop};
-use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderValue, Version, header};
+use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use futures::{StreamExt, stream};
+use leasehold_rpc::server::Peer;
+use std::cell::RefCell;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
-use tower::ServiceExt;
 
 /// Marks a request that came after the server began to stop.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopping;
 
-/// Answers `request` from `routes`.
-pub(super) async fn answer(routes: Router, mut request: Request, stop: Stop) -> Result<Response, Infallible> {
+/// What the requests of one connection share.
+pub(super) struct Client {
+    pub(super) routes: Guarded,
+    pub(super) peer: Peer,
+    pub(super) stop: Stop,
+    pub(super) had_request: AtomicBool,
+}
+
+/// Answers one request of `client`.
+pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<Response, Infallible> {
+    let Client { routes, peer, stop, had_request } = &*client;
+    had_request.store(true, Ordering::Relaxed);
     if *stop.begun.borrow() {
         request.extensions_mut().insert(Stopping);
     }
     let is_http1 = request.version() < Version::HTTP_2;
-    let unread = Arc::new(AtomicBool::new(!request.body().is_end_stream()));
-    let request = request.map(|body| watched(body, stop.clone(), Arc::clone(&unread)));
-    let mut response = routes.oneshot(request).await?;
+    let unread = (!request.body().is_end_stream()).then(|| Arc::new(AtomicBool::new(true)));
+    if let Some(unread) = &unread {
+        request = request.map(|body| watched(body, stop.clone(), Arc::clone(unread)));
+    }
+    let mut response = routes.answer(peer, request).await;
     // The connection ends after an unread body. A client that is not told would send its next request there.
-    if is_http1 && (*stop.begun.borrow() || unread.load(Ordering::Relaxed)) {
+    let ends = *stop.begun.borrow() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
+    if is_http1 && ends && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     // hyper caches its own date, which stands still after the wall clock is set back.
-    let date = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())).expect("a date is ASCII");
-    response.headers_mut().insert(header::DATE, date);
+    response.headers_mut().insert(header::DATE, date());
     Ok(response)
+}
+
+fn date() -> HeaderValue {
+    thread_local!(static LAST: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) });
+    let now = SystemTime::now();
+    let second = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    LAST.with_borrow_mut(|last| {
+        last.take_if(|(written, _)| *written != second);
+        let write = || (second, httpdate::fmt_http_date(now).try_into().expect("a date is ASCII"));
+        last.get_or_insert_with(write).1.clone()
+    })
 }
 
 /// The same body. It fails when its sender is silent for too long, and clears `unread` at its end.
 fn watched(body: Body, stop: Stop, unread: Arc<AtomicBool>) -> Body {
-    if body.is_end_stream() {
-        return body;
-    }
     let parts = stream::unfold((body.into_data_stream(), stop, unread), |(mut parts, mut stop, unread)| async {
         let part = tokio::select! {
             biased;

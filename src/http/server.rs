@@ -6,6 +6,7 @@
 //! | no connection is open, or [`Closing::linger`] has passed | new connections are refused, the backlog is served, and connections without a request close |
 //! | [`Closing::grace`] has passed | the remaining requests are cut off |
 
+use super::exchange::Client;
 use super::socket::Socket;
 use super::{Guarded, exchange};
 use crate::open_files;
@@ -24,7 +25,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -196,30 +197,28 @@ where
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     // A forwarded body that its service does not read must not stop the connection's other requests.
     server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-    let (had_request, close_at_once) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
-    let Guarded { routes, access } = routes;
-    let stream = access.accept(stream, from);
-    let peer = stream.peer();
-    let service = service_fn({
-        let (had_request, stop) = (Arc::clone(&had_request), stop.clone());
-        move |mut request: Request<Incoming>| {
-            request.extensions_mut().insert(peer.clone());
-            had_request.store(true, Ordering::Relaxed);
-            let (routes, stop) = (routes.clone(), stop.clone());
-            early_answer::guard(request, move |request| exchange::answer(routes, request.map(Body::new), stop))
-        }
+    let stream = routes.access.accept(stream, from);
+    let client = Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), had_request: false.into() });
+    let service = service_fn(|request: Request<Incoming>| {
+        let client = Arc::clone(&client);
+        early_answer::guard(request, move |request| exchange::answer(client, request.map(Body::new)))
     });
-    let socket = Socket::new(stream, Arc::clone(&close_at_once));
-    let mut connection = pin!(server.serve_connection(TokioIo::new(socket), service));
-    tokio::select! {
-        biased;
-        _ = &mut connection => return,
-        () = stop.lingered() => {}
-    }
-    // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
-    if had_request.load(Ordering::Relaxed) {
-        close_at_once.store(true, Ordering::Relaxed);
-        connection.as_mut().graceful_shutdown();
-        drop(connection.await);
-    }
+    let (socket, closer) = Socket::new(stream);
+    let serving = async {
+        let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = stop.lingered() => {}
+        }
+        // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
+        if client.had_request.load(Ordering::Relaxed) {
+            closer.close_at_once();
+            connection.as_mut().graceful_shutdown();
+            drop(connection.await);
+        }
+    };
+    serving.await;
+    // A WebSocket goes on without hyper, and still counts as a connection.
+    closer.closed().await;
 }

@@ -3,11 +3,10 @@
 use super::server::SILENCE;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// What an HTTP/2 client sends first. hyper has no timeout while what it has read could be the start of this.
@@ -24,13 +23,28 @@ pub(super) struct Socket<T> {
     silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
     /// Once our side has ended: the timeout, and how far it may be put off.
     draining: Option<(Pin<Box<Sleep>>, Instant)>,
-    close_at_once: Arc<AtomicBool>,
+    close_at_once: watch::Receiver<bool>,
 }
 
+/// Watches and hastens the end of a [`Socket`].
+pub(super) struct Closer(watch::Sender<bool>);
+
 impl<T> Socket<T> {
-    /// Once `close_at_once` is set, closing does not wait for the client.
-    pub(super) fn new(stream: T, close_at_once: Arc<AtomicBool>) -> Self {
-        Self { stream, silent: Some((Box::pin(sleep(SILENCE)), PREFACE)), draining: None, close_at_once }
+    pub(super) fn new(stream: T) -> (Self, Closer) {
+        let ((closer, close_at_once), silent) = (watch::channel(false), Some((Box::pin(sleep(SILENCE)), PREFACE)));
+        (Self { stream, silent, draining: None, close_at_once }, Closer(closer))
+    }
+}
+
+impl Closer {
+    /// From now on, closing does not wait for the client.
+    pub(super) fn close_at_once(&self) {
+        self.0.send_replace(true);
+    }
+
+    /// Waits until the socket is dropped.
+    pub(super) async fn closed(&self) {
+        self.0.closed().await;
     }
 }
 
@@ -69,7 +83,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         let (timer, latest) =
             draining.get_or_insert_with(|| (Box::pin(sleep(DRAIN_SILENCE)), Instant::now() + DRAIN_MOST));
         let mut scratch = [0; 16 * 1024];
-        while !close_at_once.load(Ordering::Relaxed) && timer.as_mut().poll(cx).is_pending() {
+        while !*close_at_once.borrow() && timer.as_mut().poll(cx).is_pending() {
             let mut discarded = ReadBuf::new(&mut scratch);
             ready!(Pin::new(&mut *stream).poll_read(cx, &mut discarded))?;
             if discarded.filled().is_empty() {

@@ -9,14 +9,15 @@ use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
 use leasehold_config::Loaded;
-use leasehold_gateway::forward::Forwarder;
+use leasehold_gateway::forward::{self, Forwarder};
 use leasehold_gateway::http;
 use leasehold_gateway::reservations::ReservationClient;
 use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
+use leasehold_model::forwarding::Scheme;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::security::Security;
+use leasehold_rpc::security::{Security, SecuritySettings};
 use leasehold_rpc::server::{Access, AgentServer, Limits};
 use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
@@ -51,6 +52,7 @@ impl GatewayProcess {
     pub(crate) async fn launch(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Self, Failure> {
         let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
         certificate::check_gateway(security, tunnels)?;
+        let services = service_dialer(loaded, security)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_gateway(security, grpc, http, tunnels.map(|tunnels| tunnels.listen));
@@ -67,7 +69,15 @@ impl GatewayProcess {
             None => None,
         };
         let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
-        let forwarder = Forwarder::new(router.clone(), dialer.clone(), access.clone(), deadline, config.limits.calls);
+        let forwarder = Forwarder::new(forward::Parts {
+            router: router.clone(),
+            dialer: dialer.clone(),
+            services,
+            access: access.clone(),
+            settings: loaded.forwarding.clone(),
+            deadline,
+            limit: config.limits.calls,
+        });
         if let Some(tunnels) = &tunnels {
             tunnels.set_forwarder(Arc::clone(&forwarder));
         }
@@ -117,6 +127,24 @@ impl GatewayProcess {
             None => self.servers.close().await,
         }
     }
+}
+
+/// What reaches the services without a tunnel, if `route.forward` is on. Over TLS it presents the gateway's certificate.
+pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Option<Dialer>, Failure> {
+    let (forwarding, own) = (&loaded.forwarding, security.settings());
+    if forwarding.scheme != Some(Scheme::Https) {
+        return Ok(forwarding.scheme.map(|_| Dialer::tcp()));
+    }
+    let mut settings = SecuritySettings::default();
+    (settings.cert_file, settings.key_file) = (own.cert_file.clone(), own.key_file.clone());
+    settings.ca_file = forwarding.ca_file.clone().or_else(|| own.ca_file.clone());
+    settings.server_name.clone_from(&forwarding.server_name);
+    let security = Security::load(&settings).map_err(|error| {
+        let why =
+            error.to_string().replace("tls.ca_file", "route.ca_file").replace("tls.server_name", "route.server_name");
+        Failure::new(Exit::BadConfiguration, why)
+    })?;
+    Ok(Some(Dialer::tcp().secured(&security)))
 }
 
 async fn start_tunnels(

@@ -6,6 +6,7 @@
 
 mod admission;
 mod changes;
+mod clients;
 mod cluster;
 mod cores;
 mod crowd;
@@ -18,6 +19,7 @@ mod light_fleet;
 mod light_host;
 mod load;
 mod memory;
+mod nginx;
 mod oplogs;
 mod placement;
 mod processes;
@@ -38,6 +40,10 @@ use figure::{FIGURES, Figure, Measured, Outcome};
 use leasehold::cli::{Exit, Failure, abort_on_panic, finish};
 use leasehold::runtime;
 use std::process::ExitCode;
+
+/// As in the binaries.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     abort_on_panic("bench");

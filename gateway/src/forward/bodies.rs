@@ -2,61 +2,115 @@
 
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Request, header};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use leasehold_rpc::http1::{Continue, UPGRADE};
 use leasehold_rpc::tunnel::{Body, headers};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 /// Bytes of a request's body that are kept, so that it can be sent again.
 const KEPT: usize = 64 * 1024;
+/// Bytes of an answer that fit the buffers of a connection.
+const SHORT_ANSWER: u64 = 16 * 1024;
+/// How long a body waits for `100 Continue`. Not every server sends it.
+const CONTINUE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A request's body that can be read again until more than [`KEPT`] bytes were read.
+/// A request that can be sent again until more than [`KEPT`] bytes of its body were sent.
+pub(super) struct Replay {
+    pub(super) head: Parts,
+    /// `None` without a body.
+    recording: Option<Shared>,
+    /// Whether the body waits for `100 Continue`.
+    expects: bool,
+    /// Lets the body of the last attempt go on.
+    proceed: Option<Continue>,
+}
+
 #[derive(Clone)]
-pub(super) struct Replay(Arc<Mutex<Recording>>);
+struct Shared(Arc<Mutex<Recording>>);
 
 struct Recording {
     unread: Body,
-    /// Everything that was read. `None` once something was not kept.
+    /// Everything that was sent. `None` once something was not kept.
     kept: Option<Vec<u8>>,
     /// Only the reader of this attempt may read.
     attempt: u32,
 }
 
 impl Replay {
-    pub(super) fn new(body: Body) -> Self {
-        Self(Arc::new(Mutex::new(Recording { unread: body, kept: Some(Vec::new()), attempt: 0 })))
+    /// If the caller `waits` for `100 Continue`, it gets that only when the service has sent it.
+    pub(super) fn new(head: Parts, body: Body, waits: bool) -> Self {
+        if body.is_end_stream() {
+            return Self { head, recording: None, expects: false, proceed: None };
+        }
+        let length = head.headers.get(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+        let expects = !head.headers.contains_key(UPGRADE) && (waits || length.is_none_or(|it| it > KEPT as u64));
+        let recording = Recording { unread: body, kept: Some(Vec::new()), attempt: 0 };
+        Self { head, recording: Some(Shared(Arc::new(Mutex::new(recording)))), expects, proceed: None }
     }
 
-    /// The whole body, at first or after a successful [`Self::rewind`].
-    pub(super) fn reader(&self) -> Body {
-        let recording = self.lock();
+    /// The whole request, at first or after a successful [`Self::rewind`].
+    pub(super) fn request(&mut self) -> Request<Body> {
+        let mut request = Request::from_parts(self.head.clone(), Body::empty());
+        let Some(shared) = &self.recording else { return request };
+        let proceed = self.expects.then(|| {
+            let proceed = self.proceed.insert(Continue::default()).clone();
+            request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+            request.extensions_mut().insert(proceed.clone());
+            async move { timeout(CONTINUE_PATIENCE, proceed.0.wait()).map(drop).await }.boxed()
+        });
+        let recording = shared.lock();
         let start = recording.kept.clone().filter(|kept| !kept.is_empty()).map(Bytes::from);
-        let reader = Reader { replay: self.clone(), attempt: recording.attempt, start };
+        let reader = Reader { shared: shared.clone(), attempt: recording.attempt, start, proceed };
         drop(recording);
-        Body::new(reader)
+        request.map(|_| Body::new(reader))
     }
 
     /// Stops the last reader, and says whether the body can be read again.
     pub(super) fn rewind(&self) -> bool {
-        let mut recording = self.lock();
-        recording.attempt += 1;
-        recording.kept.is_some()
+        self.recording.as_ref().is_none_or(|shared| {
+            let mut recording = shared.lock();
+            recording.attempt += 1;
+            recording.kept.is_some()
+        })
     }
 
+    /// Sends later attempts without `Expect`. Returns whether earlier ones had it.
+    pub(super) fn stop_expecting(&mut self) -> bool {
+        std::mem::take(&mut self.expects)
+    }
+}
+
+/// Nothing is sent again from here on, so a long upload keeps nothing. A service that has answered may still read the body.
+impl Drop for Replay {
+    fn drop(&mut self) {
+        self.recording.iter().for_each(|shared| shared.lock().kept = None);
+        self.proceed.iter().for_each(Continue::give);
+    }
+}
+
+impl Shared {
     fn lock(&self) -> MutexGuard<'_, Recording> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 struct Reader {
-    replay: Replay,
+    shared: Shared,
     attempt: u32,
-    /// What earlier attempts have read.
+    /// What earlier attempts have sent.
     start: Option<Bytes>,
+    /// Nothing is read before this is ready: reading would tell the caller to continue.
+    proceed: Option<BoxFuture<'static, ()>>,
 }
 
 impl HttpBody for Reader {
@@ -64,10 +118,14 @@ impl HttpBody for Reader {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        if let Some(proceed) = &mut self.proceed {
+            ready!(proceed.poll_unpin(cx));
+            self.proceed = None;
+        }
         if let Some(start) = self.start.take() {
             return Poll::Ready(Some(Ok(Frame::data(start))));
         }
-        let mut recording = self.replay.lock();
+        let mut recording = self.shared.lock();
         if recording.attempt != self.attempt {
             return Poll::Ready(Some(Err("the request was sent elsewhere".into())));
         }
@@ -86,14 +144,16 @@ impl HttpBody for Reader {
     }
 
     fn is_end_stream(&self) -> bool {
-        let recording = self.replay.lock();
+        let recording = self.shared.lock();
         self.start.is_none() && recording.attempt == self.attempt && recording.unread.is_end_stream()
     }
 }
 
-/// The same body, which fails once its reader has taken nothing for `patience`. That frees its place in the tunnel.
+/// The same body, which fails once its reader has taken nothing for `patience`. That frees its place in the tunnel,
+/// or its connection to the service.
 pub(super) fn cut_when_unread(mut body: Body, patience: Duration) -> Body {
-    if body.is_end_stream() {
+    // The server takes a short one at once.
+    if body.is_end_stream() || body.size_hint().upper().is_some_and(|bytes| bytes <= SHORT_ANSWER) {
         return body;
     }
     // A body that nobody polls cannot see the time, so a task feeds it. `None` marks the true end.

@@ -1,10 +1,11 @@
-//! One attempt to reach an owner: down a local tunnel, or to the gateway that holds the tunnel.
+//! One attempt to reach an owner: at its address, down a local tunnel, or through the gateway that holds its tunnel.
 
+use super::services::Services;
 use crate::http::unauthorized;
 use crate::problem::{EXECUTOR, Problem};
 use crate::router::{Router, gateway_refused};
 use crate::tunnels::registry::Link;
-use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
 use axum::response::IntoResponse;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
@@ -12,13 +13,14 @@ use leasehold_model::refusal::Credential;
 use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{Address, ExecutorId};
 use leasehold_rpc::channel::{Channel, Dialer};
-use leasehold_rpc::security::{Denied, TokenKind};
+use leasehold_rpc::http1::Continue;
+use leasehold_rpc::security::{Denied, Security, TokenKind};
 use leasehold_rpc::tunnel::{Body, Serves};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Marks an answer as a gateway's own, and gives its reason. A service cannot set it.
-const FAILURE: &str = "leasehold-gateway-error";
+const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
 /// Headers that the channel between gateways would change or act on, and the names under which they cross it.
 const RENAMED: [(&str, &str); 3] = [
     ("host", "leasehold-relayed-host"),
@@ -32,15 +34,37 @@ pub(super) struct Hops {
     router: Router,
     dialer: Dialer,
     peers: Mutex<BTreeMap<Address, Channel>>,
+    /// `None` unless `route.forward` is on.
+    pub(super) services: Option<Services>,
 }
 
 impl Hops {
-    pub(super) fn new(router: Router, dialer: Dialer) -> Self {
-        Self { router, dialer: dialer.bulk(), peers: Mutex::default() }
+    pub(super) fn new(router: Router, dialer: Dialer, services: Option<Dialer>) -> Self {
+        Self { router, dialer: dialer.bulk(), peers: Mutex::default(), services: services.map(Services::new) }
     }
 
-    /// Sends a caller's request. A local tunnel comes first, whatever the table says.
-    pub(super) async fn send(&self, owner: &Owner, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
+    pub(super) fn security(&self) -> &Security {
+        self.dialer.security()
+    }
+
+    /// Sends a caller's request to `owner`, through its tunnel if it `has_tunnel`.
+    pub(super) async fn send(
+        &self,
+        owner: &Owner,
+        has_tunnel: bool,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, CallError> {
+        let Some(services) = self.services.as_ref().filter(|_| !has_tunnel) else {
+            return Box::pin(self.send_to_tunnel(owner, request)).await;
+        };
+        self.security().remove_credentials(request.headers_mut());
+        let mut response = services.send(&owner.address, request).await?;
+        response.headers_mut().remove(FAILURE);
+        Ok(response)
+    }
+
+    /// A local tunnel comes first, whatever the table says.
+    async fn send_to_tunnel(&self, owner: &Owner, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
         if let Some(tunnels) = self.router.tunnels() {
             if let Some(link) = tunnels.get(owner.executor) {
                 return self.send_down(link, request).await;
@@ -51,8 +75,11 @@ impl Hops {
             tunnels.credential.present(request.headers_mut());
         }
         *request.version_mut() = Version::HTTP_2;
+        // The channel between gateways does not carry `100 Continue`.
+        request.extensions_mut().remove::<Continue>().inspect(Continue::give);
         let headers = request.headers_mut();
-        self.dialer.security().present_join_token(headers);
+        headers.remove(header::EXPECT);
+        self.security().present_join_token(headers);
         headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
         RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
         let response = self.peer(&owner.address).forward(request).await?;
@@ -71,7 +98,7 @@ impl Hops {
 
     /// Whether another gateway has refused a caller token that only it checks.
     fn is_callers_fault(&self, reason: &str) -> bool {
-        let vouched = self.router.tunnels().is_some() || self.dialer.security().has(TokenKind::Caller);
+        let vouched = self.router.tunnels().is_some() || self.security().has(TokenKind::Caller);
         !vouched && reason == Denied::Token(TokenKind::Caller).reason()
     }
 
@@ -85,17 +112,15 @@ impl Hops {
         let link =
             link.ok_or_else(|| CallError::Unreachable("the executor has no tunnel at this gateway".to_owned()))?;
         request.headers_mut().remove(EXECUTOR);
-        RENAMED.into_iter().for_each(|(name, relayed)| rename(request.headers_mut(), relayed, name));
         self.send_down(link, request).await
     }
 
     async fn send_down(&self, link: Arc<Link>, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
         // An executor checks no token on its tunnel, so a caller must not choose the path there.
         if link.tunnel.serves() != Serves::Http {
-            let what = "the owner runs agents and has no HTTP routes; leave out Leasehold-Key".to_owned();
-            return Err(Refusal::UnknownMethod { what }.into());
+            return Err(runs_agents());
         }
-        self.dialer.security().remove_credentials(request.headers_mut());
+        self.security().remove_credentials(request.headers_mut());
         let mut response = link.tunnel.send(request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)
@@ -109,6 +134,16 @@ impl Hops {
         }
         peers.entry(address.clone()).or_insert_with(|| self.dialer.dial(address)).clone()
     }
+}
+
+pub(super) fn runs_agents() -> CallError {
+    Refusal::UnknownMethod { what: "the owner runs agents and has no HTTP routes; leave out Leasehold-Key".to_owned() }
+        .into()
+}
+
+/// Gives the headers of a request from another gateway their own names again.
+pub(super) fn restore_names(headers: &mut HeaderMap) {
+    RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, relayed, name));
 }
 
 fn rename(headers: &mut HeaderMap, from: &'static str, to: &'static str) {

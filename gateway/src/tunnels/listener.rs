@@ -93,7 +93,7 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
 }
 
 async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Result<Response<Body>, Infallible> {
-    if let Some(forwarder) = shared.forwarder.get().filter(|_| Forwarder::wants(request.headers())) {
+    if let Some(forwarder) = shared.forwarder.get().filter(|_| Forwarder::wants_at_tunnel_port(&request)) {
         return Ok(Box::pin(forwarder.answer_at_tunnel_port(&peer, request)).await);
     }
     let check = |route, headers: &HeaderMap| {

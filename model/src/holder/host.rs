@@ -28,6 +28,13 @@ pub enum HostEvent {
         /// Why, for people.
         reason: String,
     },
+    /// The host has lost the shard by itself, and needs a higher epoch to load it again (E8).
+    Dropped {
+        /// Which shard.
+        shard: ShardId,
+        /// The epoch of the assignment.
+        epoch: ShardEpoch,
+    },
     /// The host can serve nothing, for this reason. The manager takes its shards back in order.
     Unfit(String),
     /// The host can serve again.
@@ -52,6 +59,9 @@ impl Holder {
                 self.report.refused_at(shard) != Some(epoch) && self.report.refusals.remove(&shard).is_some()
             }
             HostEvent::Refused { shard, epoch, reason } => self.refuse_shard(shard, epoch, &reason, out),
+            HostEvent::Dropped { shard, epoch } => {
+                return self.ask_for_higher_epoch(now, shard, (epoch, Some(epoch)), out);
+            }
             HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
             HostEvent::Fit => self.report.unfit.take().is_some(),
         };

@@ -194,7 +194,10 @@ impl Holder {
                     out.push(Effect::Note(Note::RecoveryDone { shards }));
                 }
             }
-            Event::Fenced { shard, held, recorded } => self.fenced(now, shard, (held, recorded), out),
+            Event::Fenced { shard, held, recorded } => {
+                out.push(Effect::Note(Note::WriteFenced { shard, held, recorded }));
+                self.ask_for_higher_epoch(now, shard, (held, recorded), out);
+            }
             Event::Host(event) => self.on_host_event(now, event, out),
             Event::StreamEnded => self.look_for_leader(now, out),
             Event::RenewNow => self.call_at_once(now, out),

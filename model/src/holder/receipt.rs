@@ -183,14 +183,13 @@ impl Holder {
 
     /// F6, R40. Renewing at once is done once per shard and epoch; what storage has recorded goes with every renewal until the epoch held exceeds it.
     /// The epoch assigned is a floor only if a write under it was refused: for a write of an earlier ownership, the record may be this one's own.
-    pub(super) fn fenced(
+    pub(super) fn ask_for_higher_epoch(
         &mut self,
         now: Tick,
         shard: ShardId,
         (held, recorded): (ShardEpoch, Option<ShardEpoch>),
         out: &mut Vec<Effect>,
     ) {
-        out.push(Effect::Note(Note::WriteFenced { shard, held, recorded }));
         let Some(assigned) = self.shards.assigned(shard) else { return };
         let above = |recorded: &ShardEpoch| *recorded > assigned || (*recorded == assigned && held == assigned);
         if let Some(recorded) = recorded.filter(above) {

@@ -189,6 +189,12 @@ impl Security {
         self.tokens(kind).is_some_and(|tokens| tokens.current().contains(token))
     }
 
+    /// Whether a request has a valid join token.
+    #[must_use]
+    pub fn is_member(&self, headers: &HeaderMap) -> bool {
+        TokenKind::Join.find(headers).is_some_and(|token| self.accepts(TokenKind::Join, token))
+    }
+
     /// Adds the join token to a request for another member, if there is one.
     pub fn present_join_token(&self, headers: &mut HeaderMap) {
         headers.extend(self.presented(TokenKind::Join).map(|token| (Some(TokenKind::Join.header()), token)));

@@ -9,6 +9,7 @@ use crate::status;
 use crate::wire::security_service_server::SecurityServiceServer;
 use futures::StreamExt;
 use leasehold_model::error::CallError;
+use rustix::io::Errno;
 use std::any::Any;
 use std::future::Future;
 use std::io;
@@ -116,8 +117,8 @@ fn remote_address(connect_info: &dyn Any) -> Option<SocketAddr> {
     connect_info.downcast_ref::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// What the system says of a socket that does not listen (Linux: EBADF, EINVAL, ENOTSOCK). Waiting makes none better.
-const NOT_LISTENING: [i32; 3] = [9, 22, 88];
+/// What the system says of a socket that does not listen. Waiting makes none better.
+const NOT_LISTENING: [Errno; 3] = [Errno::BADF, Errno::INVAL, Errno::NOTSOCK];
 
 /// Accepts for as long as the listener listens. Another failure to accept (too many open files) is waited out, not passed on.
 pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> + Send {
@@ -129,7 +130,7 @@ pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<T
                     let _ = socket.set_nodelay(true);
                     return Some((Ok(socket), listener));
                 }
-                Err(error) if error.raw_os_error().is_some_and(|code| NOT_LISTENING.contains(&code)) => {
+                Err(error) if Errno::from_io_error(&error).is_some_and(|code| NOT_LISTENING.contains(&code)) => {
                     tracing::error!(%error, "the listener is dead");
                     return None;
                 }

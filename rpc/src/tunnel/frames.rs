@@ -10,14 +10,20 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tonic::codegen::Bytes;
 use tonic::codegen::http::HeaderMap;
-use tonic::codegen::http::header::{CONNECTION, TE};
+use tonic::codegen::http::header::{CONNECTION, Entry, HeaderName, TE};
 
 /// Removes the headers that concern one HTTP/1.1 connection. HTTP/2 forbids them.
 pub fn remove_connection_headers(headers: &mut HeaderMap) {
-    let lists: Vec<_> = headers.get_all(CONNECTION).iter().cloned().collect();
-    let listed = lists.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(','));
-    for name in listed.chain(["connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade"]) {
-        headers.remove(name.trim());
+    let is_of_connection = |name: &&HeaderName| {
+        matches!(name.as_str(), "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade")
+    };
+    // One pass over a few headers costs less than a look-up of each name.
+    while let Some(name) = headers.keys().find(is_of_connection).cloned() {
+        let Entry::Occupied(entry) = headers.entry(&name) else { break };
+        let lists: Vec<_> = entry.remove_entry_mult().1.filter(|it| name == CONNECTION && it != "keep-alive").collect();
+        for listed in lists.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')) {
+            headers.remove(listed.trim());
+        }
     }
     if headers.get_all(TE).iter().any(|value| value != "trailers") {
         headers.remove(TE);

@@ -4,20 +4,23 @@ use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
 use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
 use crate::channel::Channel;
+use crate::http1::Continue;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use h2::Reason;
 use h2::client::SendRequest;
 use http_body::Body as _;
 use leasehold_model::error::{CallError, Refusal};
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::{Request, Response, Version};
+use tonic::codegen::http::{Request, Response, Version, header};
 
 /// Sends requests to the executor that opened a tunnel. Cheap to clone. It closes after its last clone and call.
 #[derive(Debug, Clone)]
@@ -79,10 +82,25 @@ impl Tunnel {
         let (mut head, body) = request.into_parts();
         head.headers.remove(MOVE);
         remove_connection_headers(&mut head.headers);
+        let mut proceed = head.extensions.remove::<Continue>();
+        // An executor of an earlier release would never say so.
+        if proceed.take_if(|_| !self.0.sender.is_extended_connect_protocol_enabled()).inspect(Continue::give).is_some()
+        {
+            head.headers.remove(header::EXPECT);
+        }
         // `h2` accepts a URI without an authority only under this version.
         head.version = Version::HTTP_11;
         let opened = self.0.sender.clone().send_request(Request::from_parts(head, ()), body.is_end_stream());
-        let (response, stream) = opened.map_err(|error| self.not_sent(&error))?;
+        let (mut response, stream) = opened.map_err(|error| self.not_sent(&error))?;
+        let response = pin!(async {
+            // A failure shows in the answer.
+            if let Some(proceed) = proceed
+                && let Some(Ok(_)) = poll_fn(|cx| response.poll_informational(cx)).await
+            {
+                proceed.give();
+            }
+            response.await
+        });
         let (response, upload) = if body.is_end_stream() {
             (response.await, None)
         } else {

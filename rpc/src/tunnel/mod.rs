@@ -11,6 +11,7 @@
 //! | gateway | [`Tunnel`] | sends requests down one tunnel |
 //! | gateway | [`Carrier`] | carries an executor's own connection to a manager |
 
+mod answering;
 mod carrier;
 mod client;
 mod dial;

@@ -2,8 +2,9 @@
 
 use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
-use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
+use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, answering, headers};
 use crate::channel::Io;
+use crate::http1::{Continue, UPGRADE};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use h2::server::SendResponse;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::{Request, Response, StatusCode};
+use tonic::codegen::http::{Request, Response, StatusCode, header};
 use tower::{BoxError, Service, ServiceExt};
 
 /// How long open calls may go on after the executor's life has ended.
@@ -32,7 +33,7 @@ pub(super) type Connection = h2::server::Connection<Box<dyn Io>, Bytes>;
 #[derive(Clone)]
 pub struct TunnelService {
     pub(super) serves: Serves,
-    answer: Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>,
+    pub(super) answer: Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>,
 }
 
 impl TunnelService {
@@ -75,6 +76,8 @@ pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
         .max_header_list_size(headers::RECEIVED)
         // One more for the request to move.
         .max_concurrent_streams(MAX_CALLS + 1)
+        // Tells the gateway that `Expect: 100-continue` is answered. Earlier releases do neither.
+        .enable_connect_protocol()
         .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
         // Late data of cancelled calls counts as such an error, and must not end the tunnel.
         .max_local_error_reset_streams(None)
@@ -121,12 +124,19 @@ async fn accept(
             Some(Err(error)) => return error.to_string(),
             None => return "the gateway closed it".to_owned(),
         };
+        let mut request = request.map(|stream| receive_body(stream, ()));
+        let proceed = request.headers_mut().remove(header::EXPECT).map(|_| Continue::default());
+        if let Some(proceed) = &proceed {
+            request = request.map(|body| answering::continuing(body, proceed.clone()));
+        }
         let answer = if request.headers().contains_key(MOVE) {
             moved(Arc::clone(signals)).boxed()
+        } else if request.headers().contains_key(UPGRADE) && service.serves == Serves::Http {
+            answering::upgrade(service.clone(), request).boxed()
         } else {
-            (service.answer)(request.map(|stream| receive_body(stream, ())))
+            (service.answer)(request)
         };
-        tokio::spawn(respond(answer, reply));
+        tokio::spawn(respond(answer, reply, proceed));
     }
 }
 
@@ -137,11 +147,19 @@ async fn moved(signals: Arc<Signals>) -> Response<Body> {
 }
 
 /// Sends the answer. Drops the work if the gateway cancels the call or the tunnel ends.
-async fn respond(answer: Answer, mut reply: SendResponse<Bytes>) {
-    let (mut head, mut body) = tokio::select! {
-        biased;
-        _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
-        response = answer => response.into_parts(),
+async fn respond(mut answer: Answer, mut reply: SendResponse<Bytes>, mut proceed: Option<Continue>) {
+    let (mut head, mut body) = loop {
+        tokio::select! {
+            biased;
+            _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
+            response = &mut answer => break response.into_parts(),
+            Some(()) = async { Some(*proceed.as_ref()?.0.wait().await) } => {
+                proceed = None;
+                let go_on = Response::builder().status(StatusCode::CONTINUE).body(()).expect("the answer is constant");
+                // If the stream is gone, the next turn sees its reset.
+                drop(reply.send_informational(go_on));
+            }
+        }
     };
     remove_connection_headers(&mut head.headers);
     if let Err(error) = headers::check(&head.headers, headers::MAX) {

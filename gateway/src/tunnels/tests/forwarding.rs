@@ -2,7 +2,7 @@
 
 use super::manager::address;
 use super::world::{Fault, SECOND, World, life, settle};
-use crate::forward::Forwarder;
+use crate::forward::{Forwarder, Parts};
 use crate::router::Router;
 use crate::tunnels::Tunnels;
 use axum::body::Bytes;
@@ -25,7 +25,9 @@ use tokio::time::{sleep, timeout};
 const KIB: usize = 1024;
 
 fn forwarder(world: &World, host: &str, router: Router) -> Arc<Forwarder> {
-    Forwarder::new(router, world.dialer(host), Access::new(Role::Gateway, &world.security), 30 * SECOND, 64)
+    let (dialer, access) = (world.dialer(host), Access::new(Role::Gateway, &world.security));
+    let (settings, deadline) = (Default::default(), 30 * SECOND);
+    Forwarder::new(Parts { router, dialer, services: None, access, settings, deadline, limit: 64 })
 }
 
 struct Gateway {
@@ -94,7 +96,10 @@ async fn a_request_arrives_as_it_was_sent_and_both_bodies_are_streamed() {
         let mut headers: Vec<_> =
             head.headers.iter().map(|(name, it)| format!("{name} {}", it.to_str().unwrap())).collect();
         headers.sort();
-        assert_eq!(headers, ["host shop.test", "leasehold-key caf%C3%A9", "uri /echo?a=%20", "user-agent curl"]);
+        headers.retain(|header| !header.starts_with("via 1.1 leasehold"));
+        let sent = ["host shop.test", "leasehold-key caf%C3%A9", "uri /echo?a=%20", "user-agent curl"];
+        let added = ["x-forwarded-for unknown", "x-forwarded-host shop.test", "x-forwarded-proto http"];
+        assert_eq!(headers, [&sent[..], &added].concat());
         for part in ["one", "two"] {
             upload.send(Ok(part)).await.unwrap();
             let mut echoed = Vec::new();
@@ -184,7 +189,9 @@ async fn bad_requests_are_named_and_none_reaches_an_executor_of_agents() {
     for (request, named) in [
         (Request::get("/").header("leasehold-key", "%FF"), "leasehold-key"),
         (Request::get("/").header("leasehold-key", ""), "leasehold-key"),
-        (Request::get("/").header("upgrade", "websocket"), "upgrades are not forwarded"),
+        (Request::get("/").header("host", "a").header("host", "b"), "host"),
+        (Request::post("/").header("transfer-encoding", "gzip, chunked"), "transfer-encoding"),
+        (Request::get("/").header("via", ["1.1 leasehold"; 8].join(", ")), "a loop"),
         (Request::connect("shop.test:80"), "CONNECT"),
         (Request::post("/leasehold.v1.ExecutorService/Inspect"), "the owner runs agents"),
     ] {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsAcceptor;
-use tonic::codegen::http::Extensions;
+use tonic::codegen::http::{Extensions, HeaderValue};
 use tonic::transport::server::Connected;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +33,7 @@ pub(super) struct Connection {
     address: Option<SocketAddr>,
     /// Set by a successful handshake, with the name in the verified client certificate if there is one.
     tls: OnceLock<Option<String>>,
+    host_header: OnceLock<HeaderValue>,
 }
 
 impl Peer {
@@ -42,11 +43,22 @@ impl Peer {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    pub(super) fn host(&self) -> Option<IpAddr> {
-        self.0.address.map(|address| address.ip())
+    /// Its IP address.
+    #[must_use]
+    pub fn host(&self) -> Option<IpAddr> {
+        self.0.address.map(|address| address.ip().to_canonical())
     }
 
-    pub(super) fn has_tls(&self) -> bool {
+    /// The same as `X-Forwarded-For` gives it.
+    #[must_use]
+    pub fn host_header(&self) -> &HeaderValue {
+        let text = || self.host().map_or_else(|| "unknown".to_owned(), |host| host.to_string());
+        self.0.host_header.get_or_init(|| text().try_into().expect("an address is ASCII"))
+    }
+
+    /// Whether it has made a TLS handshake.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
         self.0.tls.get().is_some()
     }
 
@@ -82,7 +94,7 @@ impl Access {
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let peer = Peer(Arc::new(Connection { address, tls: OnceLock::new() }));
+        let peer = Peer(Arc::new(Connection { address, ..Connection::default() }));
         let state = match self.0.security.server_tls() {
             Some(config) => {
                 let handshake = self.clone().handshake(Box::new(io), config, peer.clone());

@@ -1,0 +1,136 @@
+//! What a gateway changes in the heads that it passes on (RFC 9110, section 7; RFC 9112, sections 3 and 6).
+
+use axum::http::header::{self, Entry};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Version};
+use leasehold_model::InvalidValue;
+use leasehold_rpc::server::Peer;
+use leasehold_rpc::tunnel::{Body, remove_connection_headers};
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// A request that has passed this many of our gateways goes round in circles.
+const MAX_GATEWAYS: usize = 8;
+
+/// Whom a request comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sender {
+    /// What it says of earlier hops is dropped.
+    Caller,
+    /// One of `route.trusted_proxies`.
+    Proxy,
+    /// Another gateway of the cluster, which has described the caller already.
+    Gateway,
+}
+
+/// Whether a list in the header `name` has `token`.
+pub(super) fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+    let mut items = headers.get_all(name).into_iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+    items.any(|item| item.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
+}
+
+/// Whether the caller asks for a WebSocket. Every other upgrade is ignored.
+pub(super) fn is_websocket(head: &Parts) -> bool {
+    head.version == Version::HTTP_11
+        && head.method == Method::GET
+        && lists(&head.headers, header::UPGRADE, "websocket")
+        && lists(&head.headers, header::CONNECTION, "upgrade")
+}
+
+/// Gives every request the same form, whichever HTTP version it came in: a path, and the authority in `Host`.
+pub(super) fn prepare(head: &mut Parts, peer: &Peer, sender: Sender) -> Result<(), InvalidValue> {
+    let path = head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned();
+    let path = path.ok_or_else(|| InvalidValue::new("method", &head.method, "any but CONNECT, with a path"))?;
+    check(&head.headers)?;
+    let host = head.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()?.parse().ok());
+    let host = host.or_else(|| head.headers.get(header::HOST).cloned());
+    head.uri = path.into();
+    head.extensions.clear();
+    let (version, headers) = (std::mem::replace(&mut head.version, Version::HTTP_11), &mut head.headers);
+    remove_connection_headers(headers);
+    headers.remove(header::PROXY_AUTHORIZATION);
+    headers.remove(header::EXPECT);
+    if version == Version::HTTP_2 {
+        join(headers, header::COOKIE, b"; ", None);
+    }
+    if let Some(host) = &host {
+        headers.insert(header::HOST, host.clone());
+    }
+    if sender != Sender::Gateway {
+        describe_caller(headers, peer, sender, host);
+    }
+    let via = match version {
+        Version::HTTP_10 => HeaderValue::from_static("1.0 leasehold"),
+        Version::HTTP_2 => HeaderValue::from_static("2 leasehold"),
+        _ => HeaderValue::from_static("1.1 leasehold"),
+    };
+    join(headers, header::VIA, b", ", Some(via));
+    Ok(())
+}
+
+fn check(headers: &HeaderMap) -> Result<(), InvalidValue> {
+    if headers.get_all(header::HOST).iter().nth(1).is_some() {
+        return Err(InvalidValue::new("host", "several headers", "one header of this name"));
+    }
+    // The body is sent on in other chunks, and any other coding would be lost.
+    let is_chunked = |coding: &&HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
+    if let Some(coding) = headers.get_all(header::TRANSFER_ENCODING).iter().find(|coding| !is_chunked(coding)) {
+        return Err(InvalidValue::new("transfer-encoding", String::from_utf8_lossy(coding.as_bytes()), "chunked"));
+    }
+    let hops = headers.get_all(header::VIA).iter().filter_map(|via| via.to_str().ok());
+    if hops.map(|via| via.matches(" leasehold").count()).sum::<usize>() >= MAX_GATEWAYS {
+        return Err(InvalidValue::new("via", "a loop", "a service whose address is its own, not a gateway's"));
+    }
+    Ok(())
+}
+
+/// Counts this hop in the `Max-Forwards` of an OPTIONS or a TRACE. Returns `false` if the request must not go on.
+pub(super) fn count_hop(head: &mut Parts) -> bool {
+    let limit = matches!(head.method, Method::OPTIONS | Method::TRACE).then(|| head.headers.get(header::MAX_FORWARDS));
+    let Some(left) = limit.flatten().and_then(|left| left.to_str().ok()?.parse::<u64>().ok()) else { return true };
+    head.headers.insert(header::MAX_FORWARDS, left.saturating_sub(1).into());
+    left > 0
+}
+
+fn describe_caller(headers: &mut HeaderMap, peer: &Peer, sender: Sender, host: Option<HeaderValue>) {
+    let is_claim = |name: &&HeaderName| {
+        // CGI and its heirs read `_` as `-`.
+        let name = name.as_str();
+        name == "forwarded" || (name.starts_with('x') && is_about_caller(&name.replace('_', "-")))
+    };
+    if sender == Sender::Caller {
+        Vec::from_iter(headers.keys().filter(is_claim).cloned()).iter().for_each(|name| drop(headers.remove(name)));
+    }
+    join(headers, FORWARDED_FOR, b", ", Some(peer.host_header().clone()));
+    headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(if peer.has_tls() { "https" } else { "http" }));
+    if let Some(host) = host {
+        headers.entry(FORWARDED_HOST).or_insert(host);
+    }
+}
+
+fn is_about_caller(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || name == "x-real-ip"
+}
+
+/// Makes one line of the header `name` and of `last`.
+fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8], last: Option<HeaderValue>) {
+    match (headers.entry(name), last) {
+        (Entry::Occupied(mut lines), last) => {
+            let joined = Vec::from_iter(lines.iter().chain(&last).map(HeaderValue::as_bytes)).join(separator);
+            lines.insert(joined.try_into().expect("the parts are valid values"));
+        }
+        (Entry::Vacant(none), Some(last)) => drop(none.insert(last)),
+        (Entry::Vacant(_), None) => {}
+    }
+}
+
+/// Removes from a service's answer what concerns only its own connection.
+pub(super) fn clean(response: &mut Response<Body>) {
+    *response.version_mut() = Version::default();
+    let headers = response.headers_mut();
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
+    remove_connection_headers(headers);
+}

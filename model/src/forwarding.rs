@@ -1,0 +1,70 @@
+//! How a gateway forwards HTTP requests to services.
+
+use crate::ids::InvalidValue;
+use ipnet::IpNet;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// What a [`KeySource`] looks like.
+pub const ACCEPTED_KEYS: &str =
+    "header:NAME, query:NAME, cookie:NAME, or path:/PREFIX/{key} where * stands for any one segment";
+
+/// The settings under `route`. By default only requests with `Leasehold-Key` are forwarded, and only down tunnels.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// How services without a tunnel are reached. `None`: their callers are redirected.
+    pub scheme: Option<Scheme>,
+    /// Where a request without `Leasehold-Key` has its key. The first that is present counts.
+    pub keys: Vec<KeySource>,
+    /// Peers whose `X-Forwarded-*` headers are kept.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The authorities of the services' certificates, if not the cluster's.
+    pub ca_file: Option<PathBuf>,
+    /// The name in the services' certificates, if not the dialled host.
+    pub server_name: Option<String>,
+}
+
+/// What a service speaks at its address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scheme {
+    /// HTTP/1.1.
+    Http,
+    /// HTTP/1.1 in TLS.
+    Https,
+}
+
+/// A place in a request that holds its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeySource {
+    /// The header of this name, in lower case.
+    Header(String),
+    /// The query parameter of this name.
+    Query(String),
+    /// The cookie of this name.
+    Cookie(String),
+    /// The path's segment after these. `*` matches any one.
+    Path(Vec<String>),
+}
+
+impl FromStr for KeySource {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let is_name = |name: &str| {
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!$*+-._~".contains(&byte))
+        };
+        let source = match text.trim().split_once(':') {
+            Some(("header", name)) if is_name(name) => Some(Self::Header(name.to_ascii_lowercase())),
+            Some(("query", name)) if is_name(name) => Some(Self::Query(name.to_owned())),
+            Some(("cookie", name)) if is_name(name) => Some(Self::Cookie(name.to_owned())),
+            Some(("path", path)) if path.starts_with('/') => path.strip_suffix("/{key}").and_then(|prefix| {
+                let segments = prefix.split('/').skip(1).map(|it| is_name(it).then(|| it.to_owned()));
+                segments.collect::<Option<_>>().map(Self::Path)
+            }),
+            Some(_) | None => None,
+        };
+        source.ok_or_else(|| InvalidValue::new("key", text, ACCEPTED_KEYS))
+    }
+}

@@ -1,0 +1,166 @@
+//! HTTP/1.1 to a service, and the two things of it that must cross HTTP/2 tunnels: upgrades and `100 Continue`.
+//!
+//! Between the first gateway and the service's own connection, a WebSocket is an ordinary request with the header
+//! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is what the service sends.
+
+use futures::{FutureExt, StreamExt, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use leasehold_model::error::CallError;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::SetOnce;
+use tokio_util::io::ReaderStream;
+use tonic::body::Body;
+use tonic::codegen::http::header::{self, HeaderName, HeaderValue};
+use tonic::codegen::http::{Request, Response, StatusCode};
+
+/// Marks a WebSocket's request and answer.
+pub const UPGRADE: HeaderName = HeaderName::from_static("leasehold-upgrade");
+/// The only protocol that is upgraded to.
+pub const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
+/// How long a service may go on sending after its caller has closed a WebSocket.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// In a request's extensions: set when the service has answered `100 Continue`, or on a way that cannot carry that.
+#[derive(Debug, Clone, Default)]
+pub struct Continue(pub Arc<SetOnce<()>>);
+
+impl Continue {
+    /// Lets the body go on.
+    pub fn give(&self) {
+        self.0.set(()).ok();
+    }
+}
+
+/// One connection to a service. It closes when this is dropped and the last answer has ended.
+#[derive(Debug)]
+pub struct Connection(SendRequest<Body>);
+
+impl Connection {
+    /// Starts HTTP/1.1 on `io`, in a task of its own.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    pub async fn start(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
+        let (sender, connection) = http1::handshake(TokioIo::new(ReadFirst(io))).await.map_err(io::Error::other)?;
+        // Its errors reach the request that they concern.
+        tokio::spawn(connection.with_upgrades());
+        Ok(Self(sender))
+    }
+
+    /// Whether it can take a request now.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.0.is_ready()
+    }
+
+    /// Waits until the last request and its answer have ended. Returns whether it can take another.
+    pub async fn idle(&mut self) -> bool {
+        self.0.ready().await.is_ok()
+    }
+
+    /// Sends one request and streams both bodies. It has no deadline: drop the future or the answer to cancel.
+    ///
+    /// # Errors
+    /// `Unreachable` if nothing was sent, and else `Unknown`.
+    pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
+        let upload = request.headers_mut().remove(UPGRADE).map(|_| {
+            request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+            request.headers_mut().insert(header::UPGRADE, WEBSOCKET);
+            std::mem::take(request.body_mut())
+        });
+        if let Some(proceed) = request.extensions_mut().remove::<Continue>() {
+            hyper::ext::on_informational(&mut request, move |answer| {
+                if answer.status() == StatusCode::CONTINUE {
+                    proceed.give();
+                }
+            });
+        }
+        let mut response = self.0.try_send_request(request).await.map_err(|mut failed| {
+            let outcome = if failed.take_message().is_some() { CallError::Unreachable } else { CallError::Unknown };
+            outcome(crate::status::with_causes(failed.error().to_string(), failed.error()))
+        })?;
+        response.headers_mut().remove(UPGRADE);
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response.map(Body::new));
+        }
+        let upload = upload.ok_or_else(|| CallError::Unknown("the service switched protocols unasked".to_owned()))?;
+        let upgraded =
+            hyper::upgrade::on(&mut response).await.map_err(|error| CallError::Unknown(error.to_string()))?;
+        *response.status_mut() = StatusCode::OK;
+        response.headers_mut().insert(UPGRADE, WEBSOCKET);
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        Ok(response.map(|_| exchange(TokioIo::new(upgraded), upload)))
+    }
+}
+
+/// Discards what is written after the peer has closed. A service may refuse and close before it has the whole body, and the
+/// error of a write would hide that answer. Reading finds the answer, or the error.
+struct ReadFirst<T>(T);
+
+impl<T: AsyncRead + Unpin> AsyncRead for ReadFirst<T> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buf)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for ReadFirst<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(match ready!(Pin::new(&mut self.0).poll_write(cx, buf)) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
+                Ok(buf.len())
+            }
+            written => written,
+        })
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// Writes `upload` to `io` for as long as the returned body is kept, which is what `io` reads.
+fn exchange(io: impl AsyncRead + AsyncWrite + Send + 'static, upload: Body) -> Body {
+    let (reader, writer) = tokio::io::split(io);
+    let (uploading, uploaded) = async {
+        if write_body(upload, writer).await.is_ok() {
+            tokio::time::sleep(CLOSE_PATIENCE).await;
+        }
+    }
+    .remote_handle();
+    tokio::spawn(uploading);
+    Body::new(StreamBody::new(ReaderStream::new(reader).take_until(uploaded).map(|read| read.map(Frame::data))))
+}
+
+/// What `reader` reads once it is there. Without one the body is empty.
+pub fn read_body<R>(reader: impl Future<Output = Option<R>> + Send + 'static) -> Body
+where
+    R: AsyncRead + Send + 'static,
+{
+    let chunks = stream::once(reader).flat_map(stream::iter).flat_map(ReaderStream::new);
+    Body::new(StreamBody::new(chunks.map(|read| read.map(Frame::data))))
+}
+
+/// Writes each chunk of `body` at once, and then ends that direction.
+///
+/// # Errors
+/// The body or the connection broke.
+pub async fn write_body(mut body: Body, writer: impl AsyncWrite) -> io::Result<()> {
+    let mut writer = std::pin::pin!(writer);
+    while let Some(frame) = body.frame().await.transpose().map_err(io::Error::other)? {
+        writer.write_all(&frame.into_data().unwrap_or_default()).await?;
+        writer.flush().await?;
+    }
+    writer.shutdown().await
+}

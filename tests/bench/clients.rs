@@ -1,0 +1,36 @@
+//! The Python and TypeScript packages. Each figure is measured by a script that prints it as one JSON line.
+
+use crate::figure::{Measured, Result};
+use crate::processes::binary;
+use std::process::{Command, Stdio};
+
+const PYTHON: &str = "target/python/bin/python";
+
+fn script(program: &str, arguments: &[&str]) -> Result<Measured> {
+    let (root, binary) = (std::path::Path::new(env!("CARGO_MANIFEST_DIR")), binary()?);
+    let mut command = Command::new(root.join(program));
+    command.args(arguments).current_dir(root).env("BIN", binary.with_file_name(""));
+    let output =
+        command.env("LEASEHOLD_EXECUTOR", binary.with_file_name("shard-executor")).stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(format!("{arguments:?} ended with {}", output.status).into());
+    }
+    let line: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let number = |name: &str| line[name].as_f64().ok_or_else(|| format!("no {name} in {line}"));
+    Ok(Measured { value: number("value")?, baseline: number("baseline")? })
+}
+
+/// `hold_crash_s`; the baseline is the lease.
+pub async fn hold_crash() -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/clients/hold_crash.py"])
+}
+
+/// `python_enter_us`; the baseline is an empty context manager.
+pub async fn python_enter() -> Result<Measured> {
+    script(PYTHON, &["-B", "clients/python/bench_enter.py"])
+}
+
+/// `node_enter_us`; the baseline is an empty call.
+pub async fn node_enter() -> Result<Measured> {
+    script("target/node/bin/node", &["clients/typescript/build/bench/enter.js"])
+}
