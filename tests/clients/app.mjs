@@ -147,13 +147,21 @@ const commands = {
     }
   },
   shard_of: ({ key }) => shards.shardOf(key),
-  owner_of: ({ key }) => shards.ownerOf(key).then((owner) => owner?.name, expecting(LeaseholdError, () => null)),
+  owner_of: ({ key }) =>
+    shards.ownerOf(key).then(
+      (owner) => owner?.name,
+      expecting(LeaseholdError, () => null),
+    ),
   write: ({ shard, fails }) =>
     store("wrote", leases.get(shard), fails).then(
       () => "written",
       (error) => (error instanceof LeaseOver ? "over" : "failed"),
     ),
-  guard: ({ shard }) => leases.get(shard).guard(() => sleep(FOREVER)).catch(expecting(LeaseOver, () => "over")),
+  guard: ({ shard }) =>
+    leases
+      .get(shard)
+      .guard(() => sleep(FOREVER))
+      .catch(expecting(LeaseOver, () => "over")),
   spawn_failing: ({ shard, why }) => leases.get(shard).spawn(() => Promise.reject(new Error(why))),
   fenced: ({ shard, recorded }) => leases.get(shard).fenced(recorded),
   give_back: ({ shard, why }) => leases.get(shard).giveBack(why),
@@ -165,7 +173,10 @@ const commands = {
   async reserve({ name, quota = "q", amount = 1, timeout, abandon }) {
     const signal = abandon && AbortSignal.timeout(abandon * 1000);
     try {
-      reservations.set(name, await shards.quotas.reserve(quota, amount, { timeoutMs: timeout && timeout * 1000, signal }));
+      reservations.set(
+        name,
+        await shards.quotas.reserve(quota, amount, { timeoutMs: timeout && timeout * 1000, signal }),
+      );
     } catch (error) {
       return signal?.aborted ? "abandoned" : expecting(QuotaError, ({ code }) => code)(error);
     }

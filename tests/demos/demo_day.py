@@ -35,6 +35,7 @@ OUTAGE = 1.0
 # A caller's wait also has its pause between attempts, and the call itself.
 HISTORY_TOLERANCE = 0.3
 LOOK_PAUSE = 0.25
+HOT_CALLERS, HOT_PAUSE = 4, 0.01
 WHOLE_S = 600.0
 REFUSE_CLAIMS = """CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no claims''; END';
     CREATE TRIGGER refuse BEFORE UPDATE OF epoch ON like_shard FOR EACH ROW EXECUTE FUNCTION refuse()"""
@@ -106,6 +107,7 @@ class Day:
         self.through_gateway = options.service in BEHIND_A_GATEWAY
         self.operator = Operator(cluster)
         self.callers: list[Caller] = []
+        self.crowd: list[Caller] = []
         self.addresses: list[str] = []
         self.rows = [("event", "seconds", "calls", "errors", "slowest call", "moves", "shards out for 1 s")]
 
@@ -175,7 +177,7 @@ class Day:
         wait_for("the status to say that all shards are served", lambda: self.operator.served_at > now)
 
     def calls_since(self, began: float) -> list[Call]:
-        return [call for caller in self.callers for call in caller.calls[:] if call.ended > began]
+        return [call for caller in self.callers + self.crowd for call in caller.calls[:] if call.ended > began]
 
     def event(self, name: str, happen: Callable[[], None], *, unnoticed: bool) -> None:
         say(name)
@@ -246,14 +248,24 @@ class Day:
 
     def hot_spot(self) -> None:
         hot = self.callers[-1]
-        usual, hot.pause, hot.reads_only = hot.pause, 0.002, True
+        hot.reads_only, began = True, time.time()
+        wait_for("the last write to the hot shard", lambda: hot.calls[-1].began > began + hot.pause)
+        # One caller alone is too slow to make a shard hot if its calls cross a gateway.
+        self.crowd = [Caller(hot.addresses, hot.shard, hot.post, HOT_PAUSE) for _ in range(HOT_CALLERS)]
+        for caller in self.crowd:
+            caller.reads_only, caller.acknowledged = True, hot.acknowledged
+            caller.follows_redirects = hot.follows_redirects
+            caller.start()
 
         def is_alone() -> bool:
             owners = self.owners()
             return bool(owners[hot.shard]) and owners.count(owners[hot.shard]) == 1
 
         wait_for("the hot shard to have a process to itself", is_alone, pause=LOOK_PAUSE)
-        hot.pause, hot.reads_only = usual, False
+        for caller in self.crowd:
+            caller.stopped.set()
+            caller.join(PATIENCE)
+        hot.reads_only = False
 
     def restart_manager(self) -> None:
         self.cluster.signal("manager", signal.SIGKILL)
@@ -276,7 +288,7 @@ class Day:
                 raise Failed(f"shard {shard}: {writer} wrote at epoch {epoch} after another owner had begun")
             latest[shard] = int(epoch)
             stored[post].add(int(fan))
-        for caller in self.callers:
+        for caller in self.callers + self.crowd:
             if missing := set(range(caller.acknowledged)) - stored[caller.post]:
                 raise Failed(f"shard {caller.shard}: the database lacks the acknowledged writes {sorted(missing)}")
             if caller.stale_reads:
