@@ -1,4 +1,4 @@
-"""Failures that users of similar systems reported: cases 65 to 75 of tests/cases.md."""
+"""Failures that users of similar systems reported. They are numbered as in tests/cases.md; 70 and 71 need a holder."""
 
 import json
 import signal
