@@ -11,11 +11,11 @@
 
 use super::problem::{EPOCH, EXECUTOR, Problem, REPLAYED, SHARD, Whereabouts};
 use crate::reservations::ReservationClient;
-use crate::router::{Router, RouterError, WITHIN_MOST};
+use crate::router::{Router, RouterError, WITHIN_MOST, fresh_key};
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{HeaderMap, HeaderName, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
 use leasehold_model::message::{Invocation, InvocationAnswer};
@@ -24,7 +24,6 @@ use leasehold_rpc::security::Denied;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;
-use uuid::Uuid;
 
 /// The largest body that is read: 1 MiB.
 pub(super) const BODY_MOST: usize = 1024 * 1024;
@@ -91,7 +90,7 @@ async fn invoke(
     let mut invocation = invocation(path, &headers, body)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
     let agent = invocation.agent.clone();
-    let key = invocation.idempotency_key.get_or_insert_with(|| Uuid::new_v4().to_string()).clone();
+    let key = invocation.idempotency_key.get_or_insert_with(fresh_key).clone();
     let answer = gateway.router.call(invocation, within).await;
     Ok(answered(answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?))
 }
@@ -134,14 +133,17 @@ fn agent(kind: String, id: &str) -> Result<AgentId, Problem> {
 fn answered(mut answer: InvocationAnswer) -> Response {
     // For terminals; JSON allows it.
     answer.payload.push(b'\n');
-    let headers = [
-        (header::CONTENT_TYPE, "application/json".to_owned()),
-        (SHARD, answer.shard.to_string()),
-        (EPOCH, answer.epoch.to_string()),
-        (EXECUTOR, answer.executor.to_string()),
-        (REPLAYED, answer.replayed.to_string()),
-    ];
-    (headers, answer.payload).into_response()
+    let mut response = Response::new(answer.payload.into());
+    // The server adds two more.
+    response.headers_mut().reserve(7);
+    response.headers_mut().extend([
+        (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
+        (SHARD, answer.shard.0.into()),
+        (EPOCH, answer.epoch.get().into()),
+        (EXECUTOR, answer.executor.as_str().try_into().expect("a name is visible ASCII")),
+        (REPLAYED, HeaderValue::from_static(if answer.replayed { "true" } else { "false" })),
+    ]);
+    response
 }
 
 fn invocation(

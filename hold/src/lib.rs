@@ -27,6 +27,10 @@ use leasehold_rpc::platform::Platform;
 use listener::Listener;
 use std::path::Path;
 use std::pin::pin;
+use std::time::Duration;
+
+/// How long a child waits for its application.
+const CHILD_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Who started the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +67,10 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
             biased;
             () = stop.clone() => return Ok(()),
             greeted = listener.next() => greeted,
+            // A parent that ended before this process began is never seen to end.
+            () = tokio::time::sleep(CHILD_PATIENCE), if mode == Mode::Child => {
+                return Err(Error::Failed(format!("no application has connected within {CHILD_PATIENCE:?}")));
+            }
         };
         match (session::run(greeted, &mut listener, stop.clone()).await, mode) {
             (result, Mode::Child) => return result,

@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .server_mod_attribute(".", r#"#[cfg(feature = "server")]"#)
         .bytes(format!(".leasehold.v1.{PRE_ENCODED}"))
+        .codec_path("crate::codec::Codec")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -23,6 +23,7 @@ pub mod blocking;
 pub mod bounds;
 pub mod channel;
 pub mod client;
+mod codec;
 pub mod compat;
 mod decode;
 mod encode;

@@ -32,9 +32,11 @@ impl Guarded {
         Self { routes, forwarder: None, access: access.clone() }
     }
 
-    /// Gives each request with a key to `forwarder`, which checks the caller itself.
-    pub(crate) fn forwarding(self, forwarder: Arc<Forwarder>) -> Self {
-        Self { forwarder: Some(forwarder), ..self }
+    /// A gateway's. Each request with a key goes to `forwarder`, which checks the caller itself.
+    pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>) -> Self {
+        // A check that cannot fail would still cost each call several allocations.
+        let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
+        Self { routes, forwarder: Some(forwarder), access: access.clone() }
     }
 
     pub(super) async fn answer(&self, peer: &Peer, mut request: Request) -> Response {

@@ -94,7 +94,7 @@ impl GatewayProcess {
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
-        let routes = Guarded::new(routes, &access).forwarding(forwarder);
+        let routes = Guarded::forwarding(routes, &access, forwarder);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, router, dialer, servers, tunnels })
     }

@@ -41,10 +41,6 @@ use leasehold::cli::{Exit, Failure, abort_on_panic, finish};
 use leasehold::runtime;
 use std::process::ExitCode;
 
-/// As in the binaries.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     abort_on_panic("bench");
     let names: Vec<String> = std::env::args().skip(1).collect();
@@ -59,9 +55,6 @@ fn main() -> ExitCode {
     }
     if names == [crowd::TEST] {
         return finish(crowd::test().map_err(failure).map(|()| Exit::Fine)).into();
-    }
-    if names.first().is_some_and(|first| first == tunnels::CHILD) {
-        return runtime::run(leasehold::cli::executor::run(clap::Parser::parse_from(names)));
     }
     match select(&names) {
         Ok(figures) => runtime::run(run(figures)),

@@ -6,7 +6,7 @@ use crate::cluster::{cluster_name, folder, registration, settled};
 use crate::figure::{Measured, Result};
 use crate::library::Stateless;
 use crate::load::rate_of;
-use crate::processes::{Process, free_address};
+use crate::processes::{Process, binary, free_address};
 use crate::rounds::in_turns;
 use crate::tls::{CONNECTIONS, invoke};
 use axum::body::{Body, Bytes};
@@ -36,9 +36,6 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// As the first argument, makes this program `shard-executor`.
-pub const CHILD: &str = "shard-executor";
-
 const FREE_PORTS: [&str; 2] = ["listen.grpc=127.0.0.1:0", "listen.http=127.0.0.1:0"];
 const PATIENCE: Duration = Duration::from_secs(120);
 const IDLE_TUNNELS: usize = 5000;
@@ -50,8 +47,8 @@ const READ_BYTES: u32 = 16 * 1024;
 const READ_PAUSE: Duration = Duration::from_millis(50);
 
 fn spawn(folder: &TempDir, command: &str, settings: &[String]) -> Result<Process> {
-    let mut child = Command::new(std::env::current_exe()?);
-    child.current_dir(folder).args([CHILD, command]).arg(format!("--set=cluster.name={}", cluster_name()?));
+    let mut child = Command::new(binary()?.with_file_name("shard-executor"));
+    child.current_dir(folder).arg(command).arg(format!("--set=cluster.name={}", cluster_name()?));
     Process::start(child.args(settings.iter().map(|setting| format!("--set={setting}"))))
 }
 

@@ -26,6 +26,7 @@ pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
 pub(crate) use error::{TUNNEL_FAILED, gateway_refused};
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
+pub(crate) use request::fresh_key;
 #[doc(hidden)]
 pub use request::{Request, deleted};
 pub use table::Located;

@@ -6,7 +6,6 @@ use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorId};
 use leasehold_rpc::api::Invoker;
 use std::time::Duration;
-use uuid::Uuid;
 
 /// Something asked of an agent that may safely be asked twice.
 #[derive(Debug, Clone)]
@@ -22,7 +21,7 @@ pub enum Request {
 impl Request {
     /// Gives the invocation a key if it has none: without one a repetition would not be safe.
     pub fn invoke(mut invocation: Invocation) -> Self {
-        invocation.idempotency_key.get_or_insert_with(|| Uuid::new_v4().to_string());
+        invocation.idempotency_key.get_or_insert_with(fresh_key);
         Self::Invoke(invocation)
     }
 
@@ -43,6 +42,11 @@ impl Request {
             }),
         }
     }
+}
+
+/// A random idempotency key. `Uuid::new_v4` would make a system call for each.
+pub(crate) fn fresh_key() -> String {
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
 /// The answer to a deletion, as [`Request::send`] gave it.

@@ -6,7 +6,7 @@ use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Tim
 use crate::channel::Io;
 use crate::http1::{Continue, UPGRADE};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use h2::server::SendResponse;
 use http_body::Body as _;
 use std::convert::Infallible;
@@ -153,7 +153,7 @@ async fn respond(mut answer: Answer, mut reply: SendResponse<Bytes>, mut proceed
             biased;
             _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
             response = &mut answer => break response.into_parts(),
-            Some(()) = async { Some(*proceed.as_ref()?.0.wait().await) } => {
+            true = OptionFuture::from(proceed.as_ref().map(|it| it.0.wait())).map(|given| given.is_some()) => {
                 proceed = None;
                 let go_on = Response::builder().status(StatusCode::CONTINUE).body(()).expect("the answer is constant");
                 // If the stream is gone, the next turn sees its reset.

@@ -74,10 +74,16 @@ impl Access {
         Self(Arc::new(Shared { role, security: security.clone(), open, insecure_callers, refusals }))
     }
 
+    /// Whether it has neither TLS nor tokens, and so refuses nobody.
+    #[must_use]
+    pub fn admits_everybody(&self) -> bool {
+        !self.0.security.settings().is_set()
+    }
+
     /// The rule for a route of this process. `None`: the route must not be served.
     #[must_use]
     pub fn rule(&self, route: &str) -> Option<Rule> {
-        Rule::of(self.0.role, route).or_else(|| (!self.0.security.settings().is_set()).then_some(Rule::Client))
+        Rule::of(self.0.role, route).or_else(|| self.admits_everybody().then_some(Rule::Client))
     }
 
     /// What `rule` becomes at a gateway's tunnel port. That port faces other networks, so without caller tokens it demands
