@@ -1,6 +1,7 @@
 //! How callers reach the owner of a shard: the [`router`], the gateway's [`http`] routes in front of it, and its [`tunnels`].
 
 pub mod compat;
+pub mod cores;
 pub mod early_answer;
 pub mod forward;
 pub mod http;

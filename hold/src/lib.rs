@@ -12,6 +12,7 @@
 mod connection;
 mod ledger;
 mod listener;
+mod lock;
 mod membership;
 mod options;
 mod predecessor;

@@ -1,9 +1,11 @@
 //! One application's time in the cluster, from before it joins until it has left.
 
 use crate::Error;
+use crate::lock::AddressLock;
 use crate::options::Options;
 use crate::predecessor::{ApplicationFile, Record};
 use crate::relay::Relay;
+use futures::future::OptionFuture;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::Shards;
 use tokio::sync::SetOnce;
@@ -23,8 +25,10 @@ impl Membership {
     /// Returns when the application is out of the cluster.
     pub(crate) async fn run(&self, application: String, options: Options, relay: Relay) -> Result<(), Error> {
         let own = Record { application, stall_timeout: options.stall_timeout, boot: Platform::current().boot_id() };
-        let file = tokio::select! {
-            file = self.succeed(&own, &options) => file?,
+        let address = OptionFuture::from(options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at)));
+        let locks = async { Ok((address.await.transpose()?, self.succeed(&own, &options).await?)) };
+        let (_address, file) = tokio::select! {
+            locks = locks => locks?,
             _ = self.leaving.wait() => return Ok(()),
         };
         let joined = tokio::select! {

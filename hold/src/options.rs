@@ -46,6 +46,8 @@ pub(crate) struct Options {
     pub(crate) stall_timeout: Duration,
     pub(crate) grace: Duration,
     pub(crate) identity_file: PathBuf,
+    /// Where it joins, and with which address, if it has one.
+    pub(crate) place: Option<(String, String)>,
 }
 
 impl Options {
@@ -58,8 +60,9 @@ impl Options {
         }
         let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
         let identity_file = given.identity_file.clone().unwrap_or_else(|| default_identity_file.to_owned());
+        let place = given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone());
         let builder = given.builder()?.grace(grace).identity_file(&identity_file);
-        Ok(Self { builder, stall_timeout: Duration::from_millis(stall_ms), grace, identity_file })
+        Ok(Self { builder, stall_timeout: Duration::from_millis(stall_ms), grace, identity_file, place })
     }
 }
 

@@ -4,21 +4,17 @@
 //! that application for as long as it may hold anything.
 
 use crate::Error;
+use crate::lock::locked;
 use leasehold_rpc::platform::Platform;
-use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// Every record is padded to this many bytes, so that one write replaces it.
 const RECORD_BYTES: usize = 1024;
-/// How long to wait for a holder that is still handing over for an application that has ended.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
-const LOCK_POLL: Duration = Duration::from_millis(10);
 
 /// An application that was told that it owns shards.
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,18 +54,8 @@ impl ApplicationFile {
 }
 
 async fn open(path: &Path) -> io::Result<(File, Option<Record>)> {
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
-    let until = Instant::now() + LOCK_PATIENCE;
-    while let Err(error) = file.try_lock() {
-        match error {
-            TryLockError::WouldBlock if Instant::now() < until => sleep(LOCK_POLL).await,
-            TryLockError::WouldBlock => {
-                return Err(io::Error::other("a running process has locked it; give each process its own file"));
-            }
-            TryLockError::Error(error) => return Err(error),
-        }
-    }
+    let taken = || io::Error::other("a running process has locked it; give each process its own file");
+    let file = locked(path).await?.ok_or_else(taken)?;
     let mut bytes = Vec::new();
     (&file).take(2 * RECORD_BYTES as u64).read_to_end(&mut bytes)?;
     // A power failure can leave zeros in place of a record.

@@ -7,6 +7,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
+use leasehold_gateway::cores::Cores;
 use leasehold_gateway::forward::Forwarder;
 use leasehold_rpc::security::Denied;
 use leasehold_rpc::security::rules::Rule;
@@ -21,6 +22,8 @@ pub(crate) struct Guarded {
     routes: Router,
     forwarder: Option<Arc<Forwarder>>,
     pub(super) access: Access,
+    /// Where connections run, if not on the current runtime.
+    pub(super) cores: Option<Arc<Cores>>,
 }
 
 impl Guarded {
@@ -29,14 +32,14 @@ impl Guarded {
         tracing::debug!(?routes, "HTTP routes");
         // `with_state` builds the handlers once, instead of for each request.
         let routes = routes.layer(from_fn_with_state(access.clone(), check)).with_state(());
-        Self { routes, forwarder: None, access: access.clone() }
+        Self { routes, forwarder: None, access: access.clone(), cores: None }
     }
 
     /// A gateway's. Each request with a key goes to `forwarder`, which checks the caller itself.
-    pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>) -> Self {
+    pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>, cores: Arc<Cores>) -> Self {
         // A check that cannot fail would still cost each call several allocations.
         let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
-        Self { routes, forwarder: Some(forwarder), access: access.clone() }
+        Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores) }
     }
 
     pub(super) async fn answer(&self, peer: &Peer, mut request: Request) -> Response {

@@ -15,7 +15,7 @@ use axum::http::Request;
 use axum::serve::Listener;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use leasehold_gateway::early_answer;
 use leasehold_rpc::platform::Platform;
@@ -29,6 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -183,16 +184,42 @@ impl Connections {
         drop(stream.set_nodelay(true));
         self.has_had_clients = true;
         let from = stream.peer_addr().ok();
-        self.tasks.spawn(serve_connection(stream, from, self.routes.clone(), self.stop.clone()));
+        let (routes, stop, streams) = (self.routes.clone(), self.stop.clone(), Handle::current());
+        let Some(cores) = &self.routes.cores else {
+            return drop(self.tasks.spawn(serve_connection(stream, from, routes, stop, streams)));
+        };
+        let stream = stream.into_std();
+        let moved = async move {
+            match stream.and_then(TcpStream::from_std) {
+                Ok(stream) => serve_connection(stream, from, routes, stop, streams).await,
+                Err(error) => tracing::warn!(%error, "an HTTP connection cannot be served"),
+            }
+        };
+        self.tasks.spawn_on(moved, cores.next());
+    }
+}
+
+/// Runs the streams of an HTTP/2 connection. A proxy may send everything on one, which must not bind it to one core.
+#[derive(Clone)]
+struct Streams(Handle);
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Streams {
+    fn execute(&self, stream: F) {
+        self.0.spawn(stream);
     }
 }
 
 /// Serves one connection to its end. Its errors are the client's to report.
-pub(super) async fn serve_connection<T>(stream: T, from: Option<SocketAddr>, routes: Guarded, mut stop: Stop)
-where
+pub(super) async fn serve_connection<T>(
+    stream: T,
+    from: Option<SocketAddr>,
+    routes: Guarded,
+    mut stop: Stop,
+    streams: Handle,
+) where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut server = auto::Builder::new(TokioExecutor::new());
+    let mut server = auto::Builder::new(Streams(streams));
     server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     // A forwarded body that its service does not read must not stop the connection's other requests.
@@ -204,12 +231,15 @@ where
         early_answer::guard(request, move |request| exchange::answer(client, request.map(Body::new)))
     });
     let (socket, closer) = Socket::new(stream);
+    let mut lingered = JoinSet::new();
+    lingered.spawn(async move { stop.lingered().await });
     let serving = async {
         let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
         tokio::select! {
             biased;
             _ = &mut connection => return,
-            () = stop.lingered() => {}
+            // In a task of its own, so that it is not polled with each request.
+            _ = lingered.join_next() => {}
         }
         // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
         if client.had_request.load(Ordering::Relaxed) {

@@ -99,7 +99,13 @@ impl Client {
         let (stop, begun) = watch::channel(false);
         let routes =
             ready().route("/echo", post(|body: Bytes| async { body })).route("/slow", get(|| sleep(3 * LINGER)));
-        let server = tokio::spawn(serve_connection(theirs, None, open(routes), Stop { begun, linger: LINGER }));
+        let server = tokio::spawn(serve_connection(
+            theirs,
+            None,
+            open(routes),
+            Stop { begun, linger: LINGER },
+            tokio::runtime::Handle::current(),
+        ));
         stream.write_all(text.as_bytes()).await.unwrap();
         sleep(Duration::from_millis(1)).await;
         Self { stream, stop, server }

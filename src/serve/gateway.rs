@@ -9,6 +9,7 @@ use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
 use leasehold_config::GatewayConfig;
 use leasehold_config::Loaded;
+use leasehold_gateway::cores::Cores;
 use leasehold_gateway::forward::{self, Forwarder};
 use leasehold_gateway::http;
 use leasehold_gateway::reservations::ReservationClient;
@@ -53,6 +54,8 @@ impl GatewayProcess {
         let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
+        let cores =
+            Cores::shared().map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_gateway(security, grpc, http, tunnels.map(|tunnels| tunnels.listen));
@@ -94,7 +97,7 @@ impl GatewayProcess {
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
-        let routes = Guarded::forwarding(routes, &access, forwarder);
+        let routes = Guarded::forwarding(routes, &access, forwarder, cores);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, router, dialer, servers, tunnels })
     }

@@ -1,10 +1,12 @@
 //! The gateway against nginx. `wrk` sends small requests on 64 connections, and the upstream is another nginx.
 
-use crate::cluster::{Manager, cluster_name, folder, settled};
+use crate::cluster::{cluster_name, folder, settled};
 use crate::figure::{Measured, Result};
 use crate::library::Stateless;
 use crate::processes::{Process, binary, free_address};
 use crate::rounds::in_turns;
+use leasehold::serve::manager::ManagerProcess;
+use leasehold_config::{Sources, load};
 use leasehold_model::Address;
 use std::process::Command;
 use std::time::Duration;
@@ -26,6 +28,8 @@ function request()
   at = at % 1000 + 1
   return requests[at]
 end"#;
+const MANAGER: &str = "cluster.name=bench cluster.shard_count=64 rebalance.settle=100ms store.url=memory: \
+    listen.grpc=127.0.0.1:0 listen.http=127.0.0.1:0";
 const FORWARDED: &[&str] = &["GET", "/items/%d", "key"];
 
 /// An nginx with its workers.
@@ -77,7 +81,7 @@ struct Stand {
     gateway: (Process, Address),
     proxy: Nginx,
     upstream: Nginx,
-    manager: Manager,
+    manager: ManagerProcess,
     folder: TempDir,
 }
 
@@ -85,14 +89,15 @@ impl Stand {
     async fn start() -> Result<Self> {
         let folder = folder()?;
         std::fs::write(folder.path().join("requests.lua"), SCRIPT)?;
-        let manager = Manager::start(&folder.path().join("manager.db"), 64, Duration::from_millis(100)).await?;
+        let overrides = MANAGER.split(' ').map(String::from).collect();
+        let manager = ManagerProcess::start(&load(&Sources { overrides, ..Sources::default() })?.config).await?;
         let upstream = Nginx::start("1", "", "return 200 '{\"value\":1}\\n';").await?;
         let pool =
             format!("upstream up {{ server {}; keepalive 64; keepalive_requests 100000000; }}", upstream.address);
         let pass = "proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection '';";
         let (proxy, http) = (Nginx::start("auto", &pool, pass).await?, free_address()?);
         let settings =
-            [format!("route.managers={}", manager.address), format!("listen.http={http}"), "route.forward=http".into()];
+            [format!("route.managers={}", manager.grpc), format!("listen.http={http}"), "route.forward=http".into()];
         let gateway = (executor(&folder, "route", &settings)?, http);
         listening(&gateway.1).await?;
         Ok(Self { gateway, proxy, upstream, manager, folder })
@@ -105,7 +110,9 @@ impl Stand {
         let report =
             String::from_utf8(wrk.arg(format!("http://{address}")).arg("--").args(requests).output().await?.stdout)?;
         let rate = report.lines().find_map(|line| line.strip_prefix("Requests/sec:")?.trim().parse().ok());
-        Ok(rate.filter(|_| !report.contains("Non-2xx") && !report.contains("Socket errors")).ok_or(report)?)
+        Ok(rate
+            .filter(|rate| *rate > 0.0 && !report.contains("Non-2xx") && !report.contains("Socket errors"))
+            .ok_or(report)?)
     }
 
     async fn compare(&self, requests: &[&str]) -> Result<Measured> {
@@ -113,9 +120,9 @@ impl Stand {
         in_turns(ROUNDS, ours, async || self.wrk(&self.proxy.address, FORWARDED).await).await
     }
 
-    async fn stop(self) -> Result<()> {
+    async fn stop(self) {
         drop(self.gateway);
-        self.manager.stop().await
+        self.manager.stop().await;
     }
 }
 
@@ -132,12 +139,12 @@ fn executor(folder: &TempDir, command: &str, settings: &[String]) -> Result<Proc
 /// `forwarded_vs_nginx`: the owner of every shard gives the upstream's address as its own.
 pub async fn forwarded() -> Result<Measured> {
     let stand = Stand::start().await?;
-    let builder = leasehold_shards::join(&stand.manager.address).cluster(cluster_name()?);
+    let builder = leasehold_shards::join(stand.manager.grpc).cluster(cluster_name()?);
     let owner = builder.address(&stand.upstream.address).start(Stateless).await?;
     let measured = stand.compare(FORWARDED).await?;
     owner.leave().await?;
     drop(owner);
-    stand.stop().await?;
+    stand.stop().await;
     Ok(measured)
 }
 
@@ -145,7 +152,7 @@ pub async fn forwarded() -> Result<Measured> {
 pub async fn invocations() -> Result<Measured> {
     let stand = Stand::start().await?;
     let settings = [
-        format!("executor.managers={}", stand.manager.address),
+        format!("executor.managers={}", stand.manager.grpc),
         "listen.http=127.0.0.1:0".into(),
         "oplog.url=sqlite:oplogs".into(),
     ];
@@ -154,6 +161,6 @@ pub async fn invocations() -> Result<Measured> {
     stand.wrk(&stand.gateway.1, &["POST", "/v1/agents/counter/%d/increment"]).await?;
     let measured = stand.compare(&["POST", "/v1/agents/counter/%d/get"]).await?;
     drop(executor);
-    stand.stop().await?;
+    stand.stop().await;
     Ok(measured)
 }

@@ -18,8 +18,8 @@ fn defined<'a>(source: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a st
 
 #[test]
 fn every_row_of_an_index_names_tests_that_exist() {
-    let sources: Vec<_> = files(&[".rs"]).iter().map(|file| read(file)).collect();
-    let functions: BTreeSet<_> = sources.iter().flat_map(|source| defined(source, "fn ")).collect();
+    let sources: Vec<_> = files(&[".rs", ".py"]).iter().map(|file| read(file)).collect();
+    let functions: BTreeSet<_> = sources.iter().flat_map(|it| defined(it, "fn ").chain(defined(it, "def "))).collect();
     let mut wrong = Vec::new();
     for index in ["tests/invariants.md", "tests/cases.md", "tests/bad-input.md"] {
         for row in rows(&read(index)).iter().filter(|row| !row.contains(&"not built")) {

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 import uvicorn
 from fastapi import FastAPI, Request, WebSocket
+from fastapi.responses import StreamingResponse
 from leasehold.asgi import ShardMiddleware, key_from_header, key_from_path
 from leasehold.testkit import TestShards
 from support import PATIENCE_S, Recorder, join, scripted, until
@@ -23,6 +24,14 @@ def application(shards, lifespan=None, **options):
     @app.get("/rooms/{name}")
     async def show(request: Request):
         return request.state.entry.epoch
+
+    @app.get("/rooms/{name}/{kind}")
+    async def endless(kind: str):
+        async def chunks():
+            yield "first\n"
+            await asyncio.Event().wait()
+
+        return StreamingResponse(chunks(), media_type=f"text/{kind}")
 
     @app.get("/by-hand/{name}")
     async def by_hand(name: str):
@@ -92,6 +101,21 @@ async def a_hand_over_closes_websockets_and_new_ones_are_redirected(caplog):
             await connect(url, proxy=None)
         assert refused.value.response.status_code == 421
     assert not [record for record in caplog.records if record.exc_info]
+
+
+@pytest.mark.parametrize("kind", ["event-stream", "plain"])
+async def events_end_at_a_hand_over_and_other_streams_are_cut_at_a_loss(kind):
+    async with TestShards(Recorder(), 1) as test, serving(application(test.shards)) as server:
+        await test.assign(0)
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        writer.write(f"GET /rooms/a/{kind} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n".encode())
+        await reader.readuntil(b"first\n\r\n")
+        if kind == "event-stream":
+            assert (await test.revoke(0)).handed_over
+        else:
+            await test.lose(0)
+        assert await reader.read() == (b"0\r\n\r\n" if kind == "event-stream" else b"")
+        writer.close()
 
 
 async def sigterm_drains_while_the_port_is_open_and_is_not_raised_again():

@@ -292,8 +292,11 @@ impl Forwarder {
             }
         };
         let refused = matches!(response.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE);
-        if refused && response.headers().contains_key(SHARD) {
-            return Err(CallError::Unreachable(format!("{} does not serve the key's shard now", owner.name)));
+        if let Some(shard) = refused.then(|| response.headers().get(SHARD)).flatten() {
+            let (name, shard) = (owner.name, String::from_utf8_lossy(shard.as_bytes()));
+            return Err(CallError::Unreachable(format!(
+                "{name} does not serve shard {shard} now; if that is not the shard of {key:?}, the service reads another key"
+            )));
         }
         Ok(response)
     }

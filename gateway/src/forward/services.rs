@@ -1,5 +1,6 @@
 //! Connections to the services that have no tunnel. Idle ones are kept for a moment.
 
+use crate::cores::{LANES, lane};
 use axum::http::{HeaderValue, Request, Response, header};
 use hyper::body::Body as _;
 use leasehold_model::Address;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep};
 /// How long an idle connection is used again. Servers close theirs after 2 s or more, and a request that meets the close has
 /// an unknown outcome.
 const IDLE: Duration = Duration::from_millis(1500);
-/// Idle connections to one service.
+/// Idle connections to one service, in one lane.
 const MAX_IDLE: usize = 1024;
 
 /// By address, the most recently used last.
@@ -23,13 +24,13 @@ type Idle = BTreeMap<Address, Vec<(Connection, Instant)>>;
 
 pub(super) struct Services {
     dialer: Dialer,
-    idle: Arc<Mutex<Idle>>,
+    idle: [Arc<Mutex<Idle>>; LANES],
 }
 
 impl Services {
     pub(super) fn new(dialer: Dialer) -> Self {
-        let idle = Arc::default();
-        tokio::spawn(close_old(Arc::downgrade(&idle)));
+        let idle: [_; LANES] = Default::default();
+        idle.iter().for_each(|idle| drop(tokio::spawn(close_old(Arc::downgrade(idle)))));
         Self { dialer, idle }
     }
 
@@ -52,16 +53,16 @@ impl Services {
         };
         let response = connection.send(request).await?;
         if connection.is_idle() {
-            keep(&self.idle, address, connection);
+            keep(&self.idle[lane()], address, connection);
         } else {
-            let (idle, address) = (Arc::clone(&self.idle), address.clone());
+            let (idle, address) = (Arc::clone(&self.idle[lane()]), address.clone());
             tokio::spawn(async move { connection.idle().await.then(|| keep(&idle, &address, connection)) });
         }
         Ok(response)
     }
 
     fn take(&self, address: &Address) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
+        let mut idle = lock(&self.idle[lane()]);
         let connections = idle.get_mut(address)?;
         let recent = std::iter::from_fn(|| connections.pop()).take_while(|(_, since)| since.elapsed() < IDLE);
         recent.map(|(connection, _)| connection).find(Connection::is_idle)

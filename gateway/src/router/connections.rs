@@ -1,6 +1,7 @@
-//! Connections to executors: dialled once per address, the least recently used dropped beyond a bound.
+//! Connections to executors: dialled once per address and lane, the least recently used dropped beyond a bound.
 
 use super::request::Request;
+use crate::cores::{LANES, lane};
 use crate::tunnels::registry::Registry;
 use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
@@ -32,7 +33,7 @@ where
 }
 
 struct Cached {
-    executor: Arc<dyn Invoker>,
+    lanes: [Option<Arc<dyn Invoker>>; LANES],
     used: u64,
     /// Whether the last attempt there to end was given no answer.
     silent: bool,
@@ -124,7 +125,10 @@ impl Connections {
         let used = cache.uses;
         if let Some(cached) = cache.by_address.get_mut(address) {
             cached.used = used;
-            return Ok(Arc::clone(&cached.executor));
+            return Ok(Arc::clone(match &mut cached.lanes[lane()] {
+                Some(executor) => executor,
+                undialled => undialled.insert(self.dialer.dial(address)?),
+            }));
         }
         let executor = self.dialer.dial(address)?;
         if cache.by_address.len() >= self.most {
@@ -135,9 +139,8 @@ impl Connections {
             }
         }
         let apart = Arc::new(Semaphore::new(1));
-        cache
-            .by_address
-            .insert(address.clone(), Cached { executor: Arc::clone(&executor), used, silent: false, apart });
+        let lanes = std::array::from_fn(|at| (at == lane()).then(|| Arc::clone(&executor)));
+        cache.by_address.insert(address.clone(), Cached { lanes, used, silent: false, apart });
         Ok(executor)
     }
 }

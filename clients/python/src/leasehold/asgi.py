@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, unquote
 
+from ._errors import LeaseOver
 from ._lease import Lease
 from ._lifespan import App, Event, Lifespan, Receive, Scope, Send
 from ._not_mine import NotMine
@@ -56,7 +57,8 @@ class ShardMiddleware:
     `NotMine` becomes its HTTP response.
 
     If `key` returns a key for a request, its shard is entered with `patience` until the response has ended, and the
-    entry is `request.state.entry`. Such a WebSocket is closed with code 1012 at a hand-over or a loss.
+    entry is `request.state.entry`. Such a WebSocket is closed with code 1012 at a hand-over or a loss, and
+    server-sent events end then. Any other streamed response is cut when the lease is over.
     """
 
     def __init__(
@@ -85,7 +87,7 @@ class ShardMiddleware:
         async with self._shards.enter(key, self._patience) as entry:
             scope["state"] = {**scope.get("state", {}), "entry": entry}
             if scope["type"] == "http":
-                await self._app(scope, receive, reply.send)
+                await self._respond(entry.lease, scope, receive, reply)
                 return
             closing = asyncio.create_task(reply.close_when_ending(entry.lease))
             try:
@@ -93,6 +95,36 @@ class ShardMiddleware:
                     await self._app(scope, receive, reply.send)
             finally:
                 closing.cancel()
+
+    async def _respond(self, lease: Lease, scope: Scope, receive: Receive, reply: "_Reply") -> None:
+        """Server-sent events end at a hand-over, and their client connects again. No stream outlasts the lease."""
+        limit, is_events = asyncio.timeout(None), False
+        cutting: asyncio.Task[None] | None = None
+
+        async def cut() -> None:
+            await (lease.ending() if is_events else lease.over())
+            limit.reschedule(0)
+
+        async def send(event: Event) -> None:
+            nonlocal is_events, cutting
+            if event["type"] == "http.response.start":
+                is_events = dict(event.get("headers", ())).get(b"content-type", b"").startswith(b"text/event-stream")
+            if cutting is None and (is_events or event.get("more_body")):
+                cutting = asyncio.create_task(cut())
+            await reply.send(event)
+
+        try:
+            async with limit:
+                await self._app(scope, receive, send)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            if not is_events:
+                raise LeaseOver(await lease.over()) from None
+            await reply.send({"type": "http.response.body"})
+        finally:
+            if cutting is not None:
+                cutting.cancel()
 
 
 class _SocketClosed(OSError):
