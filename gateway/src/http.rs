@@ -14,7 +14,7 @@ use crate::reservations::ReservationClient;
 use crate::router::{Router, RouterError, WITHIN_MOST, fresh_key};
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
-use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::extract::{DefaultBodyLimit, FromRequest, Path, Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
@@ -82,11 +82,12 @@ pub fn unauthorized(denied: Denied) -> Response {
 async fn invoke(
     State(gateway): State<Gateway>,
     path: Result<Path<(String, String, String)>, PathRejection>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Result<Bytes, BytesRejection>,
+    mut request: Request,
 ) -> Result<Response, Problem> {
-    let path = path.map_err(|rejection| unreadable(&uri, &rejection))?;
+    let path = path.map_err(|rejection| unreadable(request.uri(), &rejection))?;
+    // The extractor would copy them.
+    let headers = std::mem::take(request.headers_mut());
+    let body = Bytes::from_request(request, &()).await;
     let mut invocation = invocation(path, &headers, body)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
     let agent = invocation.agent.clone();

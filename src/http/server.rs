@@ -220,7 +220,8 @@ pub(super) async fn serve_connection<T>(
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut server = auto::Builder::new(Streams(streams));
-    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE);
+    // Copying a small answer behind its head costs less than a vectored write.
+    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE).writev(false);
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     // A forwarded body that its service does not read must not stop the connection's other requests.
     server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
@@ -228,7 +229,8 @@ pub(super) async fn serve_connection<T>(
     let client = Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), had_request: false.into() });
     let service = service_fn(|request: Request<Incoming>| {
         let client = Arc::clone(&client);
-        early_answer::guard(request, move |request| exchange::answer(client, request.map(Body::new)))
+        // Boxed, so that its 5 KB are not copied again and again.
+        early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
     });
     let (socket, closer) = Socket::new(stream);
     let mut lingered = JoinSet::new();
