@@ -257,7 +257,8 @@ impl Forwarder {
                     matches!(why, Refusal::HandoffInProgress { .. } | Refusal::ShardUnassigned { .. })
                 }
             };
-            let again_at = Instant::now() + backoff.next(rand::random());
+            // A service that waited for its shard before it refused has made the pause already.
+            let again_at = Instant::now().max(began + backoff.next(rand::random()));
             if !repeat || again_at + margin >= deadline || !request.rewind() {
                 return Err(Problem::failed(&error).may_have_run(may_have_run));
             }

@@ -65,6 +65,10 @@ async fn start(world: &World) -> ([Gateway; 2], Arc<AtomicUsize>) {
         match (uri.path(), counter.fetch_add(1, Ordering::SeqCst)) {
             ("/moving", 0) => (StatusCode::MISDIRECTED_REQUEST, [("leasehold-shard", "0")]).into_response(),
             ("/moving", 1) => (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-shard", "0")]).into_response(),
+            ("/patient", ..10) => {
+                sleep(SECOND).await;
+                (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-shard", "0")]).into_response()
+            }
             ("/broken", _) => {
                 (StatusCode::SERVICE_UNAVAILABLE, [("leasehold-gateway-error", "UNREACHABLE")]).into_response()
             }
@@ -125,6 +129,12 @@ async fn a_hand_over_is_waited_out_with_up_to_64_kib_of_body_and_a_services_own_
             assert_eq!(arrived.swap(0, Ordering::SeqCst), attempts);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_that_took_long_is_repeated_without_a_further_pause() {
+    let ([g1, _g2], _) = start(&World::default()).await;
+    assert_eq!(timeout(10 * SECOND + SECOND / 10, g1.ask(Request::post("/patient"), "")).await.unwrap(), "200 ");
 }
 
 #[tokio::test(start_paused = true)]
