@@ -230,6 +230,15 @@ impl Ledger {
     /// Releases everything. The application has ended, or every promise has.
     pub(crate) fn clear(&mut self) {
         self.going.values().for_each(|going| going.entry.delegation.lose(Lost::LeaseEnded));
-        *self = Self::new(self.grace);
+        self.own.clear();
+        self.going.clear();
+        self.preparing.clear();
+    }
+}
+
+/// A holder that is stopped at once has no word from its application, so its shards wait for the lease.
+impl Drop for Ledger {
+    fn drop(&mut self) {
+        std::mem::forget((std::mem::take(&mut self.own), std::mem::take(&mut self.going)));
     }
 }

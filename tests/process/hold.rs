@@ -201,3 +201,21 @@ fn an_epoch_that_the_application_dropped_is_never_offered_again() {
         client.until(&json!({"fenced": {"0": 41}}), |answer| answer["own"].is_object() && answer["own"]["0"] != 1);
     assert_eq!(answer["own"]["0"], 42);
 }
+
+#[test]
+fn a_holder_that_is_stopped_at_once_releases_nothing() {
+    let (mut sidecar, runtime) = (Sidecar::start(), Runtime::new().unwrap());
+    let (mut client, have) = sidecar.owner(json!({"stall_timeout_ms": 60_000, "grace_ms": 600_000}));
+    let other = sidecar.other(&runtime);
+    sidecar.holder.terminate();
+    client.until(&have, |answer| answer["leaving"].is_object());
+    wait_for("a later Ctrl-C to end the holder", || {
+        let is_running = sidecar.holder.is_running();
+        if is_running {
+            sidecar.holder.signal(rustix::process::Signal::INT);
+        }
+        (!is_running).then_some(())
+    });
+    let status = sidecar.place.status(&sidecar.manager.1).unwrap();
+    assert!(status["totals"]["releasing"] == 1 && other.enter("key").is_err(), "{status}");
+}
