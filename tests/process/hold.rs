@@ -25,7 +25,11 @@ impl Sidecar {
     }
 
     fn connect(&self) -> Client {
-        let stream = wait_for("the socket", || UnixStream::connect(self.place.path().join("holder.sock")).ok());
+        self.connect_to("holder.sock")
+    }
+
+    fn connect_to(&self, socket: &str) -> Client {
+        let stream = wait_for("the socket", || UnixStream::connect(self.place.path().join(socket)).ok());
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         Client { stream: BufReader::new(stream), line: 0, seen: 0, valid_until: Instant::now() }
     }
@@ -66,6 +70,10 @@ struct Client {
 impl Client {
     fn ask(&mut self, line: &impl std::fmt::Display) -> Value {
         self.stream.get_mut().write_all(format!("{line}\n").as_bytes()).unwrap();
+        self.read()
+    }
+
+    fn read(&mut self) -> Value {
         let mut answer = String::new();
         self.stream.read_line(&mut answer).unwrap();
         serde_json::from_str(&answer).unwrap()
@@ -78,7 +86,10 @@ impl Client {
         let (sent, answer) = (Instant::now(), self.ask(&claim));
         assert_eq!(answer["to"], self.line, "{answer}");
         self.seen = answer["answer"].as_u64().unwrap();
-        self.valid_until = sent + Duration::from_millis(answer["valid_ms"].as_u64().unwrap());
+        // On a busy machine the shard may have gone already, and then nothing more is promised.
+        if answer["own"].is_object() {
+            self.valid_until = sent + Duration::from_millis(answer["valid_ms"].as_u64().unwrap());
+        }
         answer
     }
 
@@ -218,4 +229,18 @@ fn a_holder_that_is_stopped_at_once_releases_nothing() {
     });
     let status = sidecar.place.status(&sidecar.manager.1).unwrap();
     assert!(status["totals"]["releasing"] == 1 && other.enter("key").is_err(), "{status}");
+}
+
+#[test]
+fn a_second_copy_with_the_same_address_is_refused_and_the_first_keeps_its_shard() {
+    let sidecar = Sidecar::start();
+    let mut options = json!({"address": "127.0.0.1:8081", "stall_timeout_ms": 600_000});
+    let (mut first, have) = sidecar.owner(options.clone());
+    let _holder = sidecar.place.begin(&["hold", "--socket", "second.sock"]);
+    let mut second = sidecar.connect_to("second.sock");
+    (options["managers"], options["name"]) = (json!(sidecar.manager.1), json!("app"));
+    second.ask(&json!({"type": "hello", "version": 1, "application": "b", "options": options}));
+    let answer = second.read();
+    assert!(answer["code"] == "REJECTED" && answer["message"].as_str().unwrap().contains("127.0.0.1:8081"), "{answer}");
+    assert_eq!(first.claim(&have)["own"], have["have"]);
 }
