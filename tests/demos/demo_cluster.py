@@ -76,12 +76,16 @@ class Cluster:
         return [program]
 
     def spawn(self, name, binary, *args, stdout=subprocess.DEVNULL):
+        """Starts one of our binaries."""
+        return self.start_program(name, self.bin / binary, "--log-format", "json", *args, stdout=stdout)
+
+    def start_program(self, name, program, *args, stdout=subprocess.DEVNULL):
         """Starts a process that logs to a file of its own, in a session of its own: Ctrl-C reaches only this script."""
         self.lives[name] += 1
         log = self.folder / f"{name}-{self.lives[name]}.log"
         with open(log, "wb") as errors:
             child = subprocess.Popen(
-                [*self.command(name, self.bin / binary), "--log-format", "json", *args],
+                [*self.command(name, program), *args],
                 cwd=self.folder, stdin=subprocess.DEVNULL, stdout=stdout, stderr=errors, start_new_session=True,
             )  # fmt: skip
         child.log = log
@@ -159,11 +163,15 @@ class Cluster:
             return answer.read().decode()
 
     def metric(self, name, metric, label):
-        """A counter of a process by the value of its label; empty if the process does not answer."""
+        """As `counter`, but empty if the process does not answer."""
         try:
-            text = self.get(name, "/metrics")
+            return self.counter(name, metric, label)
         except OSError:
             return collections.Counter()
+
+    def counter(self, name, metric, label):
+        """A counter of a process by the value of its label."""
+        text = self.get(name, "/metrics")
         found = re.findall(rf'^leasehold_{metric}_total(?:{{{label}="(.*?)"}})? (\d+)', text, re.MULTILINE)
         return collections.Counter({value: int(count) for value, count in found if int(count)})
 

@@ -1,124 +1,42 @@
 #!/usr/bin/env python3
-"""Kill leaders, etcd members and executors of a highly available cluster under load; every count must come out exact.
+"""Break the leaders and the store of a highly available cluster under load; every count must come out exact.
 
-Three etcd members, three managers, five executors that share one directory of oplogs, and two gateways run as processes
-on loopback. `docs/testing.md` says what each fault is and how its bound follows from the protocol. Exit code 0: all counts
-were exact, no caller saw an error, no manager's death moved a shard, no executor was reaped, and no shard was without
-service for longer than the protocol allows. Every process is ended; the folder is removed, or kept when something failed.
+Three managers, five executors that share one directory of oplogs, and two gateways run as processes. On etcd they use
+loopback, and leaders, etcd members and executors are killed or restarted. On PostgreSQL each has a network namespace, which
+needs root: the leader is killed, frozen and cut off, and the database is restarted and failed over. Exit code 0: all counts
+were exact, no caller saw an error, no fault of a manager or the store moved a shard, no executor was reaped, and no shard was
+without service for longer than the protocol allows. Every process is ended; the folder is removed, or kept when something failed.
 """
 
-import json
+import functools
 import signal
-import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
 
-from demo_cluster import PATIENCE, Cluster, Failed, free_port, say, wait_for
-from demo_story import BUSY, SECOND, Story, main
+from demo_cluster import PATIENCE, Failed, say, wait_for
+from demo_etcd import MEMBERS
+from demo_ha_cluster import GATEWAYS, MANAGERS, STORES, HaCluster, NetworkCluster
+from demo_postgres import PRIMARY, Postgres
+from demo_story import BUSY, SECOND, Story, counting_arguments, perform
 
-MANAGERS = ("manager-1", "manager-2", "manager-3")
 EXECUTORS = tuple(f"executor-{number}" for number in range(1, 6))
-MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 UNNOTICED = SECOND + BUSY  # a caller that needed the dead leader would wait for its ttl, 2 s of which are left at least
 RESTARTED = 5.0  # a shard of an executor that did not give it back would wait for its lease, 8 s of which are left at least
-
-
-class HaCluster(Cluster):
-    """A cluster whose managers stand by for each other, on etcd."""
-
-    # A lease of 12 s: two thirds of it outlast a failover.
-    profile = "lease.profile=lan"
-
-    def __init__(self, options, folder):
-        super().__init__(options, folder)
-        self.client_ports = {member: free_port() for member in MEMBERS}
-        self.peer_ports = {member: free_port() for member in MEMBERS}
-        self.addresses = {manager: f"127.0.0.1:{free_port()}" for manager in MANAGERS}
-        self.manager_grpc = ",".join(self.addresses.values())
-        self.reaped = 0
-
-    def client(self, member):
-        """Where a member serves."""
-        return f"http://127.0.0.1:{self.client_ports[member]}"
-
-    def peer(self, member):
-        """Where the other members reach it."""
-        return f"http://127.0.0.1:{self.peer_ports[member]}"
-
-    def etcd(self, member):
-        """Starts a member; its data is kept from one life to the next."""
-        self.lives[member] += 1
-        client, peer = self.client(member), self.peer(member)
-        peers = ",".join(f"{each}={self.peer(each)}" for each in MEMBERS)
-        with open(self.folder / f"{member}-{self.lives[member]}.log", "wb") as log:
-            self.processes[member] = subprocess.Popen(
-                [*self.command(member, "etcd"), "--name", member, "--data-dir", self.folder / member, "--listen-client-urls", client,
-                 "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
-                 "--initial-cluster", peers, "--initial-cluster-state", "new"],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-            )  # fmt: skip
-
-    def etcd_is_healthy(self, member):
-        """Whether a member answers a linearizable read, so that it has a leader."""
-        try:
-            with urllib.request.urlopen(f"{self.client(member)}/health", timeout=2) as answer:
-                return json.load(answer)["health"] == "true"
-        except (OSError, ValueError):
-            return False
-
-    def etcd_leader(self):
-        """The member that leads."""
-        for member in filter(self.runs, MEMBERS):
-            try:
-                text = urllib.request.urlopen(f"{self.client(member)}/metrics", timeout=2).read().decode()
-            except OSError:
-                continue
-            if "etcd_server_is_leader 1" in text:
-                return member
-        return None
-
-    def manager(self, name):
-        """Starts a replica, always at the same address."""
-        endpoints = ",".join(map(self.client, MEMBERS))
-        self.serve(
-            name, "shard-manager", "serve", f"listen.grpc={self.addresses[name]}", self.profile,
-            f"store.url=etcd:{endpoints}", f"cluster.shard_count={self.shards}", "rebalance.settle=1s",
-            "leadership.leader_lease_ttl=3s", "store.request_timeout=1s", "leadership.standby_grpc=redirect",
-        )  # fmt: skip
-
-    def leader(self):
-        """The manager that leads, if one says so."""
-        for name in filter(self.runs, MANAGERS):
-            try:
-                self.get(name, "/leaderz")
-                return name
-            except (urllib.error.HTTPError, OSError):
-                continue
-        return None
-
-    def note_reaped(self):
-        """How many executors have been reaped so far, asked before a manager is ended."""
-        counts = (self.metric(name, "reaped_leases", "") for name in filter(self.runs, MANAGERS))
-        return sum(sum(each.values()) for each in counts)
 
 
 class HaDemo(Story):
     """Managers, etcd members and executors die in turn."""
 
     def start(self):
-        say(f"starting three etcd members, three managers, five executors and two gateways in {self.cluster.folder}")
-        for member in MEMBERS:
-            self.cluster.etcd(member)
-        for member in MEMBERS:
-            wait_for(f"{member} to be healthy", lambda: self.cluster.etcd_is_healthy(member))
+        store = self.cluster.store
+        say(f"starting {store.description}, three managers, five executors and two gateways in {self.cluster.folder}")
+        store.start_all()
         for name in MANAGERS:
             self.cluster.manager(name)
         wait_for("a leader", self.cluster.leader)
         for name in EXECUTORS:
             self.cluster.executor(name)
-        for name in ("gateway-1", "gateway-2"):
+        for name in GATEWAYS:
             self.cluster.gateway(name)
 
     def tell(self):
@@ -159,17 +77,17 @@ class HaDemo(Story):
         self.cluster.manager(leader)
 
     def kill_etcd_leader(self):
-        member = wait_for("etcd's leader", self.cluster.etcd_leader)
+        member = wait_for("etcd's leader", self.cluster.store.leader)
         self.cluster.signal(member, signal.SIGKILL)
-        wait_for("etcd's next leader", self.cluster.etcd_leader, pause=0.01)
-        self.cluster.etcd(member)
-        wait_for(f"{member} to be healthy", lambda: self.cluster.etcd_is_healthy(member))
+        wait_for("etcd's next leader", self.cluster.store.leader, pause=0.01)
+        self.cluster.store.start(member)
+        wait_for(f"{member} to be healthy", lambda: self.cluster.store.is_healthy(member))
 
     def roll_etcd(self):
         for member in MEMBERS:
             self.cluster.signal(member, signal.SIGTERM)
-            self.cluster.etcd(member)
-            wait_for(f"{member} to be healthy", lambda: self.cluster.etcd_is_healthy(member))
+            self.cluster.store.start(member)
+            wait_for(f"{member} to be healthy", lambda: self.cluster.store.is_healthy(member))
 
     def roll_executors(self, names=EXECUTORS):
         for name in names:
@@ -179,5 +97,103 @@ class HaDemo(Story):
             wait_for(f"{name} to have its share", lambda: self.cluster.settled(len(EXECUTORS)), PATIENCE, 0.2)
 
 
+class PostgresDemo(HaDemo):
+    """The leader fails in three ways, and then the database in two. No executor may notice."""
+
+    def tell(self):
+        closed = self.closed_shards()
+        for name, fault in (
+            ("kill -9 the leader, start it", self.kill_leader),
+            ("freeze the leader, wake it", self.freeze_leader),
+            ("cut the leader off, reconnect it", self.cut_leader_off),
+            ("restart the database", self.restart_database),
+            ("kill -9 the primary, promote the replica", self.fail_over),
+        ):
+            self.during(name, fault, len(EXECUTORS), 0, UNNOTICED)
+            self.check_leases(closed)
+        say("every executor kept its lease and all its shards")
+
+    def closed_shards(self):
+        """How many shards each executor has closed, by reason."""
+        return {name: self.cluster.counter(name, "executor_shards_closed", "reason") for name in EXECUTORS}
+
+    def check_leases(self, closed):
+        """Fails if a lease was lost, or if an executor has closed more shards than `closed`."""
+        for name, now in self.closed_shards().items():
+            if self.cluster.counter(name, "executor_lease_lapses", ""):
+                raise Failed(f"the lease of {name} lapsed")
+            if now != closed[name]:
+                raise Failed(f"{name} closed shards: {dict(now - closed[name])}")
+        if reaped := self.cluster.reaped + self.cluster.note_reaped():
+            raise Failed(f"{reaped} executors were reaped, and none was away")
+
+    def await_successor(self, former=None):
+        """Waits until a manager other than `former` leads and has renewed every lease; its name."""
+        began = time.monotonic()
+        successor = wait_for("a successor", lambda: self.cluster.leader(besides=former), pause=0.02)
+        say(f"{successor} leads after {time.monotonic() - began:.2f} s")
+        granted = lambda name: self.cluster.counter(name, "executor_renewals", "outcome")["granted"]
+        before = {name: granted(name) for name in EXECUTORS}
+        wait_for("every lease to be renewed", lambda: all(granted(name) > before[name] for name in EXECUTORS), pause=0.2)
+        return successor
+
+    def kill_leader(self):
+        leader = wait_for("a leader", self.cluster.leader)
+        self.cluster.reaped += self.cluster.note_reaped()
+        self.cluster.signal(leader, signal.SIGKILL)
+        successor = self.await_successor(leader)
+        self.cluster.manager(leader)
+        self.cluster.await_standby(leader, successor)
+
+    def freeze_leader(self):
+        leader = wait_for("a leader", self.cluster.leader)
+        self.cluster.signal(leader, signal.SIGSTOP)
+        wait_for(f"{leader} to freeze", lambda: self.cluster.frozen(leader), pause=0.005)
+        if self.cluster.host(leader) not in self.cluster.store.lock_holders(PRIMARY):
+            raise Failed(f"{leader} was frozen without a session that holds the lock")
+        successor = self.await_successor(leader)
+        self.cluster.signal(leader, signal.SIGCONT)
+        self.cluster.await_standby(leader, successor)
+
+    def cut_leader_off(self):
+        leader = wait_for("a leader", self.cluster.leader)
+        self.cluster.network.cut(leader)
+        successor = self.await_successor(leader)
+        self.cluster.network.heal(leader)
+        if self.cluster.missed:
+            raise Failed(self.cluster.missed[0])
+        self.cluster.await_standby(leader, successor)
+
+    def restart_database(self):
+        self.after_database(self.cluster.store.restart)
+
+    def fail_over(self):
+        def replace_primary():
+            self.cluster.store.kill(PRIMARY)
+            self.cluster.store.promote()
+
+        self.after_database(replace_primary)
+
+    def after_database(self, fault):
+        """Runs a fault that ends every session. The managers must live through it and elect a leader again."""
+        elections = self.cluster.elections()
+        fault()
+        wait_for("a new election", lambda: self.cluster.elections() > elections)
+        leader = self.await_successor()
+        for name in MANAGERS:
+            if name != leader:
+                self.cluster.await_standby(name, leader)
+
+
+def main():
+    parser = counting_arguments(__doc__)
+    parser.add_argument("--store", choices=STORES, default="etcd", help="where the managers keep their state")
+    if STORES[parser.parse_args().store] is not Postgres:
+        return perform(HaDemo, HaCluster, parser.parse_args())
+    parser.set_defaults(invocations=10_000)  # about as many as are counted while the faults last
+    cluster = functools.partial(NetworkCluster, store=Postgres, executors=EXECUTORS)
+    return perform(PostgresDemo, cluster, parser.parse_args())
+
+
 if __name__ == "__main__":
-    sys.exit(main(HaDemo, HaCluster, __doc__))
+    sys.exit(main())

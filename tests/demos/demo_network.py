@@ -1,4 +1,4 @@
-"""Hosts in network namespaces, for the edge demo and the fault matrix. Needs root, ip and iptables."""
+"""Hosts in network namespaces, for demos and fault tests. Needs root, ip and iptables."""
 
 import ctypes
 import os
@@ -54,6 +54,11 @@ class Network:
         return f"{self.prefix}-{host}"
 
     @classmethod
+    def of(cls, names):
+        """The subclass with these hosts."""
+        return type(cls.__name__, (cls,), {"hosts": tuple(names)})
+
+    @classmethod
     def address(cls, host):
         """In 198.18.0.0/15, which is kept for tests (RFC 2544)."""
         return f"198.18.0.{cls.hosts.index(host) + 1}"
@@ -70,6 +75,15 @@ class Network:
             self.drop(host, "INPUT", "-i", "net0")
         if "out" in ways:
             self.drop(host, "OUTPUT", "-o", "net0")
+
+    def isolate(self, hosts):
+        """Cuts several hosts off together. They still reach each other."""
+        others = ",".join(map(self.address, hosts))
+        for host in hosts:
+            self.rules(host, "-A", "INPUT", "-s", others, "-j", "ACCEPT")
+            self.rules(host, "-A", "OUTPUT", "-d", others, "-j", "ACCEPT")
+        for host in hosts:
+            self.cut(host)
 
     def heal(self, host, met=all):
         """Drops nothing any more. Each rule (or `any`) must have met packets: one that did not has cut nothing off."""

@@ -137,14 +137,19 @@ def arguments(description):
     return parser
 
 
-def main(story, cluster, description):
-    """Runs a demo that counts words; its exit code."""
+def counting_arguments(description):
+    """A parser with the options of a demo that counts words."""
     parser = arguments(description)
     parser.add_argument("--text", default="/usr/share/common-licenses/GPL-3", help="the text whose words are counted")
     parser.add_argument("--shards", type=int, default=24, help="how many shards the cluster has, and probes")
     parser.add_argument("--concurrency", type=int, default=32, help="how many calls the load has under way at once")
     parser.add_argument("--invocations", type=int, default=50_000, help="how many invocations at least")
-    return perform(story, cluster, parser.parse_args())
+    return parser
+
+
+def main(story, cluster, description):
+    """Runs a demo that counts words; its exit code."""
+    return perform(story, cluster, counting_arguments(description).parse_args())
 
 
 def perform(story, cluster, options):

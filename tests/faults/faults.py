@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Break one part of a cluster after the other, in every way there is a row for, under load; nothing may come out wrong.
 
-Three etcd members, three managers, three executors that share one folder of oplogs, and two gateways run on hosts of
+A store, three managers, three executors that share one folder of oplogs, and two gateways run on hosts of
 their own, in network namespaces; clocks and disks are driven by a preloaded library. `target/faults.md` is this script's own
 account (`--write`). Exit code 0: in every cell no invariant was violated, no shard was without service for longer than its
-bound, callers saw an error only where the cell says why, and the cluster healed. Needs root, ip, iptables, etcd, cc.
+bound, callers saw an error only where the cell says why, and the cluster healed. Needs root, ip, iptables, cc, and
+etcd or PostgreSQL 15. On PostgreSQL the columns leader and standby are run, and the account is `target/faults-postgres.md`.
 """
 
 import argparse
@@ -25,18 +26,21 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "demos"))
 
 from demo_cluster import BEGAN, PATIENCE, Failed, allow, say, wait_for
-from demo_ha import MANAGERS, MEMBERS
+from demo_etcd import MEMBERS
+from demo_ha_cluster import GATEWAYS, MANAGERS, STORES
 from demo_story import BUSY, Story
 from faults_cells import BOUNDS, CALLER, COLUMNS, HEAL, ROWS, cells
-from faults_watch import Callers, History, LateOrder, Watch, prove
-from faults_world import ALLOWANCE, EXECUTORS, GATEWAYS, World
+from faults_history import HISTORIES
+from faults_watch import Callers, LateOrder, Watch, prove
+from faults_world import ALLOWANCE, EXECUTORS, World
 
 WHOLE = 2400.0  # for everything; on two idle cores it takes about ten minutes
 LOOKS = 2  # how often per second each executor must say what it admits; on an idle machine it is 20
 SILENCING = ("crash", "freeze", "sleep")  # while these last, whoever they are done to says nothing
 QUIET = 1.5  # for so long after healing no shard may move
 DISTINCT, WORDS = 40, 200  # the text whose words are counted; a pass through it takes about a second
-DOCUMENT = Path(__file__).resolve().parents[2] / "target" / "faults.md"
+TARGET = Path(__file__).resolve().parents[2] / "target"
+DOCUMENTS = {"etcd": TARGET / "faults.md", "postgres": TARGET / "faults-postgres.md"}
 NOT_RUN = {
     "slow-disk": "A manager (its state is in etcd) and a gateway keep nothing on a disk.",
     "etcd-leader": "A fault of the store.",
@@ -75,13 +79,13 @@ class Matrix(Story):
         Path(options.text).write_text("\n".join(letters.choices(some, k=WORDS)) + "\n")
         super().__init__(world, options)
         self.world, self.probes = world, Callers(world)
-        self.watch, self.history = Watch(world), History(world)
+        self.watch, self.history = Watch(world), HISTORIES[type(world.store)](world.store)
         self.expected = self.words()
         self.judged = 0, 0  # how many of the violations that callers and the watch saw belong to a cell
 
     def begin(self):
         prove()
-        say(f"starting three etcd members, three managers, three executors and two gateways in {self.world.folder}")
+        say(f"starting {self.world.store.description}, three managers, three executors and two gateways in {self.world.folder}")
         self.world.start_all()
         wait_for("every shard to be owned", lambda: self.world.settled(len(EXECUTORS)), pause=0.2)
         self.probes.find()
@@ -95,7 +99,7 @@ class Matrix(Story):
         if cell.column == "gateway":
             return GATEWAYS[0]
         if cell.column == "store":
-            leader = wait_for("etcd's leader", self.world.etcd_leader)
+            leader = wait_for("etcd's leader", self.world.store.leader)
             return next(each for each in MEMBERS if each != leader) if cell.row == "crash" else leader
         leader = wait_for("a leader", self.world.leader)
         return leader if cell.column == "leader" else next(each for each in MANAGERS if each != leader)
@@ -187,8 +191,7 @@ class Matrix(Story):
 
     def heal(self, cell, over):
         patience = cell.heal + BUSY
-        for member in MEMBERS:
-            wait_for(f"{member} to be healthy", lambda: self.world.etcd_is_healthy(member))
+        self.world.store.wait_until_healthy()
         wait_for("the cluster to be whole", lambda: self.world.settled(len(EXECUTORS)), PATIENCE, 0.2)
         if (took := time.monotonic() - over) > patience + (cell.bound.seconds if cell.new_world else 0):
             cell.result.failures.append(f"healed only after {took:.1f} s, not {patience:.1f} s")
@@ -241,17 +244,18 @@ def parsed():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")
     parser.add_argument("--bin", default=Path(target) / "debug", help="where the binaries stand")
+    parser.add_argument("--store", choices=STORES, default="etcd", help="where the managers keep their state")
     parser.add_argument("--shards", type=int, default=12, help="how many shards the cluster has, and probes")
     parser.add_argument("--concurrency", type=int, default=4, help="how many calls the load has under way at once")
     parser.add_argument("--only", metavar="ROW/COLUMN,…", help="these cells alone; a row or a column alone is all of it")
     parser.add_argument("--keep", action="store_true", help="keep the folder with logs and data even if all is well")
-    parser.add_argument("--write", action="store_true", help="write target/faults.md, when every cell was run")
+    parser.add_argument("--write", action="store_true", help="write the account in target/, when every cell was run")
     return parser, parser.parse_args()
 
 
 def chosen(parser, options):
     """The cells to run."""
-    every = cells()
+    every = cells(STORES[options.store])
     if not options.only:
         return every
     if options.write:
@@ -259,23 +263,31 @@ def chosen(parser, options):
     wanted = options.only.split(",")
     known = {word for cell in every for word in (cell.name, cell.row, cell.column)}
     if unknown := [word for word in wanted if word not in known]:
-        parser.error(f"--only: there is no {unknown[0]}; rows are {', '.join(ROWS)}, columns {', '.join(COLUMNS)}")
+        rows, columns = map(", ".join, axes(every))
+        parser.error(f"--only: there is no {unknown[0]} on {options.store}; rows are {rows}, columns {columns}")
     return [cell for cell in every if {cell.name, cell.row, cell.column} & set(wanted)]
 
 
-def table(run):
+def axes(every):
+    """The rows and the columns that have one of these cells."""
+    rows, columns = {cell.row for cell in every}, {cell.column for cell in every}
+    return [row for row in ROWS if row in rows], [column for column in COLUMNS if column in columns]
+
+
+def table(store, run):
     """As markdown, with a footnote for each thing that needs one."""
-    notes, by_name, there = [], {cell.name: cell for cell in run}, {cell.name for cell in cells()}
+    notes, by_name, there = [], {cell.name: cell for cell in run}, {cell.name for cell in cells(store)}
+    rows, columns = axes(cells(store))
 
     def note(text):
         if text not in notes:
             notes.append(text)
         return f"[^{notes.index(text) + 1}]"
 
-    lines = [f"| fault | {' | '.join(COLUMNS)} |", f"| --- | {' | '.join('---' for _ in COLUMNS)} |"]
-    for row in ROWS:
+    lines = [f"| fault | {' | '.join(columns)} |", f"| --- | {' | '.join('---' for _ in columns)} |"]
+    for row in rows:
         texts = []
-        for column in COLUMNS:
+        for column in columns:
             cell = by_name.get(f"{row}/{column}")
             if cell and cell.result:
                 texts.append(cell.result.text() + (note(cell.errors) if cell.errors and cell.result.errors else ""))
@@ -291,20 +303,21 @@ def machine():
     return f"{os.cpu_count()} × {model}, {memory} MiB, Linux {platform.release()}"
 
 
-def document(run, loads, counts):
-    """target/faults.md."""
-    filled, notes = table(run)
+def document(store, run, loads, counts):
+    """The account of a whole run."""
+    filled, notes = table(store, run)
     took = time.monotonic() - BEGAN
-    rows = "\n".join(f"| `{row}` | {text} |" for row, text in ROWS.items())
+    rows = "\n".join(f"| `{row}` | {ROWS[row]} |" for row in axes(run)[0])
     bounds = "\n".join(
         f"| {bound.name} | {bound.seconds:.2f} s | {bound.why} | {', '.join(f'`{c.name}`' for c in run if c.bound is bound)} |"
         for bound in BOUNDS.values()
+        if any(cell.bound is bound for cell in run)
     )
     return f"""# The fault matrix
 
 <!-- Written by `make faults`, whole. What is to be said differently is to be changed in tests/faults/faults*.py. -->
 
-`make faults` starts three etcd members, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
+`make faults` starts {store.description}, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
 namespaces), breaks one part after the other, and writes this page. A cell is: **violations · the longest that any shard was not served, of its bound · errors that callers
 saw**. A dash says why there is nothing to break.
 
@@ -321,7 +334,7 @@ two processors, anything well above 2 means that the machine had other work, and
 | no acknowledged write lost or doubled | A caller per shard increments a counter through a gateway, every 0.15 s; the value must be the number of answered calls, each time. `shard-executor load` counts the words of a text meanwhile, to the end of a pass; the counts must be those of `tr`, `sort`, `uniq -c`. |
 | one executor per shard (S1, S2) | Every executor is asked 20 times a second, on its own host, what its fence admits (`Inspect`), and a cell fails if one that is not itself dead, frozen or asleep answered less than twice a second. No shard may be admitted by two at once, none at a lower epoch after a higher one was seen, no epoch by two lives. |
 | the fault | A cell fails if its fault was none: no packet was dropped, no wrong clock read, no sync held up, no call refused as `OVERLOADED`. |
-| one leader's writes | From etcd's own history of the state: of the writes in their order, neither leadership nor revision goes back, and no revision is written twice. In the columns leader and store there must be some: before the fault is over, an operator drains an executor and lets it stay after all. That moves its share and as many back, which are not counted as the fault's, within the cell's bound. A leader that lives through the loss of its lead is given an order meanwhile, which it must not carry out. |
+| one leader's writes | From {HISTORIES[store].source}: of the writes in their order, neither leadership nor revision goes back, and no revision is written twice. In the columns leader and store there must be some: before the fault is over, an operator drains an executor and lets it stay after all. That moves its share and as many back, which are not counted as the fault's, within the cell's bound. A leader that lives through the loss of its lead is given an order meanwhile, which it must not carry out. |
 | not served | The longest time from one answered increment of a shard to its next, pauses included. |
 | callers' errors | An attempt that ended without an answer, or with a refusal. It is repeated at the other gateway under its idempotency key. |
 | healing | Every executor registered, every shard owned and answering, none with two shards more than another, within {HEAL + BUSY:g} s after the fault (in a new world, and its bound); then no shard moves for {QUIET} s. |
@@ -358,7 +371,7 @@ def run_all(options, run):
         world = matrix = None
         keep = True
         try:
-            world = World(options, folder, profile := left[0].profile)
+            world = World(options, folder, STORES[options.store], profile := left[0].profile)
             matrix = Matrix(world, options)
             matrix.begin()
             while left and left[0].profile == profile:
@@ -402,10 +415,10 @@ def main():
     allow(WHOLE)
     before = os.getloadavg()[0]
     well, counts = run_all(options, run)
-    print("\n" + "\n\n".join(table(run)), flush=True)
+    print("\n" + "\n\n".join(table(STORES[options.store], run)), flush=True)
     if options.write:
-        DOCUMENT.parent.mkdir(exist_ok=True)
-        DOCUMENT.write_text(document(run, (before, os.getloadavg()[0]), counts))
+        TARGET.mkdir(exist_ok=True)
+        DOCUMENTS[options.store].write_text(document(STORES[options.store], run, (before, os.getloadavg()[0]), counts))
     failed = [cell for cell in run if not (cell.result and cell.result.passed)]
     for cell in failed:
         why = cell.result.violations + cell.result.failures if cell.result else ["not run"]

@@ -11,10 +11,11 @@ import threading
 import time
 
 from demo_cluster import GRACE, PATIENCE, Probes, wait_for
-from demo_ha import MANAGERS
+from demo_etcd import Etcd
+from demo_ha_cluster import GATEWAYS, MANAGERS, PORTS
 from demo_network import run
 from faults_wire import Connection, Refused
-from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, GATEWAYS, LIMIT, MONOTONIC, PORTS, REALTIME
+from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, LIMIT, MONOTONIC, REALTIME
 
 SECOND = 1.0  # what L1 gives to noticing, planning, committing, recovering and routing
 LEASE = 3.0  # lease.duration, profile fast
@@ -226,8 +227,8 @@ def store_wiped(world, name):
 
 def store_restored(world, name):
     snapshot = world.folder / f"snapshot-{world.worlds}.db"
-    member = world.etcd_leader()
-    run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", world.client(member), "snapshot", "save", snapshot)
+    member = world.store.leader()
+    run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", world.store.client(member), "snapshot", "save", snapshot)
     # A life, and epochs, that the snapshot does not know.
     world.signal(EXECUTORS[1], signal.SIGTERM)
     world.start(EXECUTORS[1])
@@ -320,7 +321,7 @@ def flood_calls(bounded):
 
 
 def flood_store(world, name):
-    command = ["nice", "-n", "5", "env", "ETCDCTL_API=3", "etcdctl", "--endpoints", world.client(name), "check", "perf", "--load", "l"]
+    command = ["nice", "-n", "5", "env", "ETCDCTL_API=3", "etcdctl", "--endpoints", world.store.client(name), "check", "perf", "--load", "l"]
     child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     world.processes["flood"] = child
     last(world)
@@ -346,8 +347,8 @@ def leading_manager(world, name):
     return world.leader()
 
 
-def cells():
-    """Every cell there is, in the order of the table."""
+def cells(on):
+    """Every cell there is `on` a store, in the order of the table. On PostgreSQL, those that fault a manager."""
     made = []
 
     def row(name, fault, **columns):
@@ -383,4 +384,4 @@ def cells():
             "fault": flood_agents(lambda world, name: (map("flood-{}".format, range(FLOODED)), ("--gateway", world.gateways[name]))),
             "errors": "A gateway that has all the calls it takes refuses further ones with 429 OVERLOADED; callers repeat."}),
         store=("fault", still | {"fault": flood_store}))  # fmt: skip
-    return made
+    return [cell for cell in made if on is Etcd or cell.column in ("leader", "standby")]

@@ -1,25 +1,22 @@
-"""Who watches the cluster of the fault matrix: callers, the executors' own word beside each other, etcd's history."""
+"""Who watches the cluster of the fault matrix: callers, and the executors' own word beside each other."""
 
-import base64
 import collections
 import http.client
-import json
 import socket
 import struct
 import threading
 import time
-import urllib.request
 import uuid
 
 from demo_cluster import PROBE_PAUSE, Failed, Probes
+from demo_ha_cluster import GATEWAYS, PORTS
 from demo_network import enter
 from faults_wire import Connection, fields, numbers
-from faults_world import EXECUTORS, GATEWAYS, PORTS
+from faults_world import EXECUTORS
 
 LOOK_PAUSE = 0.04  # between two questions to one executor
 LOOK_PATIENCE = 1.0
 INSPECT = "/leasehold.v1.ExecutorService/Inspect"
-HEAD = b"/leasehold/leasehold/head"
 
 # That an executor's life admits a shard at an epoch, for certain from `begun` to `ended`.
 Span = collections.namedtuple("Span", "life epoch begun ended")
@@ -96,6 +93,11 @@ class Watch:
         self.stopped.set()
         for thread in self.threads:
             thread.join(5)
+
+    def admitted(self, name):
+        """The shards that an executor admitted when it last answered."""
+        with self.lock:
+            return set(self.last[name][1]) if name in self.last else set()
 
     def look(self, name):
         enter(self.world.network.namespace(name))
@@ -191,42 +193,3 @@ class LateOrder:
             self.connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             self.connection.buffer.close()
             self.connection.close()
-
-
-class History:
-    """Every write of the cluster's state, from etcd itself."""
-
-    def __init__(self, world):
-        self.world = world
-        self.renew()
-
-    def renew(self):
-        self.next, self.before, self.tag, self.writes = 1, (0, 0), None, 0
-
-    def post(self, path, body, member):
-        data = json.dumps(body).encode()
-        return urllib.request.urlopen(urllib.request.Request(self.world.client(member) + path, data), timeout=10)
-
-    def check(self):
-        """Reads on, and says what is wrong: each write must come from the leader of its time, and leaderships never go back."""
-        member = self.world.etcd_leader()
-        key = base64.b64encode(HEAD).decode()
-        with self.post("/v3/kv/range", {"key": key}, member) as answer:
-            until = int(json.load(answer)["kvs"][0]["mod_revision"])
-        broken = []
-        if until < self.next:
-            return broken
-        request = {"create_request": {"key": key, "start_revision": str(self.next)}}
-        with self.post("/v3/watch", request, member) as events:
-            while self.next <= until:
-                for event in json.loads(events.readline())["result"].get("events", ()):
-                    value = json.loads(base64.b64decode(event["kv"]["value"]))
-                    now = (value["leadership"], value["revision"])
-                    self.writes += 1
-                    if now[0] < self.before[0] or now[1] < self.before[1]:
-                        broken.append(f"etcd: a write of (leadership, revision) {now} after {self.before}")
-                    if now[1] == self.before[1] and value.get("tag") != self.tag:
-                        broken.append(f"etcd: revision {now[1]} was written twice, by leaderships {self.before[0]} and {now[0]}")
-                    self.tag = value.get("tag")
-                    self.before, self.next = now, int(event["kv"]["mod_revision"]) + 1
-        return broken

@@ -4,7 +4,6 @@ script drives."""
 import contextlib
 import json
 import mmap
-import os
 import platform
 import shutil
 import signal
@@ -14,22 +13,16 @@ import time
 from pathlib import Path
 
 from demo_cluster import PATIENCE, Failed, wait_for
-from demo_ha import MANAGERS, MEMBERS, HaCluster
-from demo_network import CONTROL, Network, enter, run
+from demo_etcd import MEMBERS, Etcd
+from demo_ha_cluster import GATEWAYS, MANAGERS, NetworkCluster
+from demo_network import run
 
 EXECUTORS = ("executor-1", "executor-2", "executor-3")
-GATEWAYS = ("gateway-1", "gateway-2")
-HOSTS = (*MEMBERS, *MANAGERS, *EXECUTORS, *GATEWAYS, CONTROL)
-PORTS = {"manager": 7470, "executor": 7480, "gateway": 7490}
 ALLOWANCE = 0.05  # lease.allowance: large, so that clocks at its ends are seen to differ
 LIMIT = 64  # limits.calls, so that a process can be asked for many times what it takes
 CONTROL_FILE = 120  # bytes: `struct control` of faults_preload.c
 CLOCKS = (time.CLOCK_REALTIME, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)
 REALTIME, MONOTONIC, BOOTTIME = range(3)
-
-
-class MatrixNetwork(Network):
-    hosts = HOSTS
 
 
 class Control:
@@ -84,83 +77,56 @@ class Control:
         return struct.unpack_from("<Q", self.map, 112)[0]
 
 
-class World(HaCluster):
-    """Three etcd members, three managers, three executors, two gateways, and a host for the script and its callers."""
+class World(NetworkCluster):
+    """A store, three managers, three executors, two gateways, and a host for the script and its callers."""
 
     counts_through = "gateway-2"
 
-    def __init__(self, options, folder, profile):
-        if platform.machine() != "x86_64" or os.geteuid():
-            raise Failed("the fault matrix needs x86-64 Linux (for faults_preload.c) and root (for network namespaces)")
-        super().__init__(options, folder)
+    def __init__(self, options, folder, store, profile):
+        if platform.machine() != "x86_64":
+            raise Failed("the fault matrix needs x86-64 Linux, for faults_preload.c")
+        super().__init__(options, folder, store, EXECUTORS)
         self.profile = f"lease.profile={profile}"
-        self.missed = []  # why a fault was none, in words
+        self.manager_settings = [f"lease.allowance={ALLOWANCE:.0%}"]
+        driven = [*MANAGERS, *EXECUTORS, *GATEWAYS]
+        if store is Etcd:
+            # Only etcd is faulted itself, and only its history must be kept from compaction.
+            driven += MEMBERS
+            self.manager_settings.append("store.compaction_retention_revisions=0")
         self.meanwhile = contextlib.nullcontext  # what surrounds the time that a fault lasts
-        self.network = MatrixNetwork(self.missed)
-        enter(self.network.namespace(CONTROL))
-        self.addresses = {manager: f"{self.network.address(manager)}:{PORTS['manager']}" for manager in MANAGERS}
-        self.manager_grpc = ",".join(self.addresses.values())
         self.library = self.folder / "faults_preload.so"
         run("cc", "-O2", "-Wall", "-shared", "-fPIC", "-fno-stack-protector", "-fcf-protection=none", "-pthread",
             "-o", self.library, Path(__file__).with_name("faults_preload.c"))  # fmt: skip
-        self.controls = {name: Control(self.folder / f"{name}.faults") for name in HOSTS if name != CONTROL}
+        self.controls = {name: Control(self.folder / f"{name}.faults") for name in driven}
         self.frozen_at = {}
         self.worlds = 1
 
     def command(self, name, program):
         """On the host of that name, with clocks and a disk of its own; anything else beside the script."""
-        if name not in self.controls:
+        if name not in self.network.hosts:
             return ["nice", "-n", "5", program]
+        if name not in self.controls:
+            return super().command(name, program)
         self.controls[name].reset()
-        namespace = f"--net=/run/netns/{self.network.namespace(name)}"
-        return ["nsenter", namespace, "env", f"LD_PRELOAD={self.library}",
+        return [*self.on_host(name), "env", f"LD_PRELOAD={self.library}",
                 f"LEASEHOLD_FAULTS={self.controls[name].path}", "RUST_BACKTRACE=1", program]  # fmt: skip
 
-    def client(self, member):
-        return f"http://{self.network.address(member)}:2379"
-
-    def peer(self, member):
-        return f"http://{self.network.address(member)}:2380"
-
-    def listens(self, name):
-        """The settings of its ports."""
-        port, address = PORTS[name.partition("-")[0]], self.network.address(name)
-        return f"listen.grpc={address}:{port}", f"listen.http={address}:{port + 1}", f"limits.calls={LIMIT}"
-
-    def manager(self, name):
-        self.serve(
-            name, "shard-manager", "serve", *self.listens(name), self.profile, f"lease.allowance={ALLOWANCE:.0%}",
-            f"store.url=etcd:{','.join(map(self.client, MEMBERS))}", f"cluster.shard_count={self.shards}",
-            "leadership.leader_lease_ttl=3s", "store.request_timeout=1s", "leadership.standby_grpc=redirect",
-            "store.compaction_retention_revisions=0",
-        )  # fmt: skip
+    def serve(self, name, binary, command, *settings):
+        return super().serve(name, binary, command, *settings, f"limits.calls={LIMIT}")
 
     def executor(self, name):
-        self.executors[name] = self.serve(
-            name, "shard-executor", "serve", *self.listens(name), f"executor.name={name}", self.profile,
-            f"lease.allowance={ALLOWANCE:.0%}", f"executor.managers={self.manager_grpc}",
-            "executor.handoff_grace=1s", "oplog.url=sqlite:oplogs",
-        )  # fmt: skip
-
-    def gateway(self, name):
-        settings = (*self.listens(name), f"route.managers={self.manager_grpc}")
-        self.gateways[name] = self.serve(name, "shard-executor", "route", *settings)
+        super().executor(name, f"lease.allowance={ALLOWANCE:.0%}")
 
     def start(self, name):
         """Starts a life of whatever has that name."""
-        kind = {"etcd": self.etcd, "manager": self.manager, "executor": self.executor, "gateway": self.gateway}
-        kind[name.partition("-")[0]](name)
+        kind = {"manager": self.manager, "executor": self.executor, "gateway": self.gateway}
+        start = self.store.start if name in self.store.members else kind[name.partition("-")[0]]
+        start(name)
 
     def start_all(self):
-        for member in MEMBERS:
-            self.etcd(member)
-        self.wait_for_etcd()
+        self.store.start_all()
         for name in (*MANAGERS, *EXECUTORS, *GATEWAYS):
             self.start(name)
-
-    def wait_for_etcd(self):
-        for member in MEMBERS:
-            wait_for(f"{member} to be healthy", lambda: self.etcd_is_healthy(member))
 
     def freeze(self, name):
         """Stops a process, and notes when every thread of it had stopped."""
@@ -175,26 +141,23 @@ class World(HaCluster):
         self.signal(name, signal.SIGCONT)
 
     def wipe(self, snapshot=None):
-        """Ends every member, and starts all with nothing, or with what a snapshot remembers."""
+        """Ends every etcd member, and starts all with nothing, or with what a snapshot remembers."""
         for member in MEMBERS:
             self.signal(member, signal.SIGKILL)
-        peers = ",".join(f"{member}={self.peer(member)}" for member in MEMBERS)
         for member in MEMBERS:
             shutil.rmtree(self.folder / member)
             if snapshot:
                 run("env", "ETCDCTL_API=3", "etcdctl", "snapshot", "restore", snapshot, "--name", member,
-                    "--data-dir", self.folder / member, "--initial-cluster", peers,
-                    "--initial-advertise-peer-urls", self.peer(member),
+                    "--data-dir", self.folder / member, "--initial-cluster", self.store.peers(),
+                    "--initial-advertise-peer-urls", self.store.peer(member),
                     "--initial-cluster-token", f"restored-{self.worlds}")  # fmt: skip
-        for member in MEMBERS:
-            self.etcd(member)
-        self.wait_for_etcd()
+        self.store.start_all()
         self.worlds += 1
 
     def etcdctl(self, *args):
         """What etcdctl prints, asked of a member that answers."""
-        member = next(filter(self.etcd_is_healthy, MEMBERS), MEMBERS[0])
-        return run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", self.client(member), *args)
+        member = next(filter(self.store.is_healthy, MEMBERS), MEMBERS[0])
+        return run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", self.store.client(member), *args)
 
     def shares(self):
         """Owner and epoch of each shard, as the managers tell."""
@@ -212,7 +175,3 @@ class World(HaCluster):
         """How many shards an executor owns or releases; none if no manager says."""
         owners = [shard["owner"] for shard in self.shares() or ()]
         return sum(owner == name for owner in owners) if owners else None
-
-    def end(self):
-        super().end()
-        self.network.end()

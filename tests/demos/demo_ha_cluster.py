@@ -1,0 +1,130 @@
+"""Clusters whose managers stand by for each other, on the store that they are given."""
+
+import os
+
+from demo_cluster import Cluster, Failed, free_port, wait_for
+from demo_etcd import Etcd
+from demo_network import CONTROL, Network, enter
+from demo_postgres import Postgres
+
+MANAGERS = ("manager-1", "manager-2", "manager-3")
+GATEWAYS = ("gateway-1", "gateway-2")
+STORES = {"etcd": Etcd, "postgres": Postgres}
+PORTS = {"manager": 7470, "executor": 7480, "gateway": 7490}  # for gRPC in a network namespace; HTTP has the next
+
+
+class HaCluster(Cluster):
+    """All processes use loopback."""
+
+    # A lease of 12 s: two thirds of it outlast a failover.
+    profile = "lease.profile=lan"
+    ttl = 3.0  # leadership.leader_lease_ttl, in seconds
+    manager_settings = ("rebalance.settle=1s",)
+
+    def __init__(self, options, folder, store=Etcd):
+        super().__init__(options, folder)
+        self.store = store(self)
+        self.addresses = {manager: self.manager_address(manager) for manager in MANAGERS}
+        self.manager_grpc = ",".join(self.addresses.values())
+        self.reaped = 0
+
+    def host(self, name):
+        """The IP address of a process."""
+        return "127.0.0.1"
+
+    def on_host(self, name):
+        """The words before a command that is to run on the host of a process."""
+        return []
+
+    def command(self, name, program):
+        return [*self.on_host(name), program]
+
+    def manager_address(self, name):
+        return f"127.0.0.1:{free_port()}"
+
+    def etcd(self, member):
+        """Starts a member of a store that is etcd."""
+        self.store.start(member)
+
+    def etcd_is_healthy(self, member):
+        return self.store.is_healthy(member)
+
+    def manager(self, name):
+        """Starts a manager, always at the same address."""
+        self.serve(
+            name, "shard-manager", "serve", f"listen.grpc={self.addresses[name]}", self.profile,
+            *self.store.settings(), f"cluster.shard_count={self.shards}", f"leadership.leader_lease_ttl={self.ttl:g}s",
+            "store.request_timeout=1s", "leadership.standby_grpc=redirect", *self.manager_settings,
+        )  # fmt: skip
+
+    def passes(self, name, path):
+        """Whether a process answers a health check with success."""
+        try:
+            self.get(name, path)
+        except OSError:
+            return False
+        return True
+
+    def leader(self, besides=None):
+        """The manager that leads, if one says so. `besides` is not asked."""
+        asked = (name for name in MANAGERS if name != besides and self.runs(name))
+        return next((name for name in asked if self.passes(name, "/leaderz")), None)
+
+    def await_standby(self, name, leader):
+        """Waits until a manager is a ready standby. Fails if it has ended, or if `leader` no longer leads."""
+
+        def stands_by():
+            if not self.runs(name):
+                raise Failed(f"{name} ended with {self.processes[name].returncode}; see {self.processes[name].log}")
+            return self.passes(name, "/readyz") and not self.passes(name, "/leaderz")
+
+        wait_for(f"{name} to be a standby", stands_by, pause=0.2)
+        if (found := self.leader()) != leader:
+            raise Failed(f"{leader} led when {name} came back, and now {found or 'no manager'} does")
+
+    def elections(self):
+        """How many elections the managers have won in their present lives. All must answer."""
+        return sum(self.counter(name, "leadership_changes", "change")["gained"] for name in MANAGERS)
+
+    def note_reaped(self):
+        """How many executors have been reaped so far, asked before a manager is ended."""
+        counts = (self.metric(name, "reaped_leases", "") for name in filter(self.runs, MANAGERS))
+        return sum(sum(each.values()) for each in counts)
+
+    def end(self):
+        try:
+            self.store.end()
+        finally:
+            super().end()
+
+
+class NetworkCluster(HaCluster):
+    """Each server has a network namespace. The script and its callers share another."""
+
+    def __init__(self, options, folder, store, executors):
+        if os.geteuid():
+            raise Failed("network namespaces need root")
+        self.missed = []  # why a fault was none, in words
+        self.network = Network.of((*store.members, *MANAGERS, *executors, *GATEWAYS, CONTROL))(self.missed)
+        enter(self.network.namespace(CONTROL))
+        super().__init__(options, folder, store)
+
+    def host(self, name):
+        return self.network.address(name)
+
+    def on_host(self, name):
+        return ["nsenter", f"--net=/run/netns/{self.network.namespace(name)}"] if name in self.network.hosts else []
+
+    def manager_address(self, name):
+        return f"{self.host(name)}:{PORTS['manager']}"
+
+    def serve(self, name, binary, command, *settings):
+        host, port = self.host(name), PORTS[name.partition("-")[0]]
+        ports = f"listen.grpc={host}:{port}", f"listen.http={host}:{port + 1}"
+        return super().serve(name, binary, command, *settings, *ports)
+
+    def end(self):
+        try:
+            super().end()
+        finally:
+            self.network.end()
