@@ -4,4 +4,3 @@ description: Shard ownership by leases with fencing epochs
 version: 0.1.1
 appVersion: 0.1.1
 kubeVersion: ">=1.30.0-0"
-home: https://github.com/leasehold/leasehold

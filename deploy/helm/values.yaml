@@ -15,7 +15,7 @@ secrets:
   tokens: ""  # has join, admin and caller
   store: ""   # optional and never generated; mounted at /etc/leasehold/store in managers and executors
 
-# For SQLite stores. The volumes must not be network file systems.
+# For SQLite stores. The volumes must not be network file systems. They survive `helm uninstall`.
 storage:
   className: ""
   managerSize: 1Gi
@@ -24,9 +24,12 @@ storage:
 networkPolicy:
   enabled: true
   # Peers that may reach gateways. Default: this namespace, or anybody if gateway.serviceType is LoadBalancer or NodePort.
+  # They can also read /metrics, which needs no token.
   callers: null
   members: []     # peers that may reach managers, such as services that use the library
-  monitoring: []  # peers that may reach every HTTP port
+  # Peers that may reach every HTTP port. Prometheus scrapes the endpoints of the Service that has the release's name,
+  # over HTTPS, with a client certificate and that name as server_name.
+  monitoring: []
 
 # In each of the three sections:
 #   image     a tag for this role alone; default: image.tag
@@ -36,7 +39,7 @@ networkPolicy:
 #   sidecars  containers that start before the process and stop after it, such as a bridged application
 manager:
   image: {tag: ""}
-  replicas: 1
+  replicas: 1  # more need etcd, or PostgreSQL with `leadership.standbys: true` in `config`
   config:
     store.url: sqlite:/var/lib/leasehold/manager.db
     cluster.shard_count: 1024
@@ -47,9 +50,10 @@ manager:
   sidecars: []
 
 executor:
+  enabled: true  # false if your own service holds the shards; see values-service.yaml
   image: {tag: ""}
   replicas: 3
-  # These two set executor.handoff_grace and executor.stop_drain. A pod gets their sum plus 25 s to stop.
+  # Set these two, not the keys executor.handoff_grace and executor.stop_drain: a pod gets their sum plus 25 s to stop.
   handoffGraceSeconds: 10
   # How long a stopping pod serves on while its shards move, at most 3600. 0 hands all of them over at once.
   drainSeconds: 60
@@ -65,7 +69,9 @@ gateway:
   image: {tag: ""}
   replicas: 2
   serviceType: ClusterIP
-  tunnels: {enabled: false, serviceType: LoadBalancer}  # opens port 7492 to executors anywhere; see docs/tunnels.md
+  # Opens port 7492 of the Service RELEASE-tunnels to all sources; see docs/tunnels.md. Members that dial it need the CA,
+  # the join token, and the release's name as tls.server_name.
+  tunnels: {enabled: false, serviceType: LoadBalancer}
   config: {}
   resources: {requests: {cpu: 250m, memory: 128Mi}}
   env: []

@@ -6,6 +6,7 @@ import re
 import secrets
 from collections.abc import Callable
 
+import yaml
 from support import (
     ROOT,
     VERSION,
@@ -20,6 +21,7 @@ from support import (
 )
 
 CHART = ROOT / "deploy/helm"
+EXAMPLE = ROOT / "deploy/kubernetes/example/visits.yaml"
 # Turns on what the shipped values leave off.
 OPTIONS = {
     "ipv6": True,
@@ -74,7 +76,8 @@ def check_callers() -> None:
         values = json.dumps({"gateway": {"serviceType": service_type}, "networkPolicy": policy})
         manifests = render("--values=-", "--show-only=templates/policies.yaml", stdin=values)
         items = json.loads(validate(manifests, "--output=json"))["items"]
-        rules = [rule for item in items for rule in item["spec"].get("ingress", [])]
+        gateway = [item for item in items if item["metadata"]["name"] == "leasehold-gateway"]
+        rules = [rule for item in gateway for rule in item["spec"].get("ingress", [])]
         sources = [rule.get("from", "any") for rule in rules if any(it["port"] == "http" for it in rule["ports"])]
         expect(sources == expected, f"{values}: HTTP is open to {sources}")
 
@@ -96,6 +99,99 @@ def check_stop() -> None:
         expect("preStop" not in manifests and "admin" not in manifests, f"{values}: a hook or the admin token")
 
 
+def layout(name, values=None):
+    """The objects of a shipped values file with more values on top, by kind and name."""
+    return objects(render(f"--values={CHART}/values-{name}.yaml", "--values=-", stdin=json.dumps(values or {})))
+
+
+def objects(manifests):
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in filter(None, yaml.safe_load_all(manifests))}
+
+
+def manager_config(config):
+    return {"manager": {"config": config}}
+
+
+def check_standbys() -> None:
+    say("standbys on PostgreSQL redirect, spread and roll as those on etcd do")
+
+    def managers(name, values=None):
+        found = layout(name, values)
+        workload = found["StatefulSet/leasehold-manager"]
+        [container] = workload["spec"]["template"]["spec"]["containers"]
+        settings = {variable["name"]: variable.get("value") for variable in container.pop("env")}
+        leadership = [settings.get(f"LEASEHOLD__LEADERSHIP__{key}") for key in ("STANDBY_GRPC", "ADDRESS")]
+        return leadership, workload, found["PodDisruptionBudget/leasehold-manager"]
+
+    on_etcd = managers("etcd")
+    expect(on_etcd[0] == ["redirect", "$(POD_IP):7470"], f"on etcd: {on_etcd[0]}")
+    for name, config in [
+        ("postgres-ha", {}),
+        ("service", {}),
+        ("postgres-ha", {"leadership.standbys": "yes"}),
+        ("postgres-ha", {"store.url": "$(URL)"}),
+    ]:
+        found = managers(name, manager_config(config))
+        expect(found == on_etcd, f"{name} with {config}: {found}")
+    leadership, workload, _ = managers("postgres")
+    expect((leadership, workload["spec"]["replicas"]) == ([None, None], 1), "values-postgres.yaml has an election")
+
+
+def admits(policy, workload, port):
+    """Whether a network policy lets the workload's pods reach a port."""
+    labels = workload["spec"]["template"]["metadata"]["labels"].items()
+    peers = [peer for rule in policy["spec"]["ingress"] if {"port": port} in rule["ports"] for peer in rule["from"]]
+    return any(peer["podSelector"].get("matchLabels", {}).items() <= labels for peer in peers)
+
+
+def check_service() -> None:
+    say("the layout for a service has no executors, and its policies and the example's fit together")
+    validate(EXAMPLE.read_text(), "--warnings-as-errors")
+    chart, example = layout("service"), objects(EXAMPLE.read_text())
+    expect(not [name for name in chart if "executor" in name or "Volume" in name], f"it has {list(chart)}")
+    visits, managers = example["Deployment/visits"], "NetworkPolicy/leasehold-manager"
+    expect(admits(chart[managers], visits, "grpc"), "the example cannot reach the managers")
+    expect(not admits(layout("postgres-ha")[managers], visits, "grpc"), "managers admit the example without being asked")
+    policy = example["NetworkPolicy/visits"]
+    expect(admits(policy, chart["Deployment/leasehold-gateway"], "http"), "gateways cannot reach the example")
+    expect(not admits(policy, chart["StatefulSet/leasehold-manager"], "http"), "the example admits more than gateways")
+    # `helm upgrade --reuse-values` leaves out the values that the installed chart did not have.
+    without = layout("postgres", {"executor": {"enabled": None}})
+    expect("StatefulSet/leasehold-executor" in without, "a release without executor.enabled loses its executors")
+    for way_in in ({"networkPolicy": {"enabled": False}}, {"gateway": {"tunnels": {"enabled": True}}}):
+        validate(render("--set=executor.enabled=false", "--values=-", stdin=json.dumps(way_in)))
+
+
+def check_mistakes() -> None:
+    say("mistakes are refused")
+    refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
+    refused("needs an etcd", lambda: render("--set=manager.replicas=2"))
+    refused("write keys flat", lambda: render("--set=manager.config.store.url=memory:"))
+    for reason, name, values in [
+        ("manager.replicas:", "postgres", {"manager": {"replicas": 2}}),
+        ("manager.replicas:", "postgres-ha", manager_config({"leadership.standbys": "false"})),
+        ("standbys: needs a PostgreSQL", "postgres-ha", manager_config({"store.url": "sqlite:/var/lib/leasehold/a"})),
+        ("standbys: needs a manager's image", "postgres-ha", {"image": {"tag": "0.1.0"}}),
+        ("leadership.standby_grpc:", "postgres-ha", manager_config({"leadership.standby_grpc": "closed"})),
+        ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
+        ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
+    ]:
+        refused(reason, lambda: layout(name, values))
+
+
+def check_adding_standbys() -> None:
+    say("a release with one manager on PostgreSQL is upgraded to standbys, and rolled back")
+    for command, expected in [
+        (("install", "leasehold", CHART, f"--values={CHART}/values-postgres.yaml"), "1"),
+        (("upgrade", "leasehold", CHART, f"--values={CHART}/values-postgres-ha.yaml"), "3"),
+        (("rollback", "leasehold"), "1"),
+    ]:
+        run("helm", *command)
+        replicas = run("kubectl", "get", "statefulset/leasehold-manager", "--output=jsonpath={.spec.replicas}")
+        expect(replicas == expected, f"{replicas} managers after helm {command[0]}")
+    run("helm", "uninstall", "leasehold")
+
+
 def check_upgrade(shell: Callable[[str], str], script: str) -> None:
     say("the manual's upgrade takes managers first, and each step can be rolled back")
 
@@ -113,8 +209,31 @@ def check_upgrade(shell: Callable[[str], str], script: str) -> None:
         (others, ["new"] * 3),
         ("helm rollback leasehold", ["new", VERSION, VERSION]),
     ]:
-        shell(f"OLD={VERSION} NEW=new; touch my-values.yaml; {command}")
+        shell(f"OLD={VERSION} NEW=new; {command}")
         expect(tags() == expected, f"{command}: the tags are {tags()}, not {expected}")
+
+
+def check_manual(check):
+    say("docs/kubernetes.md; an upgrade keeps the generated Secrets")
+    run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
+    os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
+    (check.folder / "deploy").symlink_to(ROOT / "deploy")
+    scripts = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
+    install, add_service, read_secrets, upgrade, without_helm = scripts
+
+    def shell(script):
+        return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
+
+    read_secrets += "grep . ca.crt; grep . caller.token"
+    shell(f"cp deploy/helm/values-service.yaml my-values.yaml; PASSWORD={secrets.token_hex()}\n{install}{add_service}")
+    generated = shell(read_secrets)
+    shell("helm upgrade leasehold deploy/helm --values my-values.yaml --set gateway.replicas=3")
+    expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
+    # This layout has all three kinds of pod.
+    shell("cp deploy/helm/values-postgres-ha.yaml my-values.yaml; helm upgrade leasehold deploy/helm -f my-values.yaml")
+    check_upgrade(shell, upgrade)
+    shell("helm uninstall leasehold")
+    shell(without_helm)
 
 
 def check_chart(check):
@@ -125,36 +244,17 @@ def check_chart(check):
         accepted = validate(render(f"--values={values}"), "--warnings-as-errors")
         say(f"{values.name}: {len(accepted.splitlines())} objects accepted, with restricted pod security")
     validate(render("--values=-", stdin=json.dumps(OPTIONS)))
-    for plain in (ROOT / "deploy/kubernetes").iterdir():
+    for plain in (ROOT / "deploy/kubernetes").glob("*.yaml"):
         expect(plain.read_text() == (check.folder / plain.name).read_text(), f"{plain} is stale: run `make manifests`")
         validate(plain.read_text())
 
     check_callers()
     check_stop()
-
-    say("mistakes are refused")
-    refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
-    refused("needs an etcd", lambda: render("--set=manager.replicas=2"))
-    refused("write keys flat", lambda: render("--set=manager.config.store.url=memory:"))
-
-    say("docs/kubernetes.md; an upgrade keeps the generated Secrets")
-    run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
-    os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
-    (check.folder / "deploy").symlink_to(ROOT / "deploy")
-    scripts = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
-    install, read_secrets, upgrade, without_helm = scripts
-
-    def shell(script):
-        return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
-
-    read_secrets += "grep . ca.crt; grep . caller.token"
-    shell(install)
-    generated = shell(read_secrets)
-    shell("helm upgrade leasehold deploy/helm --set executor.replicas=4")
-    expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
-    check_upgrade(shell, upgrade)
-    shell("helm uninstall leasehold")
-    shell(without_helm)
+    check_standbys()
+    check_service()
+    check_mistakes()
+    check_adding_standbys()
+    check_manual(check)
 
 
 main(check_chart)

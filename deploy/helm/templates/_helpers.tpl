@@ -24,6 +24,39 @@ metadata:
 {{ ternary "[$(POD_IP)]" "$(POD_IP)" .root.Values.ipv6 }}:{{ include "leasehold.port" . }}
 {{- end }}
 
+{{/* Not empty if the role's image is of version 0.1.0, which refuses to start with a key that it does not know. */}}
+{{- define "leasehold.isFirstVersion" -}}
+{{ regexFind `^v?0\.1\.0\b` (((get .root.Values .role).image).tag | default .root.Values.image.tag | toString) }}
+{{- end }}
+
+{{/* Not empty if the release has executors. After `--reuse-values`, executor.enabled can be absent. */}}
+{{- define "leasehold.hasExecutors" -}}
+{{- $enabled := .root.Values.executor.enabled }}
+{{- if or (kindIs "invalid" $enabled) (eq (toString $enabled) "true") }}true
+{{- else if ne (toString $enabled) "false" }}{{ fail (printf "executor.enabled: must be true or false, not %v" $enabled) }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if the managers elect a leader. Refuses values with which a manager would exit or never be ready. */}}
+{{- define "leasehold.hasElection" -}}
+{{- $own := .root.Values.manager }}
+{{- $url := get $own.config "store.url" }}
+{{- $several := gt (int $own.replicas) 1 }}
+{{- if hasPrefix "etcd:" $url }}true
+{{- else if has (get $own.config "leadership.standbys" | toString | lower) (list "true" "yes") }}true
+  {{- /* Any other URL passes, because it may be a $(VARIABLE). */}}
+  {{- if regexMatch "^(sqlite|memory):" $url }}
+  {{- fail "manager.config.leadership.standbys: needs a PostgreSQL store.url" }}
+  {{- else if include "leasehold.isFirstVersion" . }}
+  {{- fail "manager.config.leadership.standbys: needs a manager's image newer than 0.1.0" }}
+  {{- else if and $several (eq (get $own.config "leadership.standby_grpc" | toString) "closed") }}
+  {{- fail "manager.config.leadership.standby_grpc: with `closed` no standby is ready, so a rollout never ends; remove it" }}
+  {{- end }}
+{{- else if $several }}
+{{- fail "manager.replicas: more than one manager needs an etcd store.url, or a PostgreSQL one and `leadership.standbys: true` in manager.config" }}
+{{- end }}
+{{- end }}
+
 {{/* Common settings, then the role's `config`, then the user's, as environment variables. */}}
 {{- define "leasehold.config" -}}
 {{- $port := include "leasehold.port" . | int }}

@@ -1,3 +1,4 @@
+{{- if include "leasehold.hasExecutors" (dict "root" .) }}
 {{- $own := .Values.executor }}
 {{- $pod := dict "root" . "role" "executor" "command" (list "shard-executor" "serve") "tokens" (list "join")
   "stopSeconds" (add $own.drainSeconds $own.handoffGraceSeconds 25)
@@ -8,8 +9,7 @@
   "executor.address" (include "leasehold.address" $pod)
   "executor.managers" (print .Release.Name "-manager:7470")
   "executor.handoff_grace" (print $own.handoffGraceSeconds "s")) }}
-{{- /* Version 0.1.0 does not know this key, and would refuse to start. */}}
-{{- if not (regexMatch `^v?0\.1\.0\b` (($own.image).tag | default .Values.image.tag | toString)) }}
+{{- if not (include "leasehold.isFirstVersion" $pod) }}
 {{- $_ := set $pod.config "executor.stop_drain" (print (min $own.drainSeconds 3600) "s") }}
 {{- end -}}
 apiVersion: apps/v1
@@ -20,3 +20,4 @@ spec:
   podManagementPolicy: Parallel
   {{- include "leasehold.workload" $pod | nindent 2 }}
 {{- include "leasehold.volume" $pod }}
+{{- end }}

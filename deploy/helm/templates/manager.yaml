@@ -3,12 +3,10 @@
 {{- $pod := dict "root" . "role" "manager" "command" (list "shard-manager" "serve") "config" $config
   "tokens" (list "join" "admin") "stopSeconds" 15
   "sqlite" (hasPrefix "sqlite:" $url) "size" .Values.storage.managerSize }}
-{{- if hasPrefix "etcd:" $url }}
+{{- if include "leasehold.hasElection" $pod }}
 {{- /* A standby that redirects is ready, so no probe or rollout waits for leadership. */}}
 {{- $_ := set $config "leadership.standby_grpc" "redirect" }}
 {{- $_ := set $config "leadership.address" (include "leasehold.address" $pod) }}
-{{- else if gt (int .Values.manager.replicas) 1 }}
-{{- fail "manager.replicas: more than one manager needs an etcd store.url" }}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,4 +1,11 @@
-{{- range $role := list "manager" "executor" "gateway" }}
+{{- $roles := list "manager" "executor" "gateway" }}
+{{- if not (include "leasehold.hasExecutors" (dict "root" .)) }}
+{{- $roles = without $roles "executor" }}
+{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.members) (not .Values.gateway.tunnels.enabled) }}
+{{- fail "networkPolicy.members: with executor.enabled false, list your service's pods here, or none can reach a manager" }}
+{{- end }}
+{{- end }}
+{{- range $role := $roles }}
 {{- $pod := dict "root" $ "role" $role }}
 ---
 apiVersion: policy/v1

@@ -1,0 +1,28 @@
+# For your own service: three managers on your PostgreSQL, and gateways that forward to the service's pods.
+# deploy/kubernetes/example has such a service.
+manager:
+  replicas: 3
+  config:
+    # Name a Service that follows the primary, or every server: postgres://leasehold@db1:5432,db2:5432/leasehold
+    store.url: postgres://leasehold@postgres:5432/leasehold
+    leadership.standbys: true
+  env:
+    - name: PGPASSWORD
+      valueFrom: {secretKeyRef: {name: leasehold-postgres, key: password}}
+
+executor:
+  enabled: false
+
+gateway:
+  config:
+    # If your service serves TLS, use https, and set route.server_name to a name in its certificate.
+    route.forward: http
+    # Where a request without the header Leasehold-Key has its key. This is the example's route.
+    route.key: path:/visits/{key}
+    # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off:
+    # route.token_file: ""
+
+networkPolicy:
+  # Pods with this label may reach the managers. For pods in another namespace, add a namespaceSelector.
+  members:
+    - podSelector: {matchLabels: {leasehold-member: "true"}}
