@@ -75,7 +75,7 @@ fn shell(runtime: &Path, line: &str) -> Output {
     Command::new("bash").args(["-c", line]).env("XDG_RUNTIME_DIR", runtime).output().unwrap()
 }
 
-/// What the README shows: up, an invocation that answers, a kill that moves shards under higher epochs with the count right, down.
+/// What the quickstart shows: up, an invocation that answers, a kill that moves shards under higher epochs with the count right, down.
 #[test]
 fn dev_serves_survives_a_kill_and_ends_in_order() {
     let (runtime, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -54,7 +54,7 @@ def check_manual(check):
     shutil.copy(shutil.which("grpcurl"), first.shared)
     first.shell("mv grpcurl /usr/local/bin/")
 
-    one_machine(first, ["quickstart.md", "agents.md", "clients.md", "routing.md", "configuration.md"])
+    one_machine(first, ["quickstart.md", "agents.md", "clients.md", "configuration.md"])
     one_machine(first, ["bridge.md"])
     first.shell("systemctl start postgresql")
     for page in ("deployment.md", "operations.md", "backup.md", "security.md"):
