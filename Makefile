@@ -11,6 +11,8 @@ N ?= 200
 # Empty: every bug. `make model-bugs BUG=Quota` plants those with that in their name.
 BUG ?=
 SECONDS ?= 600
+# The managers' store in `make demo-ha` and `make faults`: etcd or postgres.
+STORE ?= etcd
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
@@ -23,8 +25,8 @@ dev: protoc ## build and run a whole cluster in this terminal, until Ctrl-C
 demo: protoc ## real processes killed, frozen and restarted under load; every word counted exactly
 	tests/demos/run.sh demo
 
-demo-ha: tools ## three managers on three etcd members, killed and restarted under load; every word counted exactly
-	tests/demos/run.sh demo_ha
+demo-ha: tools ## three managers and their store fail in turn under load; every word counted exactly; STORE=postgres (root) instead of etcd
+	tests/demos/run.sh demo_ha --store $(STORE)
 
 .PHONY: demo-edge
 demo-edge: tools ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
@@ -54,9 +56,14 @@ library-outside: tools ## build examples/carts.rs in an empty project against th
 
 # With rpc unoptimised, a flooded manager on a busy machine answers renewals too late. A release build does not.
 FAST_RPC = --config profile.dev.package.leasehold-rpc.opt-level=2
-faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes)
+faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes); STORE=postgres for the managers' cells on PostgreSQL
 	$(CARGO) $(FAST_RPC) build --locked --bins
-	python3 -B tests/faults/faults.py --write
+	python3 -B tests/faults/faults.py --store $(STORE) --write
+
+.PHONY: test-split
+test-split: tools ## cut off a PostgreSQL primary, the leader and an executor together; no shard may be admitted twice (root)
+	$(CARGO) build --locked --bins
+	python3 -B tests/faults/split.py
 
 # What CI has a minute for; FAULTS="row row/column …" runs others.
 FAULTS ?= crash/leader freeze/executor cut-in/executor clock-rate/executor
@@ -227,6 +234,7 @@ test-manual: package target/release-tests/debian ## run the manual's commands on
 test-image: image target/release-tests/debian ## run the image under Compose, and as the chart's pods (root)
 	@scripts/install.sh $(CONTAINERS) $(YAML) qemu-user-static:qemu-aarch64-static
 	@scripts/conda-tool.sh kubernetes-helm:helm docker-compose:$(CURDIR)/target/tools/bin/docker-compose
+	@scripts/python-env.sh
 	$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64)
 
 test-chart: package ## validate the Helm chart and the plain manifests against a real API server (root)

@@ -129,9 +129,8 @@ class PostgresDemo(HaDemo):
 
     def await_successor(self, former=None):
         """Waits until a manager other than `former` leads and has renewed every lease; its name."""
-        began = time.monotonic()
         successor = wait_for("a successor", lambda: self.cluster.leader(besides=former), pause=0.02)
-        say(f"{successor} leads after {time.monotonic() - began:.2f} s")
+        say(f"{successor} leads")
         granted = lambda name: self.cluster.counter(name, "executor_renewals", "outcome")["granted"]
         before = {name: granted(name) for name in EXECUTORS}
         wait_for("every lease to be renewed", lambda: all(granted(name) > before[name] for name in EXECUTORS), pause=0.2)
