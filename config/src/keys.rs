@@ -111,7 +111,7 @@ key!(
     "store.request_timeout",
     Kind::Duration { min: MS, max: HOUR },
     "3s",
-    "With etcd: how long one call may take. At most half of leadership.leader_lease_ttl."
+    "With standbys: how long one call may take. At most half of leadership.leader_lease_ttl."
 );
 key!(
     COMPACTION_RETENTION,
@@ -157,19 +157,25 @@ key!(
     "With etcd over https: the key of cert_file, in PEM."
 );
 key!(
+    STANDBYS,
+    "leadership.standbys",
+    Kind::OneOf(&["false", "true"]),
+    "false",
+    "With PostgreSQL: whether further managers stand by. Otherwise a second one exits. etcd always has standbys."
+);
+key!(
     LEADER_LEASE_TTL,
     "leadership.leader_lease_ttl",
     Kind::Duration { min: Duration::from_secs(2), max: HOUR },
     "10s",
-    "With etcd: the length of the leader's lease, which bounds failover after a crash. etcd uses whole seconds and \
-     may grant more."
+    "With standbys: how soon a silent leader is replaced. etcd uses whole seconds and may grant more."
 );
 key!(
     STANDBY_GRPC,
     "leadership.standby_grpc",
     Kind::OneOf(&["closed", "redirect"]),
     "closed",
-    "With etcd: what a standby does with its gRPC port. closed: only the leader listens. redirect: it answers \
+    "What a standby does with its gRPC port. closed: only the leader listens. redirect: it answers \
      NOT_LEADER with the leader's address, and every replica is ready."
 );
 key!(
@@ -177,7 +183,7 @@ key!(
     "leadership.address",
     Kind::Address,
     unset "the address that listen.grpc was bound to" e.g. "10.0.0.1:7470",
-    "With etcd: where this manager is reached while it leads. Needed when listen.grpc is a wildcard such as 0.0.0.0."
+    "With standbys: where this manager is reached while it leads. Needed when listen.grpc is a wildcard such as 0.0.0.0."
 );
 key!(
     MANAGER_GRPC,
@@ -191,7 +197,7 @@ key!(
     "listen.http",
     Kind::Listen,
     "127.0.0.1:7471",
-    "Where HTTP is served: /livez, /readyz, /metrics; with etcd also /leaderz."
+    "Where HTTP is served: /livez, /readyz, /metrics; with standbys also /leaderz."
 );
 key!(
     EXECUTOR_GRPC,
@@ -482,6 +488,7 @@ pub(crate) static MANAGER: &[&Key] = &[
     &STORE_CA_FILE,
     &STORE_CERT_FILE,
     &STORE_KEY_FILE,
+    &STANDBYS,
     &LEADER_LEASE_TTL,
     &STANDBY_GRPC,
     &LEADERSHIP_ADDRESS,

@@ -22,13 +22,13 @@ pub enum StandbyGrpc {
 /// How several managers share a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leadership {
-    /// The ttl of the leader's lease in etcd that is asked for; what etcd grants counts.
+    /// The ttl of the leader's lease that is asked for; what the store grants counts.
     pub lease_ttl: Duration,
     /// What a standby does with its gRPC port.
     pub standby_grpc: StandbyGrpc,
     /// Where the leader is reached; `None`: the address that `listen.grpc` was bound to.
     pub address: Option<Address>,
-    /// How etcd is reached.
+    /// How etcd is reached. On PostgreSQL it has no endpoints, and only its `request_timeout` counts.
     pub etcd: EtcdAccess,
 }
 
@@ -52,11 +52,9 @@ pub struct EtcdAccess {
 /// What taking over may take beyond the end of the dead leader's lease.
 const FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 
+const OF_ELECTION: &[&Key] =
+    &[&keys::LEADER_LEASE_TTL, &keys::STANDBY_GRPC, &keys::LEADERSHIP_ADDRESS, &keys::REQUEST_TIMEOUT];
 const OF_ETCD: &[&Key] = &[
-    &keys::LEADER_LEASE_TTL,
-    &keys::STANDBY_GRPC,
-    &keys::LEADERSHIP_ADDRESS,
-    &keys::REQUEST_TIMEOUT,
     &keys::COMPACTION_RETENTION,
     &keys::STORE_USER,
     &keys::STORE_PASSWORD_FILE,
@@ -66,18 +64,29 @@ const OF_ETCD: &[&Key] = &[
 ];
 
 impl Leadership {
-    /// Reads every key; `None` unless `store` is etcd, with a warning for each key that then does nothing.
+    /// Reads every key; `None` for a manager that runs alone. Warns of each key that does nothing.
     pub(crate) fn read(reader: &mut Reader, store: &StorageUrl, listen: Listen, lease: &Lease) -> Option<Self> {
+        let standbys = reader.value(&keys::STANDBYS, kind::yes);
         let read = Self::of_keys(reader, store);
-        let StorageUrl::Etcd(_) = store else {
-            let set = |key: &&Key| reader.is_set(key);
-            let idle: Vec<&str> = OF_ETCD.iter().copied().filter(set).map(|key| key.path).collect();
-            if !idle.is_empty() {
-                let plural = if idle.len() == 1 { "does" } else { "do" };
-                reader.warnings.push(format!("{} {plural} nothing while store.url is {store}", idle.join(", ")));
+        let on_this_store = format!("store.url is {store}");
+        match store {
+            StorageUrl::Etcd(_) => {}
+            StorageUrl::Postgres(_) => {
+                warn_if_set(reader, OF_ETCD, &on_this_store);
+                if !standbys {
+                    warn_if_set(reader, OF_ELECTION, &format!("{on_this_store} and leadership.standbys is false"));
+                    return None;
+                }
             }
-            return None;
-        };
+            StorageUrl::Memory | StorageUrl::Sqlite(_) | StorageUrl::Redis(_) => {
+                if standbys {
+                    let why = format!("true, but {on_this_store}; standbys need PostgreSQL or etcd");
+                    reader.contradiction(&keys::STANDBYS, why);
+                }
+                warn_if_set(reader, &[OF_ELECTION, OF_ETCD].concat(), &on_this_store);
+                return None;
+            }
+        }
         let least = read.etcd.request_timeout.saturating_mul(2);
         if least > read.lease_ttl {
             let arithmetic = format!(
@@ -99,7 +108,7 @@ impl Leadership {
         let bridged = lease.holder_lease() - lease.holder_lease() / 3;
         if failover > bridged {
             reader.warnings.push(format!(
-                "a leader that is killed is replaced within leadership.leader_lease_ttl + {} = {}; executors bridge {} (two \
+                "a leader whose machine is lost is replaced within leadership.leader_lease_ttl + {} = {}; executors bridge {} (two \
                  thirds of a lease): callers may notice. Set leader_lease_ttl lower or lease.duration higher",
                 show_duration(FAILOVER_MARGIN),
                 show_duration(failover),
@@ -140,7 +149,7 @@ impl Leadership {
             address: reader.optional(&keys::LEADERSHIP_ADDRESS, |text| Address::new(text).ok()),
             etcd,
         };
-        for key in OF_ETCD {
+        for key in OF_ELECTION.iter().chain(OF_ETCD) {
             if let Default::Unset { then, .. } = key.default {
                 reader.show_unset(key, "", format!("unset: {then}"));
             }
@@ -161,6 +170,15 @@ impl Leadership {
             }
             None => Address::new(bound.to_string()).map_err(|error| error.within("leadership")),
         }
+    }
+}
+
+/// Warns that those of `keys` that are set do nothing while `condition` holds.
+fn warn_if_set(reader: &mut Reader, keys: &[&Key], condition: &str) {
+    let idle: Vec<&str> = keys.iter().filter(|key| reader.is_set(key)).map(|key| key.path).collect();
+    if !idle.is_empty() {
+        let plural = if idle.len() == 1 { "does" } else { "do" };
+        reader.warnings.push(format!("{} {plural} nothing while {condition}", idle.join(", ")));
     }
 }
 

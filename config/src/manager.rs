@@ -24,7 +24,7 @@ pub struct ManagerConfig {
     pub rebalance: Rebalance,
     /// `store.url`.
     pub store: StorageUrl,
-    /// `[leadership]`: there exactly when the store is etcd.
+    /// `[leadership]`: there exactly when the store is etcd, or PostgreSQL with `leadership.standbys`.
     pub leadership: Option<Leadership>,
     /// `[listen]`.
     pub listen: Listen,

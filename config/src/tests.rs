@@ -70,11 +70,11 @@ fn the_sample_files_change_nothing_and_are_as_the_code_writes_them() {
 }
 
 #[test]
-fn the_reference_lists_every_key_as_the_code_knows_it() {
+fn the_reference_lists_every_key_once_as_the_code_knows_it() {
     let page = fs::read_to_string(in_repository("docs/configuration.md")).unwrap();
     assert!(page.ends_with(&render_reference()), "`make fix` rewrites docs/configuration.md");
     for key in ManagerConfig::keys().iter().chain(ExecutorConfig::keys()).chain(GatewayConfig::keys()) {
-        assert!(page.contains(&format!("| `{}` |", key.path)), "{}", key.path);
+        assert_eq!(page.matches(&format!("| `{}` |", key.path)).count(), 1, "{}", key.path);
     }
 }
 
@@ -707,6 +707,18 @@ fn what_only_etcd_has_is_warned_about_elsewhere() {
     let warned =
         |warning: &String| warning.contains("leadership.leader_lease_ttl does nothing while store.url is sqlite:");
     assert!(loaded.warnings.iter().any(warned), "{:?}", loaded.warnings);
+}
+
+#[test]
+fn standbys_are_one_setting_on_postgresql_and_are_refused_on_sqlite() {
+    let (url, standbys) = ("store.url=postgres://me@a,b/x", "leadership.standbys=true");
+    let alone = load::<ManagerConfig>(&flags(&[url, "leadership.standby_grpc=redirect"])).unwrap();
+    assert_eq!(alone.config.leadership, None);
+    assert!(alone.warnings[0].ends_with("and leadership.standbys is false"), "{:?}", alone.warnings);
+    let elected = load::<ManagerConfig>(&flags(&[url, standbys])).unwrap();
+    assert!(elected.config.leadership.is_some() && elected.warnings.is_empty(), "{:?}", elected.warnings);
+    let refused = load::<ManagerConfig>(&flags(&[standbys])).unwrap_err().to_string();
+    assert!(refused.contains("leadership.standbys: true, but store.url is sqlite:"), "{refused}");
 }
 
 #[test]

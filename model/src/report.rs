@@ -104,10 +104,10 @@ pub enum ManagerRole {
     Missing,
 }
 
-/// One member of etcd.
+/// One member of etcd, or one server of PostgreSQL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StoreMember {
-    /// Its name in etcd, if that is known.
+    /// Its name in etcd, or its role in PostgreSQL, if that is known.
     pub name: Option<String>,
     /// Its client URL.
     pub endpoint: String,
@@ -115,7 +115,7 @@ pub struct StoreMember {
     pub state: MemberState,
 }
 
-/// How a member of etcd answered a linearizable read.
+/// How a member of the store answered a read. On etcd the read is linearizable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberState {
@@ -130,13 +130,19 @@ pub enum MemberState {
 }
 
 impl StoreMember {
+    /// What people call it: `etcd member` or `PostgreSQL server`.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        if self.endpoint.starts_with("postgres://") { "PostgreSQL server" } else { "etcd member" }
+    }
+
     /// What is wrong with this member, if anything.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         match self.state {
             MemberState::Healthy | MemberState::Unchecked => None,
-            MemberState::NoLeader => Some(format!("etcd member {} has no leader", self.endpoint)),
-            MemberState::Unavailable => Some(format!("etcd member {} is unavailable", self.endpoint)),
+            MemberState::NoLeader => Some(format!("{} {} has no leader", self.kind(), self.endpoint)),
+            MemberState::Unavailable => Some(format!("{} {} is unavailable", self.kind(), self.endpoint)),
         }
     }
 }

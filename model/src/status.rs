@@ -133,7 +133,7 @@ pub struct ClusterStatus {
     pub presence: Vec<PresenceReport>,
     /// The managers, the leader first. Empty in local mode.
     pub managers: Vec<ManagerStatus>,
-    /// The members of etcd. Empty in local mode.
+    /// The members of the store. Empty in local mode.
     pub store_members: Vec<StoreMember>,
     /// The leader's version. An older manager sends none.
     pub version: Option<Version>,
@@ -222,13 +222,13 @@ impl ClusterStatus {
     pub fn add_managers(&mut self, managers: Vec<ManagerStatus>) {
         for ManagerStatus { address, .. } in managers.iter().filter(|it| it.role == ManagerRole::Missing) {
             self.add_trouble(format!(
-                "manager {address} left the election without a clean stop: start it again, or check its connection to etcd"
+                "manager {address} left the election without a clean stop: start it again, or check its connection to the store"
             ));
         }
         self.managers = managers;
     }
 
-    /// Adds the members of etcd, and a trouble for each that does not serve.
+    /// Adds the members of the store, and a trouble for each that does not serve.
     pub fn add_store_members(&mut self, members: Vec<StoreMember>) {
         members.iter().filter_map(StoreMember::trouble).for_each(|trouble| self.add_trouble(trouble));
         self.store_members = members;

@@ -1,4 +1,4 @@
-//! The election on real etcd.
+//! What only the election on etcd has: a queue, watches, and a raft leader.
 
 use leasehold_harness::{Etcd, EtcdCluster, EtcdConfig};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
@@ -152,14 +152,4 @@ async fn case_23_a_candidacy_outlives_the_death_of_etcds_leader() {
     assert!(!keeping.is_finished(), "{:?}", keeping.await);
     keeping.abort();
     assert_eq!(elections.observe(None).await.unwrap().unwrap(), leading);
-}
-
-/// Case 27: a lease that nobody keeps ends, and its place with it.
-#[tokio::test]
-async fn a_place_ends_with_a_lease_that_nobody_keeps() {
-    let (_etcd, elections) = alone().await;
-    let leading = lead(&elections, TTL).await;
-    let ended = timeout(PATIENCE, elections.observe(Some(&leading))).await.unwrap().unwrap();
-    assert_eq!(ended, None);
-    assert_eq!(elections.keep_alive(leading.candidacy).await.unwrap(), Kept::Gone);
 }

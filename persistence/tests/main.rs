@@ -14,8 +14,12 @@ mod cluster_postgres;
 mod cluster_postgres_access;
 mod cluster_records;
 mod cluster_sqlite;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod election_conformance;
 #[cfg(feature = "etcd")]
 mod election_etcd;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod election_postgres;
 #[cfg(feature = "etcd")]
 mod etcd_support;
 mod etcd_versions;

@@ -11,6 +11,9 @@ use leasehold_rpc::status::{details, http_status, retry_after_secs};
 use serde_json::json;
 use std::fmt;
 
+/// The start of a problem's `type`. It is an identifier, not a link.
+const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+
 /// The process that owns a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -107,7 +110,7 @@ impl NotMine {
     fn problem(&self) -> serde_json::Value {
         let reason = self.reason().to_lowercase();
         let mut body = json!(details(&self.refusal));
-        body["type"] = json!(format!("{}/blob/main/docs/errors.md#{reason}", env!("CARGO_PKG_REPOSITORY")));
+        body["type"] = json!(format!("{PROBLEM_TYPE}{reason}"));
         body["title"] = json!(reason.replace('_', " "));
         body["status"] = json!(self.status().as_u16());
         body["detail"] = json!(self.to_string());

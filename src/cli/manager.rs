@@ -14,8 +14,9 @@ use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::page::MOVES_OF_A_SHARD;
 use crate::serve::certificate;
+use crate::serve::election_store::ElectionStore;
 use crate::serve::manager::{self, ManagerProcess};
-use crate::serve::replica::{self, ReplicaProcess};
+use crate::serve::replica::ReplicaProcess;
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
@@ -245,7 +246,7 @@ fn check(options: &ConfigOptions) -> Result<(), Failure> {
     certificate::check_manager(&Security::load(&security)?, config.leadership.as_ref(), config.listen.grpc)?;
     match &config.leadership {
         None => manager::configured(&config).and_then(|()| manager::check_folder(&config)),
-        Some(leadership) => replica::configured(&config, &leadership.etcd).map(drop),
+        Some(leadership) => ElectionStore::new(&config, leadership).map(drop),
     }
 }
 
@@ -259,7 +260,7 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     match &loaded.config.leadership {
         None => serve_alone(&loaded, &mut signals).await,
         Some(_) => {
-            // etcd may not answer for a while.
+            // The store may not answer for a while.
             let replica = tokio::select! {
                 replica = ReplicaProcess::from_loaded(&loaded) => replica?,
                 signal = signals.recv() => {

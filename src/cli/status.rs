@@ -2,26 +2,27 @@
 
 use super::config::ConfigOptions;
 use super::{Exit, Failure, table};
-use crate::serve::replica;
+use crate::serve::election_store::ElectionStore;
 use chrono::{DateTime, Local};
 use leasehold_config::ManagerConfig;
 use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::report::{ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span};
 use leasehold_model::status::{ClusterStatus, ExecutorStatus, PlacementStatus};
-use leasehold_persistence::election::Roster;
 
-/// Adds the cause to a `failure` to reach any manager, if etcd is the cause. Standbys keep their gRPC port closed by default, so only etcd
-/// itself can tell, and only a manager's configuration says where etcd is.
+/// Adds the cause to a `failure` to reach any manager, if the store is the cause. Standbys keep their gRPC port closed by default, so only the
+/// store itself can tell, and only a manager's configuration says where that is.
 pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -> Failure {
     if failure.exit != Exit::NobodyAnswers {
         return failure;
     }
     // The configuration may be an executor's or a gateway's.
     let config = options.load::<ManagerConfig>(Vec::new()).ok().map(|loaded| loaded.config);
-    let cause = match config.and_then(|config| Some(replica::roster(&config, config.leadership.as_ref()?))) {
-        Some(Ok(roster)) => roster.outage().await.unwrap_or_else(|| "etcd has a quorum".to_owned()),
-        Some(Err(error)) => format!("etcd was not checked: {error}"),
-        None => "if the managers run on etcd, pass a manager's --config to check its quorum".to_owned(),
+    let cause = match config.as_ref().and_then(|config| Some(ElectionStore::new(config, config.leadership.as_ref()?))) {
+        Some(store) => match store.and_then(|store| Ok((store.roster()?, store.healthy()))) {
+            Ok((roster, healthy)) => roster.outage().await.unwrap_or_else(|| healthy.to_owned()),
+            Err(error) => format!("the store was not checked: {error}"),
+        },
+        None => "if the managers have standbys, pass a manager's --config to check their store".to_owned(),
     };
     Failure::new(failure.exit, format!("{failure}; {cause}"))
 }
@@ -118,7 +119,7 @@ fn render_managers(managers: &[ManagerStatus]) -> String {
 }
 
 fn render_members(members: &[StoreMember]) -> String {
-    let mut rows = table(&["etcd member", "endpoint", "state"]);
+    let mut rows = table(&[members.first().map_or("", StoreMember::kind), "endpoint", "state"]);
     for member in members {
         let state = match member.state {
             MemberState::Healthy => "healthy",

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 const TICK: Duration = Duration::from_millis(250);
 /// In a large cluster the pause is this many times as long as the update took, up to [`HEARTBEAT`].
 const PAUSE_PER_UPDATE: u32 = 9;
-/// The pause between two questions to etcd about its members and the managers.
+/// The pause between two questions to the store about its members and the managers.
 const PEERS_TICK: Duration = Duration::from_secs(2);
 /// The pause between two questions about quotas.
 const QUOTAS_TICK: Duration = Duration::from_secs(1);
@@ -137,7 +137,7 @@ async fn overview(page: &Page) -> Option<(ManagerHandle, ClusterOverview)> {
 
 async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
     let (peers, mut known) = watch::channel(None);
-    // In a loop of its own, so that a member of etcd that hangs delays nothing else.
+    // In a loop of its own, so that a member of the store that hangs delays nothing else.
     let ask_peers = async {
         loop {
             peers.send_replace(Some(Arc::new(page.source.peers().await)));

@@ -83,7 +83,7 @@ fn cut_when_silent(body: Body) -> Body {
 
 async fn locate(page: &Page, leader: &Address, deadline: Instant) -> Result<Address, CallError> {
     let address = timeout_at(deadline, page.source.http_address(leader)).await.ok().flatten();
-    address.ok_or_else(|| CallError::Unreachable("etcd did not name the leader's HTTP port".to_owned()))
+    address.ok_or_else(|| CallError::Unreachable("the store did not name the leader's HTTP port".to_owned()))
 }
 
 fn late(address: &Address) -> CallError {

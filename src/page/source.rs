@@ -5,7 +5,7 @@ use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::report::{ManagerStatus, StoreMember};
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_persistence::election::EtcdRoster;
+use leasehold_persistence::election::Roster;
 use leasehold_rpc::blocking;
 use leasehold_rpc::manager::Manager;
 use serde::Serialize;
@@ -22,7 +22,7 @@ pub enum Source {
     /// The only manager.
     Local(ManagerHandle, String),
     /// One of several.
-    Replica(ManagerFront, Arc<EtcdRoster>, Address),
+    Replica(ManagerFront, Arc<dyn Roster>, Address),
 }
 
 /// The part of a report that comes from the store, not from the leader.
@@ -79,7 +79,7 @@ impl Source {
         Ok(blocking::if_large(report.executors.len(), move || peers(report)).await)
     }
 
-    /// The report of `status`. On etcd this asks every member.
+    /// The report of `status`. With standbys this asks every member of the store.
     pub(super) async fn report(&self) -> Result<ClusterStatus, NoReport> {
         let report = match self {
             Self::Local(handle, _) => handle.status(Detail::Full),
@@ -109,7 +109,7 @@ impl Source {
         Err(NoReport { reason, leader_http })
     }
 
-    /// Where `manager` serves HTTP, if etcd says so.
+    /// Where `manager` serves HTTP, if the store says so.
     pub(super) async fn http_address(&self, manager: &Address) -> Option<Address> {
         let Self::Replica(_, roster, _) = self else { return None };
         let port = roster.http_port(manager).await;

@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod certificate;
 mod door;
+pub(crate) mod election_store;
 pub mod executor;
 pub(crate) mod gateway;
 pub mod manager;

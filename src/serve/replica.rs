@@ -1,9 +1,10 @@
-//! A manager process of several on etcd: it stands by and leads, again and again, until it is told to stop.
+//! A manager process of several, on etcd or PostgreSQL: it stands by and leads, again and again, until it is told to stop.
 //!
 //! HTTP is served all the time. gRPC is served while this process leads (`leadership.standby_grpc = closed`: an open port is the
 //! leader's), or all the time (`redirect`: a standby answers `NOT_LEADER`).
 
 use super::door::Door;
+use super::election_store::ElectionStore;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
@@ -17,14 +18,10 @@ use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
     Stage, StopElection, elect_on_own_thread,
 };
-use leasehold_config::{EtcdAccess, Leadership, Loaded, ManagerConfig, StandbyGrpc};
-use leasehold_credentials::File;
+use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
-use leasehold_model::{Address, Ttl, election};
-use leasehold_persistence::Elections;
-use leasehold_persistence::cluster::Error as StoreError;
-use leasehold_persistence::election::{EtcdElections, EtcdRoster};
-use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls};
+use leasehold_model::{Address, election};
+use leasehold_persistence::election::Roster;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
@@ -33,8 +30,6 @@ use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -50,45 +45,9 @@ pub struct ReplicaProcess {
     servers: Servers,
 }
 
-fn options(access: &EtcdAccess) -> EtcdOptions {
-    let EtcdAccess { endpoints, request_timeout, compaction_retention_revisions, user, ca_file, identity } =
-        access.clone();
-    let tls = ca_file.map(|ca| EtcdTls { ca, identity });
-    EtcdOptions { endpoints, user, tls, request_timeout, compaction_retention_revisions }
-}
-
-/// How etcd is reached. What is refused for the configuration alone is refused here: for a start, and for `config check`.
-///
-/// # Errors
-/// 78, naming the key.
-pub(crate) fn configured(config: &ManagerConfig, access: &EtcdAccess) -> Result<EtcdOptions, Failure> {
-    let connection = EtcdConnection::lazy(options(access)).map_err(|error| store_failure(config, &error))?;
-    Ok(connection.options().clone())
-}
-
-/// The managers and the members of etcd, as `config` reaches them.
-pub(crate) fn roster(config: &ManagerConfig, leadership: &Leadership) -> Result<EtcdRoster, Failure> {
-    EtcdRoster::new(&options(&leadership.etcd), config.cluster.clone()).map_err(|error| store_failure(config, &error))
-}
-
-/// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
-const FIRST_ANSWER: Duration = Duration::from_secs(1);
-
-/// A connection, whether or not etcd answers yet: who starts before etcd waits for it. What etcd refuses later ends the election.
-async fn connect(config: &ManagerConfig, access: &EtcdAccess, driven_by: Handle) -> Result<EtcdConnection, Failure> {
-    let failed = |error| store_failure(config, &error);
-    let connection = EtcdConnection::driven_by(driven_by, configured(config, access)?).map_err(failed)?;
-    let silent = || Err(StoreError::Unavailable(format!("no etcd endpoint answered within {FIRST_ANSWER:?}")));
-    match timeout(FIRST_ANSWER, connection.reach(&config.cluster)).await.unwrap_or_else(|_| silent()) {
-        Err(error @ StoreError::Unavailable(_)) => tracing::warn!(%error, "etcd does not answer; trying on"),
-        reached => reached.map_err(failed)?,
-    }
-    Ok(connection)
-}
-
 fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
-    let no_etcd = || format!("store.url = {}: a replica needs etcd", config.store);
-    config.leadership.as_ref().ok_or_else(|| Failure::new(Exit::BadConfiguration, no_etcd()))
+    let alone = || format!("store.url = {}: a replica needs etcd, or PostgreSQL and leadership.standbys", config.store);
+    config.leadership.as_ref().ok_or_else(|| Failure::new(Exit::BadConfiguration, alone()))
 }
 
 impl ReplicaProcess {
@@ -96,7 +55,7 @@ impl ReplicaProcess {
     /// `LocalSet`, servers on the runtime's workers.
     ///
     /// # Errors
-    /// A port in use (1); a store that is not etcd, credentials that etcd refuses or files that cannot be read (78): each with what to do.
+    /// A port in use (1); a store without an election, credentials that etcd refuses or files that cannot be read (78): each with what to do.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
         Self::launch(loaded, &load_security(&loaded.security)?).await
     }
@@ -104,34 +63,28 @@ impl ReplicaProcess {
     pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
         let (config, mut manager) = (&loaded.config, settings(loaded));
         let leadership = leadership(config)?;
+        let store = ElectionStore::new(config, leadership)?;
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let address = leadership.reached_at(grpc);
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
-        let ttl = Ttl::from_duration(leadership.lease_ttl);
-        let ttl = ttl.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let mut servers = Servers::default();
         // R45: what a leader asks of its store before it grants waits behind no other call that this process works on.
         let storing = on_own_thread("store", servers.shutdown());
         let storing =
             storing.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))?;
-        let connection = connect(config, &leadership.etcd, storing).await?;
-        let roster = Arc::new(roster(config, leadership)?);
+        let (elections, roster) = (store.elections(storing).await?, store.roster()?);
         let mut registry = Registry::default();
-        let for_store = leadership.etcd.identity.as_ref().map(|(cert, _)| File::new("store.cert_file", cert));
-        certificate::register_expiry(&mut registry, security, for_store);
+        certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.
         manager.store_patience = leadership.lease_ttl;
-        // R45: a connection of its own, driven by the election's own thread.
-        let electing = EtcdConnection::lazy(connection.options().clone());
-        let electing = electing.map_err(|error| store_failure(config, &error))?;
-        let elections = EtcdElections::new(electing, config.cluster.clone()).storing_by(connection);
+        let (ttl, allowance) = (store.ttl, config.lease.allowance);
         let parts = ElectionParts {
-            elections: Arc::new(elections) as Arc<dyn Elections>,
+            elections,
             // As patient as a successor, who would wait for the lease of one that is dead.
-            election: election::Settings { ttl, allowance: config.lease.allowance, patience: leadership.lease_ttl },
+            election: election::Settings { ttl, allowance, patience: leadership.lease_ttl },
             call_deadline: leadership.etcd.request_timeout,
             address: address.clone(),
             clock: Arc::new(HolderClock),
@@ -150,7 +103,7 @@ impl ReplicaProcess {
         let signs = Arc::<Signs>::default();
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
-        let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs));
+        let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
         let connections = config.limits.connections as usize;
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
@@ -196,7 +149,7 @@ impl ReplicaProcess {
         self.election.do_send(StopElection);
         let mut ended = self.ended;
         if timeout(LAST_WRITE, ended.wait_for(Option::is_some)).await.is_err() {
-            tracing::warn!(waited = ?LAST_WRITE, "the place in etcd's queue could not be left; it ends with its lease");
+            tracing::warn!(waited = ?LAST_WRITE, "the place in the election could not be left; it ends with its lease");
         }
         self.servers.close().await;
     }
@@ -211,7 +164,7 @@ const PATHS: &str =
 struct Signs {
     /// `standby_grpc = closed`: the gRPC port is open.
     open: Arc<AtomicBool>,
-    /// etcd has said once who leads.
+    /// The store has said once who leads.
     introduced: AtomicBool,
     /// The process has been told to stop.
     leaving: AtomicBool,
@@ -219,13 +172,14 @@ struct Signs {
 
 /// With `closed`, ready is who can be reached and leads: balancers send everything there.
 ///
-/// With `redirect`, ready is whoever etcd has let into the queue, and it stays so until it stops. It is not asked again: a rollout must not go on
-/// while a new process has not found etcd, but nobody has a leader during an election, and replicas that all turned unready at
+/// With `redirect`, ready is whoever has found the election, and it stays so until it stops. It is not asked again: a rollout must not go on
+/// while a new process has not found the store, but nobody has a leader during an election, and replicas that all turned unready at
 /// once would be taken out of a balancer together, and come back only a probe after the election.
 fn not_ready(
     standing: watch::Receiver<LeaderStatus>,
     standby: StandbyGrpc,
     signs: Arc<Signs>,
+    store: &'static str,
 ) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
     Box::new(move || {
         let standing = standing.borrow();
@@ -234,7 +188,7 @@ fn not_ready(
         }
         match (standby, standing.leadership(), standing.leader()) {
             (StandbyGrpc::Redirect, ..) if signs.introduced.load(Ordering::Acquire) => None,
-            (StandbyGrpc::Redirect, ..) => Some("etcd has not said yet who leads".to_owned()),
+            (StandbyGrpc::Redirect, ..) => Some(format!("{store} has not said yet who leads")),
             (StandbyGrpc::Closed, Some(_), _) if signs.open.load(Ordering::Acquire) => None,
             (StandbyGrpc::Closed, Some(_), _) => Some("it leads; its gRPC port is not open yet".to_owned()),
             (StandbyGrpc::Closed, None, Some(leader)) => Some(format!("standing by; {leader} leads")),
@@ -246,13 +200,13 @@ fn not_ready(
 /// Lists this manager for `status`, from when it has found the election until it stops.
 async fn announce(
     introduced: impl Future<Output = bool>,
-    roster: Arc<EtcdRoster>,
+    roster: Arc<dyn Roster>,
     address: Address,
     http_port: u16,
     stopping: watch::Receiver<bool>,
 ) {
     tokio::select! {
-        true = introduced => roster.announce(&address, http_port, told(stopping)).await,
+        true = introduced => roster.announce(&address, http_port, Box::pin(told(stopping))).await,
         () = told(stopping.clone()) => {}
     }
 }

@@ -1,21 +1,22 @@
-//! How soon the next manager grants when the leading one ends: three real processes on a real etcd, 200 executors that renew.
+//! How soon the next manager grants when the leading one ends: three real processes on a real store, 200 executors that renew.
 
 use crate::cluster::{Idle, Member, Obedient, cluster_name, registration};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, listener};
 use crate::processes::{Process, binary, free_address};
 use crate::rounds::{Dice, median};
-use leasehold_harness::Etcd;
+use leasehold_harness::{Etcd, Postgres};
 use leasehold_model::lease::{Jitter, retry_pause};
-use leasehold_model::{Address, ManagerId};
-use leasehold_persistence::Elections;
-use leasehold_persistence::election::EtcdElections;
+use leasehold_model::report::{ManagerRole, ManagerStatus};
+use leasehold_model::{Address, ManagerId, Ttl};
+use leasehold_persistence::election::{EtcdRoster, PostgresOptions, PostgresRoster, Roster};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::server::{Limits, serve_executor};
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -64,23 +65,59 @@ async fn renew(managers: Managers, mut member: Member, heard: watch::Sender<Hear
     }
 }
 
+/// Where the managers hold their election.
+struct Store {
+    /// What tells a manager to use it.
+    settings: Vec<String>,
+    roster: Box<dyn Roster>,
+}
+
+impl Store {
+    fn etcd(etcd: &Etcd) -> Result<Self> {
+        let roster = Box::new(EtcdRoster::new(&etcd_options(etcd), cluster_name()?)?);
+        Ok(Self { settings: vec![format!("store.url=etcd:{}", etcd.endpoint())], roster })
+    }
+
+    fn postgres(server: &Postgres) -> Result<Self> {
+        let options =
+            PostgresOptions { url: server.url(), ttl: Ttl::from_duration(PATIENCE)?, request_timeout: PATIENCE };
+        let roster = Box::new(PostgresRoster::new(&options, &cluster_name()?)?);
+        Ok(Self { settings: vec![format!("store.url={}", options.url), "leadership.standbys=true".to_owned()], roster })
+    }
+}
+
+fn etcd_options(etcd: &Etcd) -> EtcdOptions {
+    EtcdOptions { endpoints: etcd.endpoints(), ..EtcdOptions::default() }
+}
+
+/// How a leader ends. A process that is answered stays until its successor grants.
+type End = fn(Process) -> Result<Option<Process>>;
+
+fn kill(process: Process) -> Result<Option<Process>> {
+    drop(process);
+    Ok(None)
+}
+
+fn freeze(process: Process) -> Result<Option<Process>> {
+    kill_process(Pid::from_raw(process.id().try_into()?).ok_or("no process id")?, Signal::STOP)?;
+    Ok(Some(process))
+}
+
 /// Everything that runs.
 struct World {
     binary: PathBuf,
-    etcd: Etcd,
-    connection: EtcdConnection,
-    elections: EtcdElections,
+    store: Store,
     processes: Vec<(Address, Process)>,
     heard: watch::Receiver<Heard>,
     executors: JoinSet<()>,
     server: Serving,
 }
 
-fn manager(binary: &Path, etcd: &Etcd, address: &Address) -> Result<Process> {
+fn manager(binary: &Path, store: &Store, address: &Address) -> Result<Process> {
     let mut command = Command::new(binary);
     command.arg("serve").stdout(Stdio::null());
+    command.args(store.settings.iter().flat_map(|setting| ["--set", setting]));
     for setting in [
-        format!("store.url=etcd:{}", etcd.endpoint()),
         format!("listen.grpc={address}"),
         "listen.http=127.0.0.1:0".to_owned(),
         format!("cluster.name={}", cluster_name()?),
@@ -96,15 +133,12 @@ fn manager(binary: &Path, etcd: &Etcd, address: &Address) -> Result<Process> {
 }
 
 impl World {
-    async fn start() -> Result<Self> {
-        let (binary, etcd) = (binary()?, Etcd::start());
-        let connection =
-            EtcdConnection::open(EtcdOptions { endpoints: etcd.endpoints(), ..EtcdOptions::default() }).await?;
-        let elections = EtcdElections::new(connection.clone(), cluster_name()?);
+    async fn start(store: Store) -> Result<Self> {
+        let binary = binary()?;
         let mut processes = Vec::new();
         for _ in 0..MANAGERS {
             let address = free_address()?;
-            let process = manager(&binary, &etcd, &address)?;
+            let process = manager(&binary, &store, &address)?;
             processes.push((address, process));
         }
         let addresses: Vec<_> = processes.iter().map(|(address, _)| address.clone()).collect();
@@ -129,16 +163,16 @@ impl World {
             let member = Member::new(from.executor, from.lease_key, grant);
             executors.spawn(renew(managers, member, heard.clone(), number as u64));
         }
-        let world = Self { binary, etcd, connection, elections, processes, heard: hears, executors, server };
+        let world = Self { binary, store, processes, heard: hears, executors, server };
         world.complete().await?;
         Ok(world)
     }
 
-    /// Waits until three managers stand in the queue, and lets the executors find the first.
+    /// Waits until three managers take part in the election, and lets the executors find the leader.
     async fn complete(&self) -> Result<()> {
         let until = Instant::now() + PATIENCE;
-        let queue = format!("/leasehold/{}/election/", cluster_name()?);
-        while self.etcd.ctl(&["get", "--prefix", "--keys-only", &queue]).split_whitespace().count() != MANAGERS {
+        let present = |manager: &&ManagerStatus| manager.role != ManagerRole::Missing;
+        while self.store.roster.managers().await?.iter().filter(present).count() != MANAGERS {
             if Instant::now() > until {
                 return Err("the managers do not come back".into());
             }
@@ -149,8 +183,9 @@ impl World {
     }
 
     /// One end of a leader by `end`; how long it was until somebody else granted. Puts a new process in its place.
-    async fn lose_leader(&mut self, end: fn(Process) -> Result<()>) -> Result<Duration> {
-        let first = self.elections.observe(None).await?.ok_or("nobody leads")?;
+    async fn lose_leader(&mut self, end: End) -> Result<Duration> {
+        let managers = self.store.roster.managers().await?;
+        let first = managers.iter().find(|manager| manager.role == ManagerRole::Leader).ok_or("nobody leads")?;
         let led = self.heard.borrow_and_update().map(|(manager, _)| manager);
         let at = self.processes.iter().position(|(address, _)| *address == first.address);
         let (address, process) = self.processes.remove(at.ok_or("the leader is none of these processes")?);
@@ -159,22 +194,11 @@ impl World {
         let another = |heard: &Heard| heard.is_some_and(|(manager, _)| Some(manager) != led);
         let heard = timeout(PATIENCE, self.heard.wait_for(another)).await??.ok_or("nobody grants")?;
         let took = heard.1.duration_since(began);
-        ended.await??;
-        let process = manager(&self.binary, &self.etcd, &address)?;
+        drop(ended.await??);
+        let process = manager(&self.binary, &self.store, &address)?;
         self.processes.push((address, process));
         self.complete().await?;
         Ok(took)
-    }
-
-    /// The median of some linearizable reads.
-    async fn round_trip(&self) -> Result<Duration> {
-        let mut took = Vec::new();
-        for _ in 0..51 {
-            let began = Instant::now();
-            self.connection.revision().await?;
-            took.push(began.elapsed().as_secs_f64());
-        }
-        Ok(Duration::from_secs_f64(median(took)))
     }
 
     async fn stop(mut self) -> Result<()> {
@@ -188,33 +212,47 @@ impl World {
 }
 
 /// Loses the leader so many times.
-async fn runs(world: &mut World, end: fn(Process) -> Result<()>) -> Result<Vec<f64>> {
-    let mut took = Vec::new();
+async fn runs(store: Store, end: End) -> Result<Vec<f64>> {
+    let (mut world, mut took) = (World::start(store).await?, Vec::new());
     for run in 0..RUNS {
         let seconds = world.lose_leader(end).await?.as_secs_f64();
         eprintln!("  run {}: {:.0} ms", run + 1, seconds * 1e3);
         took.push(seconds);
     }
+    world.stop().await?;
     Ok(took)
 }
 
-/// `failover_kill_s`: from `kill -9` of the leading manager to the next one's first grant, the worst of 20; against the ttl of its lease.
-pub async fn killed() -> Result<Measured> {
-    let mut world = World::start().await?;
-    let took = runs(&mut world, |process| {
-        drop(process);
-        Ok(())
-    });
-    let worst = took.await?.into_iter().fold(0.0, f64::max);
-    world.stop().await?;
-    Ok(Measured { value: worst, baseline: TTL_S })
+/// From the end of the leading manager to the next one's first grant, the worst of 20; against the ttl of its lease.
+async fn worst(store: Store, end: End) -> Result<Measured> {
+    Ok(Measured { value: runs(store, end).await?.into_iter().fold(0.0, f64::max), baseline: TTL_S })
 }
 
-/// `failover_graceful_ms`: the same on SIGTERM, the median of 20 less one round trip to etcd, which is the baseline.
+/// `failover_kill_s`: after `kill -9`, on etcd.
+pub async fn killed() -> Result<Measured> {
+    worst(Store::etcd(&Etcd::start())?, kill).await
+}
+
+/// `postgres_failover_kill_s`: after `kill -9`, on PostgreSQL.
+pub async fn killed_on_postgres() -> Result<Measured> {
+    worst(Store::postgres(&Postgres::start())?, kill).await
+}
+
+/// `postgres_failover_frozen_s`: after SIGSTOP, on PostgreSQL.
+pub async fn frozen_on_postgres() -> Result<Measured> {
+    worst(Store::postgres(&Postgres::start())?, freeze).await
+}
+
+/// `failover_graceful_ms`: after SIGTERM, the median of 20 less one round trip to etcd, which is the baseline.
 pub async fn stopped() -> Result<Measured> {
-    let mut world = World::start().await?;
-    let took = median(runs(&mut world, Process::end).await?);
-    let round_trip = world.round_trip().await?.as_secs_f64();
-    world.stop().await?;
+    let etcd = Etcd::start();
+    let took = median(runs(Store::etcd(&etcd)?, |process| process.end().map(|()| None)).await?);
+    let (connection, mut reads) = (EtcdConnection::open(etcd_options(&etcd)).await?, Vec::new());
+    for _ in 0..51 {
+        let began = Instant::now();
+        connection.revision().await?;
+        reads.push(began.elapsed().as_secs_f64());
+    }
+    let round_trip = median(reads);
     Ok(Measured { value: (took - round_trip) * 1e3, baseline: round_trip * 1e3 })
 }

@@ -103,6 +103,8 @@ pub const FIGURES: &[Figure] = &[
     figure!("first_assignment_time", "ms", Bound::RatioAtMost(2.0), etcd::assignment_time),
     figure!("failover_kill_s", "s", Bound::AtMost(failover::TTL_S + 0.5), failover::killed),
     figure!("failover_graceful_ms", "ms", Bound::AtMost(100.0), failover::stopped),
+    figure!("postgres_failover_kill_s", "s", Bound::AtMost(1.0), failover::killed_on_postgres),
+    figure!("postgres_failover_frozen_s", "s", Bound::AtMost(3.0), failover::frozen_on_postgres),
     figure!("push_p99_ms", "ms", Bound::AtMost(20.0), pushes::p99_beyond_bare),
     figure!("hold_crash_s", "s", Bound::AtMost(1.0), crate::clients::hold_crash),
     figure!("python_enter_us", "us", Bound::AtMost(5.0), crate::clients::python_enter),

@@ -190,19 +190,19 @@ fn a_terminated_standby_ends_with_0_within_seconds_and_leaves_no_place_behind() 
 #[test]
 fn a_manager_waits_for_etcd_and_once_let_in_stays_ready_while_nobody_leads() {
     let mut cluster = Replicas::new();
-    cluster.etcd.kill();
+    cluster.store.kill();
     let mut early = cluster.manager(REDIRECT);
     early.process.wait_for_log("etcd does not answer; trying on");
     assert_eq!(early.get("/livez").0, 200);
     assert_eq!(early.get("/readyz"), (503, "not ready: etcd has not said yet who leads\n".to_owned()));
     assert_eq!(early.get("/leaderz"), (503, "no leader is known\n".to_owned()));
-    cluster.etcd.restart();
+    cluster.store.restart();
     within("its leadership", 3 * SLACK, || early.leads());
     assert_eq!(early.get("/readyz").0, 200);
-    cluster.etcd.kill();
+    cluster.store.kill();
     within("the end of the leadership", TTL + SLACK, || !early.leads());
     assert_eq!((early.get("/livez").0, early.get("/readyz").0), (200, 200));
-    cluster.etcd.restart();
+    cluster.store.restart();
     within("its next leadership", TTL + 3 * SLACK, || early.leads());
     assert!(early.process.is_running());
     early.process.terminate();
@@ -250,7 +250,7 @@ fn two_clusters_in_one_etcd_do_not_see_each_other() {
     assert!(drained.status.success(), "{}", text(&drained.stderr));
     assert_eq!(cluster.place.owners(&members[1].0.grpc), owners);
     for name in ["a", "a1"] {
-        let keys = cluster.etcd.ctl(&["get", "--prefix", "--keys-only", &format!("/leasehold/{name}/executors/")]);
+        let keys = cluster.store.ctl(&["get", "--prefix", "--keys-only", &format!("/leasehold/{name}/executors/")]);
         assert_eq!(keys.lines().filter(|line| !line.is_empty()).count(), 1, "{keys}");
     }
 }

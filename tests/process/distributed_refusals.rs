@@ -44,17 +44,17 @@ fn a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key() {
         // So that nobody renews: the leader would look at the head.
         executor.kill();
         let prefix = format!("/leasehold/leasehold/{part}");
-        let key = cluster.etcd.ctl(&["get", "--prefix", "--keys-only", "--limit=1", &prefix]);
+        let key = cluster.store.ctl(&["get", "--prefix", "--keys-only", "--limit=1", &prefix]);
         let key = key.trim();
-        let kept = cluster.etcd.ctl(&["get", "--print-value-only", key]);
-        cluster.etcd.ctl(&["put", key, value]);
+        let kept = cluster.store.ctl(&["get", "--print-value-only", key]);
+        cluster.store.ctl(&["put", key, value]);
         let before = cluster.stored();
         managers[0].process.terminate();
         ended_with(&mut managers[1].process, code, &[key]);
         assert_eq!(managers[0].process.ended().code(), Some(0));
         assert_eq!(cluster.stored(), before, "{key} = {value}");
         assert_eq!(cluster.queue(), Vec::<String>::new());
-        cluster.etcd.ctl(&["put", key, kept.trim_end()]);
+        cluster.store.ctl(&["put", key, kept.trim_end()]);
     }
 }
 
@@ -76,7 +76,7 @@ fn credentials_that_etcd_refuses_end_the_process_with_78() {
         &["user", "add", "root:root"],
         &["auth", "enable"],
     ] {
-        cluster.etcd.ctl(args);
+        cluster.store.ctl(args);
     }
     for word in ["right", "wrong"] {
         fs::write(cluster.place.path().join(word), format!("{word}\n")).unwrap();
@@ -94,16 +94,16 @@ fn credentials_that_etcd_refuses_end_the_process_with_78() {
     ended_with(&mut begin(&cluster, "reader", "right"), 78, &["permission denied", "read and write"]);
     ended_with(&mut cluster.begin("127.0.0.1:0", REDIRECT), 78, &["store.user"]);
 
-    cluster.etcd.kill();
+    cluster.store.kill();
     let mut late = begin(&cluster, "leasehold", "wrong");
     late.address();
     let mut right = begin(&cluster, "leasehold", "right");
     right.address();
-    cluster.etcd.restart();
+    cluster.store.restart();
     ended_with(&mut late, 78, &["store.user"]);
     let leads = |right: &Process, times| right.every("this process leads", "candidacy").len() >= times;
     wait_for("its leadership", || leads(&right, 1).then_some(()));
-    cluster.etcd.restart();
+    cluster.store.restart();
     let list = right.address();
     wait_for("an answer", || cluster.place.status(&list));
     assert!(right.is_running());

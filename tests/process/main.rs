@@ -41,6 +41,7 @@ mod restore;
 mod routing;
 mod security;
 mod services;
+mod standbys;
 mod status;
 mod stopping;
 mod tunnels;

@@ -68,14 +68,14 @@ fn q14_reservations_work_in_a_cluster_of_library_hosts() {
 fn q14_executors_keep_reservations_while_an_older_manager_is_in_the_election() {
     let (replicas, manager) = on_etcd(&[]);
     let older = "/leasehold/leasehold/election/00000000000000aa";
-    replicas.etcd.ctl(&["put", older, r#"{"address":"127.0.0.1:1"}"#]);
+    replicas.store.ctl(&["put", older, r#"{"address":"127.0.0.1:1"}"#]);
     let _executor = replicas.executor(&manager.grpc, "e1");
     let (gateway, _process) = start_gateway(&replicas.place, &manager.grpc);
-    let is_stored = || replicas.etcd.ctl(&["get", "--prefix", "--keys-only", "/leasehold/"]).contains("reservation");
+    let is_stored = || replicas.store.ctl(&["get", "--prefix", "--keys-only", "/leasehold/"]).contains("reservation");
     let early = path(&send(&gateway, "POST", RESERVATIONS, "").1);
     assert!(!is_stored());
 
-    replicas.etcd.ctl(&["del", older]);
+    replicas.store.ctl(&["del", older]);
     wait_for("a stored reservation", || {
         let late = path(&send(&gateway, "POST", RESERVATIONS, "").1);
         assert_eq!(send(&gateway, "DELETE", &late, "").0, 204);
@@ -117,7 +117,7 @@ fn quota_writes_alone_compact_etcd() {
     wait_for("a compaction", || {
         let held = path(&send(&gateway, "POST", RESERVATIONS, "").1);
         assert_eq!(send(&gateway, "DELETE", &held, "").0, 204);
-        replicas.etcd.log().contains("compact").then_some(())
+        replicas.store.log().contains("compact").then_some(())
     });
 }
 

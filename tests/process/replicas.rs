@@ -1,7 +1,7 @@
-//! Several managers on one etcd, all on this host.
+//! Several managers on one store, all on this host.
 
 use crate::processes::{Place, Process, wait_for};
-use leasehold_harness::{Etcd, EtcdConfig};
+use leasehold_harness::{Etcd, EtcdConfig, Postgres};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -64,25 +64,36 @@ impl Replica {
     }
 }
 
-/// An etcd, and a folder for what runs on it.
-pub struct Replicas {
-    pub etcd: Etcd,
+/// A store that holds elections.
+pub trait Store {
+    /// What tells a manager to use it.
+    fn settings(&self) -> [String; 2];
+}
+
+impl Store for Etcd {
+    fn settings(&self) -> [String; 2] {
+        [format!("store.url=etcd:{}", self.endpoint()), "store.compaction_retention_revisions=0".to_owned()]
+    }
+}
+
+impl Store for Postgres {
+    fn settings(&self) -> [String; 2] {
+        [format!("store.url={}", self.url()), "leadership.standbys=true".to_owned()]
+    }
+}
+
+/// A store, and a folder for what runs on it.
+pub struct Replicas<S = Etcd> {
+    pub store: S,
     pub place: Place,
 }
 
-impl Replicas {
-    pub fn new() -> Self {
-        Self { etcd: Etcd::start_with(&EtcdConfig::default()), place: Place::new() }
-    }
-
+impl<S: Store> Replicas<S> {
     /// A manager that may not come to serve.
     pub fn begin(&self, grpc: &str, more: &[&str]) -> Process {
-        let (url, ttl) = (
-            format!("store.url=etcd:{}", self.etcd.endpoint()),
-            format!("leadership.leader_lease_ttl={}s", TTL.as_secs()),
-        );
+        let ([url, other], ttl) = (self.store.settings(), format!("leadership.leader_lease_ttl={}s", TTL.as_secs()));
         let mut args = vec!["--set", &url, "--set", &ttl, "--set", "store.request_timeout=1s"];
-        args.extend(["--set", "lease.profile=lan", "--set", "store.compaction_retention_revisions=0"]);
+        args.extend(["--set", "lease.profile=lan", "--set", &other]);
         args.extend(more);
         self.place.manager_at(grpc, &args)
     }
@@ -91,6 +102,17 @@ impl Replicas {
         let mut process = self.begin("127.0.0.1:0", more);
         let (grpc, http) = (process.address(), process.logged("serving", "http"));
         Replica { process, grpc, http }
+    }
+
+    /// An executor whose lease bridges the death of a leader.
+    pub fn executor(&self, managers: &str, name: &str) -> Process {
+        self.place.executor(managers, name, &["--set", "lease.profile=lan"])
+    }
+}
+
+impl Replicas {
+    pub fn new() -> Self {
+        Self { store: Etcd::start_with(&EtcdConfig::default()), place: Place::new() }
     }
 
     /// Managers in this order in the queue: the first leads.
@@ -105,29 +127,25 @@ impl Replicas {
         managers
     }
 
-    /// An executor whose lease bridges the death of a leader.
-    pub fn executor(&self, managers: &str, name: &str) -> Process {
-        self.place.executor(managers, name, &["--set", "lease.profile=lan"])
-    }
-
     /// The places in the queue, first place first: each ends with the id of a lease.
     pub fn queue(&self) -> Vec<String> {
         let key = "/leasehold/leasehold/election/";
-        let keys = self.etcd.ctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", key]);
+        let keys = self.store.ctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", key]);
         keys.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
 
     /// Takes the leader's lease away under it.
     pub fn revoke(&self) {
         let queue = self.queue();
-        self.etcd.ctl(&["lease", "revoke", queue[0].rsplit('/').next().unwrap()]);
+        self.store.ctl(&["lease", "revoke", queue[0].rsplit('/').next().unwrap()]);
     }
 
     /// Every key of the cluster's state with its value and modification, as etcd has them.
     pub fn stored(&self) -> Vec<Value> {
         let parts = ["head", "shards/", "executors/"].map(|part| {
             let key = format!("/leasehold/leasehold/{part}");
-            let answer: Value = serde_json::from_str(&self.etcd.ctl(&["get", "--prefix", &key, "-w", "json"])).unwrap();
+            let answer: Value =
+                serde_json::from_str(&self.store.ctl(&["get", "--prefix", &key, "-w", "json"])).unwrap();
             answer["kvs"].as_array().cloned().unwrap_or_default()
         });
         parts.concat()

@@ -22,7 +22,7 @@ fn status_lists_managers_and_ends_with_1_for_one_that_vanished_but_not_for_one_t
     let (place, all) = (&cluster.place, list(&managers));
     let _executor = cluster.executor(&all, "a");
     wait_for("three entries", || {
-        let keys = cluster.etcd.ctl(&["get", "--prefix", "--keys-only", "/leasehold/leasehold/managers/"]);
+        let keys = cluster.store.ctl(&["get", "--prefix", "--keys-only", "/leasehold/leasehold/managers/"]);
         (keys.split_whitespace().count() == 3).then_some(())
     });
     managers[2].process.terminate();

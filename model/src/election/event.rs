@@ -4,7 +4,7 @@ use crate::ids::Address;
 use crate::time::{Tick, Ttl};
 use std::fmt;
 
-/// One stay in the queue, as the store names it: on etcd the id of its lease.
+/// One stay in the queue, as the store names it: on etcd the id of its lease, on PostgreSQL the start of its row token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CandidacyId(pub i64);
 

@@ -63,7 +63,7 @@ pub trait ClusterStore: Send + Sync + 'static {
     }
 
     /// Whether [`WriteExtras::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
-    /// to define a quota.
+    /// quotas, pins, the pause and gateways with tunnels.
     fn keeps_records(&self) -> bool {
         false
     }

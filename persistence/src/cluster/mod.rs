@@ -187,7 +187,7 @@ pub trait StateStore: Send + Sync + 'static {
     async fn commit(&self, write: &Transaction) -> Result<(), Error>;
 
     /// Whether [`Transaction::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
-    /// to define a quota.
+    /// quotas, pins, the pause and gateways with tunnels.
     fn keeps_records(&self) -> bool;
 
     /// The next few entries of the history after this revision, oldest first. Empty when there are no more.
@@ -286,7 +286,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, address: Option<&str>) 
 }
 
 /// Refuses to serve a store that was written for another cluster or shard count (case 37), saying both.
-fn check_head(stored: &Head, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
+pub(crate) fn check_head(stored: &Head, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
     if stored.cluster != *cluster {
         return Err(Error::Incompatible(format!(
             "the store belongs to cluster {:?}, this process is configured for cluster {:?}",

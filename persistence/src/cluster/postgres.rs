@@ -1,4 +1,4 @@
-//! A cluster store in a PostgreSQL database, for a manager that runs alone on a shared server. Many clusters share one database.
+//! A cluster store in a PostgreSQL database, for a manager that runs alone or was elected. Many clusters share one database.
 //!
 //! Ownership is a session advisory lock on a connection of its own (see `lock`), and a token in the cluster's row that
 //! every write compares (see `writer`): docs/decisions/0007. What is acknowledged is on the server's disk.
@@ -6,11 +6,12 @@
 pub(crate) mod address;
 pub(crate) mod columns;
 pub(crate) mod error;
-mod lock;
+pub(crate) mod lock;
 mod passfile;
 pub(crate) mod pooler;
-mod rows;
-mod server;
+pub(crate) mod primary;
+pub(crate) mod rows;
+pub(crate) mod server;
 mod writer;
 
 use super::jobs::Jobs;
@@ -19,10 +20,12 @@ use async_trait::async_trait;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
-use lock::LockHandle;
+use lock::{LockHandle, Title};
 use server::Server;
+use sqlx::postgres::PgConnection;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// Overrides server defaults that no store can work with. `idle_session_timeout` exists from PostgreSQL 14 on.
 pub(crate) const SESSION_OVERRIDES: &str = "\
@@ -44,6 +47,8 @@ pub struct Options {
     pub silence: Duration,
     /// The same for the connection that holds the lock: giving it up ends the ownership. 30 s by default.
     pub lock_silence: Duration,
+    /// Whether commits wait for synchronous replicas even where the server's default is `synchronous_commit = local`.
+    pub always_replicate: bool,
 }
 
 impl Default for Options {
@@ -55,6 +60,7 @@ impl Default for Options {
             statement_timeout: Duration::from_secs(5),
             silence: Duration::from_secs(10),
             lock_silence: Duration::from_secs(30),
+            always_replicate: false,
         }
     }
 }
@@ -76,7 +82,6 @@ impl PostgresClusterStore {
     /// credentials, a certificate or the database are wrong, when a newer build wrote the tables, or when a pooler in transaction mode is
     /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
-        let counters = Arc::<Counters>::default();
         let server = Server::new(url, cluster, options)?;
         let mut holder = server.connect().await.map_err(|error| server.refused(&error))?;
         let mut second = server.connect().await.map_err(|error| server.refused(&error))?;
@@ -84,12 +89,34 @@ impl PostgresClusterStore {
         pooler::refuse(&server, &mut holder, &mut second).await?;
         server.set_up(&mut holder).await?;
         server.set_up(&mut second).await?;
-        let (holder, key) = lock::take(&server, holder).await?;
-        let (holder, title) = lock::take_over(&server, holder).await?;
+        let key = lock::take(&server, &mut holder).await?;
+        server.prepare(&mut holder).await?;
+        let token = uuid::Uuid::new_v4().into_bytes();
+        let title = lock::take_over(&server, &mut holder, token, server.options.address.as_deref()).await?;
         let lock = lock::spawn(&server, holder, key);
+        Ok(Self::owning(Arc::new(server), (lock, title), Some(second), &Handle::current()))
+    }
+
+    /// The store of whoever has taken over. It writes on `runtime`, by `connection` or else by a new one.
+    pub(crate) fn owning(
+        server: Arc<Server>,
+        (lock, title): (LockHandle, Title),
+        connection: Option<PgConnection>,
+        runtime: &Handle,
+    ) -> Self {
+        let (cluster, counters) = (server.cluster.clone(), Arc::<Counters>::default());
         let (jobs, received) = Jobs::new(&counters);
-        writer::spawn(server, second, title, (lock.clone(), counters), received);
-        Ok(Self { cluster: cluster.clone(), jobs, lock })
+        runtime.spawn(writer::run(server, connection, title, (lock.clone(), counters), received));
+        Self { cluster, jobs, lock }
+    }
+
+    /// The store of a leadership that is over: it confirms nothing and takes no write.
+    pub(crate) fn lost(cluster: &ClusterName) -> Self {
+        Self { cluster: cluster.clone(), jobs: Jobs::new(&Arc::default()).0, lock: LockHandle::released() }
+    }
+
+    pub(crate) const fn lock(&self) -> &LockHandle {
+        &self.lock
     }
 
     /// How often the store was used since it was opened.

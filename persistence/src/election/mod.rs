@@ -1,4 +1,5 @@
 //! Who of several manager processes leads: a queue of candidacies, each under a lease of its own; the first in it leads.
+//! A store need not keep the standbys in order: on PostgreSQL any of them may be next.
 //!
 //! An implementation answers and never decides: when to call, and what an answer means, is `leasehold_model::election`'s business. No
 //! method but [`Elections::observe`] waits for anybody else. Dropping a returned future must be safe: the call then has an unknown
@@ -7,13 +8,18 @@
 #[cfg(feature = "etcd")]
 mod etcd;
 pub mod memory;
+#[cfg(feature = "postgres")]
+mod postgres;
 
 #[cfg(feature = "etcd")]
 pub use etcd::{EtcdElections, EtcdRoster};
 pub use memory::MemoryElections;
+#[cfg(feature = "postgres")]
+pub use postgres::{PostgresElections, PostgresOptions, PostgresRoster};
 
 use crate::cluster::{Error, StateStore};
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::report::{ManagerStatus, StoreMember};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
@@ -64,9 +70,18 @@ pub trait Elections: Send + Sync + 'static {
     async fn leave(&self, id: CandidacyId) -> Result<(), Error>;
 }
 
-/// Who takes part in an election, and how its store is doing. No lease depends on it. Every call ends within a second.
+/// Who takes part in an election, and how its store is doing. No lease depends on it. Every question ends within a second.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
+    /// Lists the manager at `address` until `stop`, then removes it.
+    async fn announce(&self, address: &Address, http_port: u16, stop: BoxFuture<'static, ()>);
+
+    /// The HTTP port of the manager at `address`, if it has listed one.
+    ///
+    /// # Errors
+    /// When the store did not answer.
+    async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error>;
+
     /// The managers: the leader, the standbys in the order of the queue, then those that vanished lately.
     ///
     /// # Errors
@@ -82,6 +97,6 @@ pub trait Roster: Send + Sync + 'static {
     /// The members of the store, each with how it answers now.
     async fn members(&self) -> Vec<StoreMember>;
 
-    /// Why the store cannot elect a leader, or `None` as soon as one member serves a read.
+    /// Why the store cannot elect a leader, or `None` if it can.
     async fn outage(&self) -> Option<String>;
 }

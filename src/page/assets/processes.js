@@ -33,12 +33,16 @@ function matching(rows, filter) {
   return named.length ? named : rows.filter((it) => [it.name, it.zone, it.version, it.state].some(has));
 }
 
+function memberName({ name, endpoint }) {
+  return endpoint.startsWith('postgres://') ? [endpoint, name].filter(Boolean).join(' ') : `etcd ${name ?? endpoint}`;
+}
+
 function Others({ head }) {
   const versions = head.programs.map(([{ service, version }, count]) =>
     `${count} × ${[service, version ?? 'unknown'].filter(Boolean).join(' ')}`);
   const others = [...head.managers.map((it) => `manager ${it.address}: ${it.role}`),
     ...head.gateways.map(([address, tunnels]) => `gateway ${address}, tunnels: ${tunnels}`),
-    ...head.store_members.map((it) => `etcd ${it.name ?? it.endpoint}: ${it.state.replace('_', ' ')}`)];
+    ...head.store_members.map((it) => `${memberName(it)}: ${it.state.replace('_', ' ')}`)];
   return html`
     ${others.length > 0 && html`<p class="faint">${others.join(' · ')}</p>`}
     <p class="line faint">

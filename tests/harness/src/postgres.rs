@@ -142,6 +142,30 @@ impl Postgres {
         server.begin()
     }
 
+    /// A running replica that every commit of this server waits for from now on.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    #[must_use]
+    pub fn synchronous_replica(&self) -> Self {
+        let mut replica = Self::prepare(&[("wal_retrieve_retry_interval", "100ms")]);
+        let mut copy = unprivileged(&bin("pg_basebackup"));
+        copy.args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast", "-h", "127.0.0.1", "-U", ROLE]);
+        checked("pg_basebackup", copy.args(["-p", &self.port.to_string(), "-D"]).arg(replica.data()).output());
+        replica.start_again();
+        self.set("synchronous_standby_names", "*");
+        wait_until("the replica", PATIENCE, || self.sql("SELECT sync_state FROM pg_stat_replication") == "sync");
+        replica
+    }
+
+    /// Makes this replica a primary that waits for no replica.
+    ///
+    /// # Panics
+    /// When it is none.
+    pub fn promote(&self) {
+        assert_eq!(self.sql("SELECT pg_promote()"), "t");
+    }
+
     fn prepare(settings: &[(&str, &str)]) -> Self {
         let settings = settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Self { folder: own_folder(), port: free_port(), settings, server: None, mounted: false }

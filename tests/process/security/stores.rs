@@ -33,15 +33,15 @@ fn a_manager_reconnects_to_etcd_with_renewed_certificates() {
     let certificates = Certificates::make("etcd");
     let files = certificates.files();
     let etcd = Etcd::start_with(&EtcdConfig { tls: Some(files.clone()), ..EtcdConfig::default() });
-    let mut cluster = Replicas { etcd, place: Place::new() };
+    let mut cluster = Replicas { store: etcd, place: Place::new() };
     let flags = [("ca", &files.ca), ("cert", &files.cert), ("key", &files.key)]
         .map(|(name, path)| format!("--set=store.{name}_file={}", path.display()));
     let manager = cluster.manager(&[REDIRECT, &flags.each_ref().map(String::as_str)].concat());
     manager.wait_to_lead();
 
     renew(&files);
-    cluster.etcd.kill();
-    cluster.etcd.restart();
+    cluster.store.kill();
+    cluster.store.restart();
     let _executor = cluster.executor(&manager.grpc, "executor-1");
     cluster.place.served(&manager.grpc, 1);
     assert!(manager.metric(r#"leasehold_certificate_expiry_timestamp_seconds{setting="store.cert_file"}"#) > 1e9);
@@ -49,9 +49,11 @@ fn a_manager_reconnects_to_etcd_with_renewed_certificates() {
 
 #[test]
 fn a_manager_logs_in_to_etcd_again_with_a_changed_password() {
-    let cluster =
-        Replicas { etcd: Etcd::start_with(&EtcdConfig::default().with_args(["--bcrypt-cost=4"])), place: Place::new() };
-    let ctl = |line: &str| cluster.etcd.ctl(&line.split(' ').collect::<Vec<_>>());
+    let cluster = Replicas {
+        store: Etcd::start_with(&EtcdConfig::default().with_args(["--bcrypt-cost=4"])),
+        place: Place::new(),
+    };
+    let ctl = |line: &str| cluster.store.ctl(&line.split(' ').collect::<Vec<_>>());
     for user in ["root", "manager"] {
         ctl(&format!("user add {user}:old"));
         ctl(&format!("user grant-role {user} root"));
@@ -65,7 +67,7 @@ fn a_manager_logs_in_to_etcd_again_with_a_changed_password() {
     write(&cluster.place, "password", &["new"]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let as_root = etcd_client::ConnectOptions::new().with_user("root", "old");
-        let mut root = etcd_client::Client::connect(cluster.etcd.endpoints(), Some(as_root)).await.unwrap();
+        let mut root = etcd_client::Client::connect(cluster.store.endpoints(), Some(as_root)).await.unwrap();
         root.user_change_password("manager", "new").await.unwrap();
     });
     let _executor = cluster.executor(&manager.grpc, "executor-1");

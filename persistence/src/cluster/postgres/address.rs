@@ -2,9 +2,10 @@
 //!
 //! What is not understood is refused: the driver would only log it, and `sslmod=verify-full` would pass for no wish at all.
 
-use super::passfile;
+use super::{passfile, primary};
 use crate::cluster::Error;
 use leasehold_credentials::{Authorities, File, Identity, Reread};
+use leasehold_model::ClusterName;
 use leasehold_model::secret::keyword_password;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -12,14 +13,18 @@ use std::env;
 use std::str::FromStr;
 
 /// Read here.
-const OURS: [&str; 5] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "passfile"];
+const OURS: [&str; 6] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "passfile", "target_session_attrs"];
 /// Left to the driver.
 const DRIVERS: [&str; 6] = ["user", "password", "host", "port", "dbname", "options"];
 
-/// How a server is reached, and what an error about that should say of it.
+/// The most hosts in one URL.
+const MAX_HOSTS: usize = 16;
+
+/// How a database is reached, and what an error about that should say of it.
 #[derive(Clone)]
 pub(crate) struct Address {
-    pub connect: PgConnectOptions,
+    /// One at least. They differ in host, port and password.
+    pub hosts: Vec<PgConnectOptions>,
     /// Whether a password was found.
     pub has_password: bool,
     /// What was asked for of TLS, as the URL would say it.
@@ -60,6 +65,19 @@ impl<'a> Parameters<'a> {
             None => env::var(variable).ok().map(|value| (variable, value)),
         };
         Ok(value.filter(|(_, value)| !value.is_empty()))
+    }
+
+    /// Refuses what would have another server than the primary used.
+    fn check_target(&self) -> Result<(), String> {
+        for (key, value) in &self.0 {
+            if *key == "target_session_attrs" && !["read-write", "primary", "any"].contains(value) {
+                return Err(format!("{key}: {value:?} is not accepted; expected read-write, or nothing"));
+            }
+            if ["host", "port"].contains(key) && value.contains(',') {
+                return Err(format!("{key}: name several hosts as in postgres://USER@HOST:PORT,HOST:PORT/DATABASE"));
+            }
+        }
+        Ok(())
     }
 
     /// The file that `key` or `variable` names.
@@ -131,6 +149,18 @@ fn has_password(url: &str) -> bool {
     server.and_then(|server| server.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'))
 }
 
+/// One URL for each host of `base`, which has no parameters.
+fn one_per_host(base: &str) -> Result<Vec<String>, String> {
+    let start = base.find("://").map_or(0, |at| at + 3);
+    let end = base[start..].find('/').map_or(base.len(), |at| start + at);
+    let start = base[start..end].rfind('@').map_or(start, |at| start + at + 1);
+    let hosts: Vec<_> = base[start..end].split(',').collect();
+    if hosts.len() > MAX_HOSTS || (hosts.len() > 1 && hosts.contains(&"")) {
+        return Err(format!("expected 1 to {MAX_HOSTS} hosts, with one comma between two of them"));
+    }
+    Ok(hosts.iter().map(|host| format!("{}{}{}", &base[..start], host.trim(), &base[end..])).collect())
+}
+
 /// `%2F` and the like.
 fn decoded(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
@@ -163,9 +193,17 @@ impl Address {
         Reread::new(move || {
             let address = Self::parse(&url)?;
             // Poolers in session mode take no other parameters at the start of a session than the common ones.
-            let connect = address.connect.application_name(&application).extra_float_digits(None);
-            Ok(Self { connect: connect.disable_statement_logging(), ..address })
+            let name = |host: PgConnectOptions| host.application_name(&application).extra_float_digits(None);
+            let hosts = address.hosts.into_iter().map(|host| name(host).disable_statement_logging()).collect();
+            Ok(Self { hosts, ..address })
         })
+    }
+
+    /// Names the store of `cluster` in errors; without a password.
+    pub fn place(&self, cluster: &ClusterName) -> String {
+        let endpoints: Vec<_> = self.hosts.iter().map(primary::endpoint).collect();
+        let database = self.hosts[0].get_database().unwrap_or_else(|| self.hosts[0].get_username());
+        format!("PostgreSQL {}/{database}, cluster {cluster}", endpoints.join(","))
     }
 
     /// The file of the client's certificate, if `url` is valid and there is one.
@@ -181,6 +219,17 @@ impl Address {
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let parameters = Parameters::parse(query)?;
+        parameters.check_target()?;
+        let mut all = Self { hosts: Vec::new(), has_password: true, tls: String::new() };
+        for base in one_per_host(base)? {
+            let Self { hosts, has_password, tls } = Self::of_one_host(&base, &parameters)?;
+            all.hosts.extend(hosts);
+            (all.has_password, all.tls) = (all.has_password && has_password, tls);
+        }
+        Ok(all)
+    }
+
+    fn of_one_host(base: &str, parameters: &Parameters<'_>) -> Result<Self, String> {
         let drivers = parameters.0.iter().filter(|(key, _)| DRIVERS.contains(key));
         // The driver takes a plus for a space, which only forms do.
         let mut left: Vec<_> = drivers.map(|(key, value)| format!("{key}={}", value.replace('+', "%2B"))).collect();
@@ -202,7 +251,7 @@ impl Address {
             has_password = found.is_some();
             connect = connect.password(found.as_deref().unwrap_or_default());
         }
-        Ok(Self { connect, has_password, tls })
+        Ok(Self { hosts: vec![connect], has_password, tls })
     }
 }
 
@@ -234,10 +283,23 @@ mod tests {
             (&format!("sslcert=x.pem&sslkey={file}"), "sslcert: x.pem cannot be read: No such file"),
             ("sslmode=%2", "is not percent-encoded"),
             ("geheim42@db/x", "in a password write %3F"),
+            ("target_session_attrs=standby", "\"standby\" is not accepted; expected read-write"),
+            ("host=a,b", "host: name several hosts as in"),
             ("passfile=/no/such", "passfile: /no/such cannot be read: No such file"),
         ] {
             let told = refused(&format!("postgres://me@db/x?{query}"));
             assert!(told.contains(part), "{query}: {told}");
+        }
+    }
+
+    #[test]
+    fn each_host_of_a_url_has_its_port_and_shares_the_rest() {
+        let address = Address::parse("postgres://me:a,b@db:7,[::1]:8,far/x?target_session_attrs=read-write").unwrap();
+        let place = address.place(&ClusterName::new("c").unwrap());
+        assert_eq!(place, "PostgreSQL db:7,[::1]:8,far:5432/x, cluster c");
+        assert!(address.hosts.iter().all(|host| host.get_username() == "me" && host.get_database() == Some("x")));
+        for hosts in ["a,,b".to_owned(), "a,".to_owned(), ["a"; MAX_HOSTS + 1].join(",")] {
+            assert!(refused(&format!("postgres://me@{hosts}/x")).contains("expected 1 to 16 hosts"), "{hosts}");
         }
     }
 
@@ -255,13 +317,13 @@ mod tests {
             ("sslmode=disable".into(), PgSslMode::Disable),
         ] {
             let address = Address::parse(&format!("postgres://me:secret@db:7/x?{query}")).unwrap();
-            let told = address.connect.get_ssl_mode();
+            let told = address.hosts[0].get_ssl_mode();
             assert!(std::mem::discriminant(&told) == std::mem::discriminant(&mode), "{query}: {told:?}");
-            assert_eq!((address.connect.get_host(), address.connect.get_port()), ("db", 7));
+            assert_eq!((address.hosts[0].get_host(), address.hosts[0].get_port()), ("db", 7));
             assert!(address.has_password);
         }
         let socket = Address::parse("postgres:///x?host=/run/pg&user=a%2Bb+c").unwrap();
-        assert_eq!(socket.connect.get_username(), "a+b+c");
-        assert_eq!(socket.connect.get_socket().unwrap().to_str(), Some("/run/pg"));
+        assert_eq!(socket.hosts[0].get_username(), "a+b+c");
+        assert_eq!(socket.hosts[0].get_socket().unwrap().to_str(), Some("/run/pg"));
     }
 }

@@ -4,6 +4,7 @@ use crate::cluster::Error;
 use leasehold_credentials::explain_refusal;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 use std::fmt;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// Why a call to the server brought no answer.
@@ -13,6 +14,8 @@ pub(crate) enum Failed {
     Sql(sqlx::Error),
     /// No answer for so long.
     Silent(Duration),
+    /// Why each of several hosts is not the primary.
+    NoPrimary(Vec<String>),
 }
 
 impl fmt::Display for Failed {
@@ -20,6 +23,7 @@ impl fmt::Display for Failed {
         match self {
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
+            Self::NoPrimary(reasons) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
         }
     }
 }
@@ -41,7 +45,22 @@ fn state(error: &sqlx::Error) -> Option<&str> {
 pub(crate) fn code(failed: &Failed) -> Option<&str> {
     match failed {
         Failed::Sql(error) => state(error),
-        Failed::Silent(_) => None,
+        Failed::Silent(_) | Failed::NoPrimary(_) => None,
+    }
+}
+
+/// Whether a connection failed for its credentials, its certificates or its database, which waiting does not mend.
+pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
+    is_tls(failed) || matches!(code(failed), Some("28000" | "28P01" | "3D000" | "42501"))
+}
+
+/// Whether a connection failed for the way that TLS is set up.
+pub(super) fn is_tls(failed: &Failed) -> bool {
+    match failed {
+        Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
+        // What the TLS library says of the other side; nothing else in making a connection reports this kind.
+        Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
+        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(_) => false,
     }
 }
 
@@ -53,10 +72,10 @@ pub(crate) fn refused(failed: &Failed) -> bool {
 }
 
 /// No answer, after which provably nothing was written.
-pub(super) fn unwritten(place: &str, failed: &Failed) -> Error {
+pub(crate) fn unwritten(place: &str, failed: &Failed) -> Error {
     match failed {
         Failed::Sql(error) => of_statement(place, error),
-        Failed::Silent(_) => Error::Unavailable(format!("{place}: {failed}")),
+        Failed::Silent(_) | Failed::NoPrimary(_) => Error::Unavailable(format!("{place}: {failed}")),
     }
 }
 

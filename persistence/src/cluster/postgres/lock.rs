@@ -1,45 +1,71 @@
 //! The ownership: a session advisory lock, and the task that keeps the connection which holds it.
 //!
 //! The lock lives exactly as long as the server's session: while a query on that very connection is answered, and says that
-//! the session holds the lock, nobody else has taken over. It is taken once; a connection that is lost is not made anew,
+//! the session holds the lock, nobody else has taken over on that server. It is taken once; a connection that is lost is not made anew,
 //! because in between somebody else may have owned the store.
 
-use super::error::{Failed, code, refused, unwritten};
+use super::error::{code, refused, unwritten};
+use super::primary::within;
 use super::server::Server;
 use crate::cluster::Error;
-use sqlx::postgres::PgConnection;
-use sqlx::{Connection, Row, query};
+use crate::cluster::rows::signed;
+use leasehold_model::{ClusterName, Ttl};
+use sqlx::postgres::{PgArguments, PgConnection};
+use sqlx::query::Query;
+use sqlx::{Connection, Postgres, Row, query, query_scalar};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::task::AbortHandle;
 
 /// Callers that wait for one query; further ones wait to ask.
 const MAX_ASKING: usize = 1024;
+/// Why a lock is not held that was given up.
+const RELEASED: &str = "the leadership was given up";
 
 /// What the owner's writes are known by.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Title {
+pub(crate) struct Title {
     /// The cluster's row.
     pub id: i32,
     /// Made by this opening, and compared by each of its writes.
     pub owner: [u8; 16],
 }
 
-/// Takes the lock on `connection`, waiting for it as long as for any other: its last holder may just be ending.
-pub(super) async fn take(server: &Server, mut connection: PgConnection) -> Result<(PgConnection, i64), Error> {
-    let failed = |failed: Failed| unwritten(&server.place, &failed);
-    let name = format!("leasehold cluster {}", server.cluster);
-    let key = query("SELECT hashtextextended($1, 0)").bind(name).fetch_one(&mut connection);
-    let key =
-        server.bounded(key).await.and_then(|row| row.try_get::<i64, _>(0).map_err(Failed::Sql)).map_err(failed)?;
-    let taken = server.bounded(query("SELECT pg_advisory_lock($1)").bind(key).execute(&mut connection)).await;
-    match taken {
-        Ok(_) => Ok((connection, key)),
+/// What an elected owner commits to show that its server is still the primary.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Heartbeat {
+    pub title: Title,
+    /// For how long from its start it lets the owner grant.
+    pub ttl: Ttl,
+}
+
+/// The text whose hash is the lock's key.
+pub(crate) fn name(cluster: &ClusterName) -> String {
+    format!("leasehold cluster {cluster}")
+}
+
+async fn key(server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
+    let key = query_scalar("SELECT hashtextextended($1, 0)").bind(name(&server.cluster)).fetch_one(connection);
+    server.bounded(key).await.map_err(|failed| unwritten(&server.place, &failed))
+}
+
+/// Takes the lock on `connection`, waiting for it as long as for any other: its last holder may just be ending. Answers its key.
+pub(super) async fn take(server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
+    let key = key(server, connection).await?;
+    match server.bounded(query("SELECT pg_advisory_lock($1)").bind(key).execute(&mut *connection)).await {
+        Ok(_) => Ok(key),
         // lock_not_available
-        Err(error) if code(&error) == Some("55P03") => Err(holder_of(server, &mut connection, key).await),
-        Err(error) => Err(failed(error)),
+        Err(failed) if code(&failed) == Some("55P03") => Err(holder_of(server, connection, key).await),
+        Err(failed) => Err(unwritten(&server.place, &failed)),
     }
+}
+
+/// Takes the lock if it is free now, and answers its key.
+pub(crate) async fn try_take(server: &Server, connection: &mut PgConnection) -> Result<Option<i64>, Error> {
+    let key = key(server, connection).await?;
+    let taken = server.bounded(query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection)).await;
+    taken.map(|taken: bool| taken.then_some(key)).map_err(|failed| unwritten(&server.place, &failed))
 }
 
 /// Says who holds the lock, as far as can be told. The same key in another database is another lock.
@@ -70,44 +96,65 @@ async fn holder_of(server: &Server, connection: &mut PgConnection, key: i64) -> 
     Error::NotOwner(format!("{} is held by {who}{address}", server.place))
 }
 
-/// Makes the tables and writes this process into the cluster's row, on the connection that holds the lock: from then on no
-/// earlier owner's write lands, not even one that is still under way.
-pub(super) async fn take_over(server: &Server, mut connection: PgConnection) -> Result<(PgConnection, Title), Error> {
-    server.prepare(&mut connection).await?;
-    // 122 random bits.
-    const TAKE: &str = "INSERT INTO head (cluster, owner, writer, owner_address) \
-         VALUES ($1, decode(replace(gen_random_uuid()::text, '-', ''), 'hex'), 0, $2) ON CONFLICT (cluster) DO UPDATE \
-         SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id, owner";
-    let taken = query(TAKE).bind(server.cluster.as_str()).bind(server.options.address.as_deref());
-    let place = format!("{}, table head", server.place);
-    let row = server.bounded(taken.fetch_all(&mut connection)).await.map_err(|failed| unwritten(&place, &failed))?;
-    let title = || {
-        let row = row.first().ok_or(sqlx::Error::RowNotFound)?;
-        let owner: Vec<u8> = row.try_get("owner")?;
-        let owner = owner.try_into().map_err(|_| sqlx::Error::RowNotFound)?;
-        Ok(Title { id: row.try_get("id")?, owner })
-    };
-    let title = title().map_err(|error| unwritten(&place, &Failed::Sql(error)))?;
-    Ok((connection, title))
+/// Writes the token `owner` into the cluster's row, on the connection that holds the lock: from then on no earlier owner's write
+/// lands, not even one that is still under way.
+pub(crate) async fn take_over(
+    server: &Server,
+    connection: &mut PgConnection,
+    owner: [u8; 16],
+    address: Option<&str>,
+) -> Result<Title, Error> {
+    const TAKE: &str = "INSERT INTO head (cluster, owner, writer, owner_address) VALUES ($1, $2, 0, $3) \
+         ON CONFLICT (cluster) DO UPDATE \
+         SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id";
+    let take = query_scalar(TAKE).bind(server.cluster.as_str()).bind(owner).bind(address);
+    // `fetch_one` may return before the commit.
+    let id = server.bounded(async { take.fetch_all(connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
+    id.map(|id| Title { id, owner }).map_err(|failed| unwritten(&format!("{}, table head", server.place), &failed))
 }
 
-type Asking = oneshot::Sender<Result<(), Error>>;
+/// A question to the lock's task, with a heartbeat to commit if the lock is held.
+type Asking = (Option<Heartbeat>, oneshot::Sender<Result<(), Error>>);
 
 /// The way to the lock's task.
 #[derive(Debug, Clone)]
-pub(super) struct LockHandle {
+pub(crate) struct LockHandle {
     asking: mpsc::Sender<Asking>,
     lost: Arc<OnceLock<String>>,
+    task: Option<AbortHandle>,
 }
 
 impl LockHandle {
+    /// A handle of no lock.
+    pub fn released() -> Self {
+        Self { asking: mpsc::channel(1).0, lost: Arc::new(RELEASED.to_owned().into()), task: None }
+    }
+
     /// Whether the lock is held, by a query that begins from now on.
     ///
     /// # Errors
     /// [`Error::NotOwner`] from the loss on; [`Error::Unavailable`] when the server could not say.
     pub async fn confirm(&self) -> Result<(), Error> {
+        self.ask(None).await
+    }
+
+    /// Confirms, then commits `heartbeat` in the same session if the cluster's row still has its token.
+    ///
+    /// # Errors
+    /// As [`Self::confirm`].
+    pub async fn beat(&self, heartbeat: Heartbeat) -> Result<(), Error> {
+        self.ask(Some(heartbeat)).await
+    }
+
+    /// Drops the connection at once, whatever is under way on it and whoever else has a handle.
+    pub fn release(&self) {
+        self.lost.get_or_init(|| RELEASED.to_owned());
+        self.task.iter().for_each(AbortHandle::abort);
+    }
+
+    async fn ask(&self, heartbeat: Option<Heartbeat>) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
-        if self.asking.send(reply).await.is_err() {
+        if self.asking.send((heartbeat, reply)).await.is_err() {
             return Err(self.lost());
         }
         answer.await.unwrap_or_else(|_| Err(self.lost()))
@@ -126,74 +173,74 @@ struct Holder {
     key: i64,
     place: String,
     silence: Duration,
+    lost: Arc<OnceLock<String>>,
 }
 
 impl Holder {
-    /// `Err` with the reason once the lock is lost; `Ok` with the answer otherwise.
-    async fn look(&mut self) -> Result<Result<(), Error>, String> {
-        const HELD: &str = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
+    async fn confirm(&mut self) -> Result<(), Error> {
+        const HELD: &str = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
              AND pid = pg_backend_pid() AND ((classid::bigint << 32) | objid::bigint) = $1";
-        let asked = query(HELD).bind(self.key).fetch_all(&mut self.connection);
-        let answer = match timeout(self.silence, asked).await {
-            Ok(answer) => answer.map_err(Failed::Sql),
-            Err(_) => Err(Failed::Silent(self.silence)),
-        };
-        match answer {
-            Ok(rows) => match rows.first().map(|row| row.try_get::<i64, _>(0)) {
-                Some(Ok(held)) if held > 0 => Ok(Ok(())),
-                _ => Err(format!(
-                    "{}: the session does not hold the lock any more, although it lives; a pooler, or somebody by hand, has \
-                     released it",
-                    self.place
-                )),
-            },
-            Err(failed) if refused(&failed) => Ok(Err(Error::Unavailable(format!("{}: {failed}", self.place)))),
-            Err(failed) => Err(format!(
-                "{}: the session that held the lock has ended ({failed}); another manager may own the store by now",
-                self.place
-            )),
-        }
+        let otherwise = "the session does not hold the lock any more, although it lives; a pooler, or somebody by hand, has \
+             released it";
+        self.expect_row(query(HELD).bind(self.key), otherwise).await
     }
 
-    async fn run(mut self, mut asked: mpsc::Receiver<Asking>, lost: Arc<OnceLock<String>>) {
-        while let Some(first) = asked.recv().await {
-            // All who asked before the query begins are answered by it.
-            let mut waiting = vec![first];
-            while let Ok(more) = asked.try_recv() {
-                waiting.push(more);
-            }
-            // Who still stood in the queue when the lock was lost is told without asking.
-            let look = match lost.get() {
-                Some(why) => Err(why.clone()),
-                None => self.look().await,
-            };
-            let answer = match look {
-                Ok(answer) => answer,
-                Err(why) => {
-                    if lost.set(why.clone()).is_ok() {
-                        tracing::error!(why, "the store's lock is lost");
-                    }
-                    asked.close();
-                    Err(Error::NotOwner(why))
-                }
-            };
-            for asking in waiting {
+    /// Only reads the cluster's row, so that it does not wait for a long write.
+    async fn beat(&mut self, Heartbeat { title, ttl }: Heartbeat) -> Result<(), Error> {
+        const BEAT: &str = "INSERT INTO heartbeats (cluster, owner, number, ttl_ms, server) \
+             SELECT id, owner, 1, $3, pg_postmaster_start_time() FROM head WHERE id = $1 AND owner = $2 \
+             ON CONFLICT (cluster) DO UPDATE SET owner = excluded.owner, number = heartbeats.number + 1, \
+             ttl_ms = excluded.ttl_ms, server = excluded.server RETURNING 1";
+        let beat = query(BEAT).bind(title.id).bind(title.owner).bind(signed(ttl.as_ms()));
+        self.expect_row(beat, "its row in table head is gone, or says that another manager took over").await
+    }
+
+    /// Runs `statement`. If it answers no row, the ownership is lost for the reason `otherwise`.
+    async fn expect_row(&mut self, statement: Query<'_, Postgres, PgArguments>, otherwise: &str) -> Result<(), Error> {
+        if let Some(why) = self.lost.get() {
+            return Err(Error::NotOwner(why.clone()));
+        }
+        let place = &self.place;
+        let why = match within(self.silence, statement.fetch_all(&mut self.connection)).await {
+            Ok(rows) if rows.is_empty() => format!("{place}: {otherwise}"),
+            Ok(_) => return Ok(()),
+            Err(failed) if refused(&failed) => return Err(Error::Unavailable(format!("{place}: {failed}"))),
+            Err(failed) => format!(
+                "{place}: the session that held the lock has ended ({failed}); another manager may own the store by now"
+            ),
+        };
+        tracing::error!(why, "the store's lock is lost");
+        Err(Error::NotOwner(self.lost.get_or_init(|| why).clone()))
+    }
+
+    async fn run(mut self, mut asked: mpsc::Receiver<Asking>) {
+        let mut waiting = Vec::new();
+        // All who asked before the query begins are answered by it.
+        while self.lost.get().is_none() && asked.recv_many(&mut waiting, MAX_ASKING).await > 0 {
+            let confirmed = self.confirm().await;
+            // Those who wait for no commit come first.
+            waiting.sort_by_key(|(heartbeat, _)| heartbeat.is_some());
+            for (heartbeat, reply) in waiting.drain(..) {
+                let answer = match heartbeat {
+                    Some(heartbeat) if confirmed.is_ok() => self.beat(heartbeat).await,
+                    Some(_) | None => confirmed.clone(),
+                };
                 // Who does not wait any more needs no answer.
-                let _ = asking.send(answer.clone());
+                let _ = reply.send(answer);
             }
         }
-        if lost.get().is_none() {
+        if self.lost.get().is_none() {
             // Said to the server, so that the next owner need not wait until it notices.
-            let _ = timeout(self.silence, self.connection.close()).await;
+            let _ = within(self.silence, self.connection.close()).await;
         }
     }
 }
 
 /// Gives the connection to a task, which ends when every handle is gone.
-pub(super) fn spawn(server: &Server, connection: PgConnection, key: i64) -> LockHandle {
+pub(crate) fn spawn(server: &Server, connection: PgConnection, key: i64) -> LockHandle {
     let (asking, asked) = mpsc::channel(MAX_ASKING);
     let lost = Arc::<OnceLock<String>>::default();
-    let holder = Holder { connection, key, place: server.place.clone(), silence: server.options.lock_silence };
-    tokio::spawn(holder.run(asked, Arc::clone(&lost)));
-    LockHandle { asking, lost }
+    let (place, silence) = (server.place.clone(), server.options.lock_silence);
+    let task = tokio::spawn(Holder { connection, key, place, silence, lost: Arc::clone(&lost) }.run(asked));
+    LockHandle { asking, lost, task: Some(task.abort_handle()) }
 }

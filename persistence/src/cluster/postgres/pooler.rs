@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const ROUNDS: usize = 4;
 
 /// Refuses a pooler in transaction (or statement) mode.
-pub(super) async fn refuse(server: &Server, first: &mut PgConnection, second: &mut PgConnection) -> Result<(), Error> {
+pub(crate) async fn refuse(server: &Server, first: &mut PgConnection, second: &mut PgConnection) -> Result<(), Error> {
     match seen(server.options.silence, first, second).await {
         Ok(None) => Ok(()),
         Ok(Some(seen)) => Err(pooled(server, &seen)),

@@ -132,7 +132,7 @@ pub(super) async fn write(
 }
 
 /// A table's name and columns.
-type Table = (&'static str, &'static str);
+pub(crate) type Table = (&'static str, &'static str);
 
 pub(super) const HISTORY: Table =
     ("history", "cluster INTEGER, revision BIGINT, entry BYTEA NOT NULL, PRIMARY KEY (cluster, revision)");
@@ -140,7 +140,7 @@ pub(super) const RECORDS: Table =
     ("records", r#"cluster INTEGER, key TEXT COLLATE "C", value TEXT NOT NULL, PRIMARY KEY (cluster, key)"#);
 
 /// Adds a table unless it is there. This is no migration: older builds would refuse a newer schema version.
-pub(super) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> Result<(), sqlx::Error> {
+pub(crate) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> Result<(), sqlx::Error> {
     if query("SELECT 1 WHERE to_regclass($1) IS NOT NULL").bind(name).fetch_all(&mut *connection).await?.is_empty() {
         // One transaction. The lock keeps the managers of two clusters from creating it at once, and blocks no write.
         let add = format!(

@@ -1,15 +1,14 @@
 //! The server: how it is reached, and what every session is set to.
 
 use super::address::Address;
-use super::error::{Failed, code, of_statement, unwritten};
-use super::{Options, SESSION_OVERRIDES};
+use super::error::{Failed, code, is_misconfiguration, is_tls, of_statement, unwritten};
+use super::{Options, SESSION_OVERRIDES, primary};
 use crate::cluster::{Error, schema};
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::migrate::Migrator;
-use sqlx::postgres::{PgConnection, PgSslMode};
-use sqlx::{ConnectOptions, Row, query, raw_sql};
-use std::io::ErrorKind;
+use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
+use sqlx::{Row, query, raw_sql};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -18,11 +17,14 @@ static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
     schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster_postgres/0001_cluster.sql"))])
 });
 
+const REPLICATE: &str =
+    "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'local';";
+
 /// PostgreSQL cuts names of applications there.
 const MAX_NAME: usize = 63;
 
 /// Where the store is, for one cluster.
-pub(super) struct Server {
+pub(crate) struct Server {
     address: Reread<Address>,
     pub cluster: ClusterName,
     pub options: Options,
@@ -40,42 +42,39 @@ impl Server {
         };
         name.truncate(name.floor_char_boundary(MAX_NAME));
         let address = Address::for_sessions(url, name)?;
-        let connect = address.last().connect;
-        let database = connect.get_database().unwrap_or_else(|| connect.get_username());
-        let host = connect.get_socket().map_or_else(|| connect.get_host().to_owned(), |it| it.display().to_string());
-        let place = format!("PostgreSQL {host}:{}/{database}, cluster {cluster}", connect.get_port());
+        let place = address.last().place(cluster);
         Ok(Self { address, cluster: cluster.clone(), options, place })
+    }
+
+    /// How each host of the URL is reached now.
+    pub async fn hosts(&self) -> Vec<PgConnectOptions> {
+        self.address.fresh().await.hosts
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
-        let connect = self.address.fresh().await.connect;
-        let connected = timeout(self.options.connect_timeout, connect.connect()).await;
-        match connected {
-            Ok(connected) => connected.map_err(Failed::Sql),
-            Err(_) => Err(Failed::Silent(self.options.connect_timeout)),
-        }
+        primary::connect(&self.hosts().await, self.options.connect_timeout).await
     }
 
     /// What a connection that could not be made means to a manager that starts: wrong credentials or certificates will not get right
     /// by waiting.
     pub fn refused(&self, failed: &Failed) -> Error {
-        let Address { connect, has_password, tls } = self.address.last();
-        let hint = match (failed, code(failed)) {
-            (Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)), _) => format!(" ({tls})"),
-            // What the TLS library says of the other side; nothing else in making a connection reports this kind.
-            (Failed::Sql(sqlx::Error::Io(why)), _) if why.kind() == ErrorKind::InvalidData => format!(" ({tls})"),
-            (_, Some("28P01")) if !has_password => {
+        if !is_misconfiguration(failed) {
+            return unwritten(&self.place, failed);
+        }
+        let Address { hosts, has_password, tls } = self.address.last();
+        let hint = match code(failed) {
+            _ if is_tls(failed) => format!(" ({tls})"),
+            Some("28P01") if !has_password => {
                 "; no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL".into()
             }
             // No line of pg_hba.conf fits: whether it asks for TLS is not said.
-            (_, Some("28000")) if matches!(connect.get_ssl_mode(), PgSslMode::Disable) => {
+            Some("28000") if matches!(hosts[0].get_ssl_mode(), PgSslMode::Disable) => {
                 format!(
                     " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
                 )
             }
-            (_, Some("28000" | "28P01" | "3D000" | "42501")) => String::new(),
-            _ => return unwritten(&self.place, failed),
+            _ => String::new(),
         };
         Error::Incompatible(format!("{}: {failed}{hint}", self.place))
     }
@@ -85,11 +84,12 @@ impl Server {
     pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let ms = |span: Duration| span.as_millis().max(1);
         let (lock, statement) = (ms(self.options.lock_timeout), ms(self.options.statement_timeout));
+        let replicate = if self.options.always_replicate { REPLICATE } else { "" };
         let sql = format!(
             "SET search_path TO leasehold; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {statement}; SET default_transaction_isolation = 'read committed'; \
              SET tcp_keepalives_idle = 3; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 3; \
-             SET tcp_user_timeout = 6000; {SESSION_OVERRIDES}"
+             SET tcp_user_timeout = 6000; {replicate} {SESSION_OVERRIDES}"
         );
         let done = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).execute(connection)).await;
         done.map(drop).map_err(|failed| unwritten(&self.place, &failed))
@@ -97,10 +97,7 @@ impl Server {
 
     /// Awaits an answer for as long as a connection may be silent.
     pub async fn bounded<T>(&self, ask: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, Failed> {
-        match timeout(self.options.silence, ask).await {
-            Ok(answer) => answer.map_err(Failed::Sql),
-            Err(_) => Err(Failed::Silent(self.options.silence)),
-        }
+        primary::within(self.options.silence, ask).await
     }
 
     /// Makes the tables, unless they are there; refuses those of a newer build.

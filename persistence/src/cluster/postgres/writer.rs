@@ -24,7 +24,7 @@ use tokio::time::timeout;
 const LOADING: u32 = 3;
 
 struct Writer {
-    server: Server,
+    server: Arc<Server>,
     lock: LockHandle,
     title: Title,
     /// Counts connections: which of them may write.
@@ -36,25 +36,22 @@ struct Writer {
     has_records: bool,
 }
 
-/// Gives the connection to a task, which ends when every sender of jobs is gone.
-pub(super) fn spawn(
-    server: Server,
-    connection: PgConnection,
+/// Does the jobs until every sender is gone.
+pub(super) async fn run(
+    server: Arc<Server>,
+    connection: Option<PgConnection>,
     title: Title,
     (lock, counters): (LockHandle, Arc<Counters>),
     mut jobs: mpsc::Receiver<Job>,
 ) {
-    let mut writer =
-        Writer { server, lock, title, writer: 0, connection: Some(connection), joined: false, has_records: false };
-    tokio::spawn(async move {
-        while let Some(job) = jobs.recv().await {
-            job.done_by(&mut writer, &counters).await;
-        }
-        // The lock goes after this connection: its handle is dropped with the writer.
-        if let Some(connection) = writer.connection.take() {
-            let _ = timeout(writer.server.options.connect_timeout, connection.close()).await;
-        }
-    });
+    let mut writer = Writer { server, lock, title, writer: 0, connection, joined: false, has_records: false };
+    while let Some(job) = jobs.recv().await {
+        job.done_by(&mut writer, &counters).await;
+    }
+    // The lock goes after this connection: its handle is dropped with the writer.
+    if let Some(connection) = writer.connection.take() {
+        let _ = timeout(writer.server.options.connect_timeout, connection.close()).await;
+    }
 }
 
 impl Writer {

@@ -9,7 +9,7 @@ use crate::election::{Elections, Roster};
 use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
 use async_trait::async_trait;
 use etcd_client::{GetOptions, Member, PutOptions, ResponseHeader, SortOrder, SortTarget};
-use futures::future::{join_all, select_ok};
+use futures::future::{BoxFuture, join_all, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt};
 use leasehold_model::election::{CandidacyId, Kept};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
@@ -58,44 +58,6 @@ impl EtcdRoster {
 
     fn keys(&self) -> String {
         format!("{}managers/", prefix(&self.elections.cluster))
-    }
-
-    /// Lists the manager at `address` until `stop`, then removes it.
-    pub async fn announce(&self, address: &Address, http_port: u16, stop: impl Future<Output = ()>) {
-        let listing = Listing { address: address.clone(), http_port };
-        let mut lease = None;
-        let keep_listed = async {
-            loop {
-                if let Err(error) = self.renew(&listing, &mut lease).await {
-                    tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
-                }
-                sleep(RENEW_EVERY).await;
-            }
-        };
-        tokio::select! {
-            () = keep_listed => {}
-            () = stop => {}
-        }
-        let Some((id, _)) = lease else { return };
-        let revoked = self.on_any_endpoint(|connection| async move {
-            EtcdElections::new(connection.clone(), self.elections.cluster.clone()).leave(id).await
-        });
-        if let Err(error) = revoked.await {
-            tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
-        }
-    }
-
-    /// The HTTP port of the manager at `address`, if it has listed one.
-    ///
-    /// # Errors
-    /// When etcd did not answer.
-    pub async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
-        let read = move |mut client: etcd_client::Client| async move {
-            client.get(format!("{}{address}", self.keys()), None).await
-        };
-        let found = self.on_any_endpoint(|connection| connection.read(read)).await?;
-        let listing = found.kvs().first().and_then(|pair| serde_json::from_slice::<Listing>(pair.value()).ok());
-        Ok(listing.map(|listing| listing.http_port))
     }
 
     /// `lease` holds the lease, and whether the key is known to be under it.
@@ -171,6 +133,39 @@ impl EtcdRoster {
 
 #[async_trait]
 impl Roster for EtcdRoster {
+    async fn announce(&self, address: &Address, http_port: u16, stop: BoxFuture<'static, ()>) {
+        let listing = Listing { address: address.clone(), http_port };
+        let mut lease = None;
+        let keep_listed = async {
+            loop {
+                if let Err(error) = self.renew(&listing, &mut lease).await {
+                    tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
+                }
+                sleep(RENEW_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = keep_listed => {}
+            () = stop => {}
+        }
+        let Some((id, _)) = lease else { return };
+        let revoked = self.on_any_endpoint(|connection| async move {
+            EtcdElections::new(connection.clone(), self.elections.cluster.clone()).leave(id).await
+        });
+        if let Err(error) = revoked.await {
+            tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
+        }
+    }
+
+    async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
+        let read = move |mut client: etcd_client::Client| async move {
+            client.get(format!("{}{address}", self.keys()), None).await
+        };
+        let found = self.on_any_endpoint(|connection| connection.read(read)).await?;
+        let listing = found.kvs().first().and_then(|pair| serde_json::from_slice::<Listing>(pair.value()).ok());
+        Ok(listing.map(|listing| listing.http_port))
+    }
+
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
         let (queue, keys) = (self.elections.queue(), self.keys());
         let (queued, mut missing) = tokio::try_join!(self.addresses(&queue), self.addresses(&keys))?;

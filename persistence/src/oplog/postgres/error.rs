@@ -18,7 +18,7 @@ pub(super) fn unwritten(place: &str, failed: &Failed) -> Error {
         (None, Failed::Sql(error)) => {
             matches!(error, sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::ColumnNotFound(_))
         }
-        (None, Failed::Silent(_)) => false,
+        (None, Failed::Silent(_) | Failed::NoPrimary(_)) => false,
     };
     if corrupt {
         return Error::Corrupt { place: place.to_owned(), what: failed.to_string() };

@@ -3,15 +3,15 @@
 use super::Settings;
 use super::error::{corrupt, of_driver, unusable, unwritten};
 use crate::cluster::postgres::address::Address;
-use crate::cluster::postgres::error::{Failed, code};
-use crate::cluster::postgres::{SESSION_OVERRIDES, pooler};
+use crate::cluster::postgres::error::{Failed, is_misconfiguration};
+use crate::cluster::postgres::{SESSION_OVERRIDES, pooler, primary};
 use crate::cluster::schema::{migrator, newest_known};
 use crate::oplog::{Error, Warning};
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::migrate::{MigrateError, Migrator};
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{ConnectOptions, Row, query, raw_sql};
+use sqlx::{Row, query, raw_sql};
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -74,36 +74,23 @@ impl Server {
     pub fn new(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let address = Address::for_sessions(url, "leasehold-executor".to_owned());
         let address = address.map_err(|error| Error::Invalid(error.to_string()))?;
-        let connect = address.last().connect;
-        let database = connect.get_database().unwrap_or_else(|| connect.get_username());
-        let host = connect.get_socket().map_or_else(|| connect.get_host().to_owned(), |it| it.display().to_string());
-        let place = format!("PostgreSQL {host}:{}/{database}, cluster {cluster}", connect.get_port());
+        let place = address.last().place(cluster);
         Ok(Self { address, settings, place })
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
-        let limit = self.settings.connect_timeout;
-        let connect = self.address.fresh().await.connect;
-        let connected = timeout(limit, connect.connect()).await;
-        connected.map_or(Err(Failed::Silent(limit)), |connected| connected.map_err(Failed::Sql))
+        primary::connect(&self.address.fresh().await.hosts, self.settings.connect_timeout).await
     }
 
     /// What a connection that could not be made means at the start: wrong credentials will not get right by waiting.
     pub fn refused(&self, failed: &Failed) -> Error {
-        const WRONG: [&str; 4] = ["28000", "28P01", "3D000", "42501"];
-        let wrong = match failed {
-            Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
-            Failed::Sql(_) => code(failed).is_some_and(|code| WRONG.contains(&code)),
-            Failed::Silent(_) => false,
-        };
-        if wrong { unusable(&self.place, failed) } else { unwritten(&self.place, failed) }
+        if is_misconfiguration(failed) { unusable(&self.place, failed) } else { unwritten(&self.place, failed) }
     }
 
     /// Awaits an answer for as long as a connection may be silent.
     pub async fn bounded<T>(&self, ask: impl Future<Output = Result<T, sqlx::Error>>) -> Result<T, Failed> {
-        let limit = self.settings.silence;
-        timeout(limit, ask).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
+        primary::within(self.settings.silence, ask).await
     }
 
     /// Sets a session up: bounds on everything, durability, the plans that never read a whole table, and the server's own look-out for a

@@ -1,0 +1,210 @@
+//! The election on PostgreSQL: whoever holds the cluster's advisory lock leads. See docs/decisions/0012.
+//!
+//! There is no queue. Each process looks at the lock ten times a second, and an enlisted one takes it when it is free. The leader's
+//! keepalive is a committed heartbeat. The server ends the session of a leader that says nothing for the ttl, which frees the lock.
+
+mod database;
+mod observation;
+mod roster;
+
+pub use roster::PostgresRoster;
+
+use super::Elections;
+use crate::cluster::postgres::lock::{self, Heartbeat};
+use crate::cluster::{Error, PostgresClusterStore, StateStore, check_head};
+use async_trait::async_trait;
+use database::{Database, Link};
+use leasehold_model::election::{CandidacyId, Kept, Leading};
+use leasehold_model::state::Head;
+use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
+use observation::{Observation, Vacancy, Watch};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+/// The pause between two looks at the lock.
+const POLL: Duration = Duration::from_millis(100);
+
+/// Where the election is held, and its times.
+#[derive(Clone)]
+pub struct PostgresOptions {
+    /// As for [`PostgresClusterStore::open`].
+    pub url: String,
+    /// The leadership's ttl. The server ends a session of the election that is silent for so long.
+    pub ttl: Ttl,
+    /// How long connecting, or one question, may take.
+    pub request_timeout: Duration,
+}
+
+/// One process's way to the election of a cluster. It has one candidacy at a time, which wins only while the process observes.
+pub struct PostgresElections {
+    database: Arc<Database>,
+    link: Link,
+    watch: Mutex<Watch>,
+    candidacy: Mutex<Option<Arc<Candidacy>>>,
+    /// Where leaderships write, so that no keepalive waits behind a large write.
+    storing: Handle,
+}
+
+struct Candidacy {
+    id: CandidacyId,
+    /// Set once it is enlisted.
+    address: OnceLock<Address>,
+    /// Held during a takeover and during a keepalive. A keepalive therefore either precedes the first heartbeat, or is a heartbeat.
+    turn: tokio::sync::Mutex<()>,
+    /// Set once it has won. A candidacy wins once.
+    won: OnceLock<(Arc<PostgresClusterStore>, Heartbeat)>,
+}
+
+impl Drop for Candidacy {
+    fn drop(&mut self) {
+        // Actors that hang may keep the store; they must not keep the lock.
+        if let Some((store, _)) = self.won.get() {
+            store.lock().release();
+        }
+    }
+}
+
+/// Nothing is left half changed by a panic under these locks.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl PostgresElections {
+    /// The election of `cluster`. Connects when it is first used. Leaderships write on the runtime `storing`.
+    ///
+    /// # Errors
+    /// [`Error::Incompatible`] when the URL is none, or names a file that cannot be used.
+    pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
+        let database = Arc::new(Database::new(options, cluster)?);
+        let link = Link::new(Arc::clone(&database));
+        Ok(Self { database, link, watch: Mutex::default(), candidacy: Mutex::default(), storing })
+    }
+
+    fn candidacy(&self, id: CandidacyId) -> Option<Arc<Candidacy>> {
+        locked(&self.candidacy).clone().filter(|candidacy| candidacy.id == id)
+    }
+
+    fn end(&self, id: CandidacyId) {
+        locked(&self.candidacy).take_if(|candidacy| candidacy.id == id);
+    }
+
+    fn judge(&self, observation: Observation) -> Result<Vacancy, Error> {
+        let judged = locked(&self.watch).judge(observation, tokio::time::Instant::now());
+        judged.map_err(|why| Error::Unavailable(format!("{}: {why}", self.database.server.place)))
+    }
+
+    async fn look(&self) -> Result<Vacancy, Error> {
+        let judged = self.judge(self.link.fetch(Observation::query(&self.database.server.cluster)).await?.remove(0));
+        if judged.is_err() {
+            // Another host may be the primary by now.
+            self.link.disconnect().await;
+        }
+        judged
+    }
+
+    /// Who leads now. Lets this process's candidacy try for a lock that is free.
+    async fn leader(&self) -> Result<Option<Leading>, Error> {
+        let vacancy = self.look().await?;
+        let waiting = locked(&self.candidacy).clone().filter(|candidacy| candidacy.won.get().is_none());
+        match (vacancy, waiting) {
+            // A takeover that failed may have left its name behind.
+            (Vacancy::Taken(leading), waiting) => {
+                Ok(leading.filter(|leading| waiting.is_none_or(|own| own.id != leading.candidacy)))
+            }
+            (Vacancy::Open, Some(candidacy)) => {
+                let (ttl, place) = (self.database.ttl.as_duration(), &self.database.server.place);
+                let late = |_| Err(Error::Unavailable(format!("{place}: the takeover did not commit within {ttl:?}")));
+                timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late)
+            }
+            (Vacancy::Open | Vacancy::NotYet, _) => Ok(None),
+        }
+    }
+
+    /// Takes the lock, writes the token and commits the first heartbeat, all in one session. `None` if it may not lead.
+    async fn take_over(&self, candidacy: &Candidacy) -> Result<Option<Leading>, Error> {
+        let Some(address) = candidacy.address.get() else { return Ok(None) };
+        let _turn = candidacy.turn.lock().await;
+        let (server, mut session) = (&self.database.server, self.database.session().await?);
+        // This session may have reached another server than the last look.
+        let observation = self.database.fetch(&mut session, Observation::query(&server.cluster)).await?.remove(0);
+        if candidacy.won.get().is_some() || self.judge(observation)? != Vacancy::Open {
+            return Ok(None);
+        }
+        let Some(key) = lock::try_take(server, &mut session).await? else { return Ok(None) };
+        let token = observation::token(candidacy.id);
+        let title = lock::take_over(server, &mut session, token, Some(address.as_str())).await?;
+        let (lock, heartbeat) = (lock::spawn(server, session, key), Heartbeat { title, ttl: self.database.ttl });
+        lock.beat(heartbeat)
+            .await
+            .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
+        let store = PostgresClusterStore::owning(Arc::clone(server), (lock, title), None, &self.storing);
+        candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
+        Ok(Some(observation::leading(&token, address.clone())))
+    }
+}
+
+#[async_trait]
+impl Elections for PostgresElections {
+    async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
+        let stored = sqlx::query_as("SELECT shard_count FROM head WHERE cluster = $1 AND shard_count IS NOT NULL");
+        let stored: Option<(i64,)> = self.link.fetch(stored.bind(cluster.as_str())).await?.pop();
+        // A count that cannot be right is reported by whoever loads the state.
+        let Some(stored) = stored.and_then(|(count,)| ShardCount::new(count.try_into().ok()?).ok()) else {
+            return Ok(());
+        };
+        let head = Head { cluster: self.database.server.cluster.clone(), shard_count: stored, revision: Revision(0) };
+        check_head(&head, cluster, shard_count)
+    }
+
+    /// Grants the ttl of the [`PostgresOptions`].
+    async fn join(&self, _ttl: Ttl) -> Result<(CandidacyId, Ttl), Error> {
+        self.look().await?;
+        let id = observation::candidacy(Uuid::new_v4().as_bytes());
+        let (address, turn, won) = Default::default();
+        *locked(&self.candidacy) = Some(Arc::new(Candidacy { id, address, turn, won }));
+        Ok((id, self.database.ttl))
+    }
+
+    async fn enlist(&self, id: CandidacyId, address: &Address) -> Result<Kept<()>, Error> {
+        let Some(candidacy) = self.candidacy(id) else { return Ok(Kept::Gone) };
+        candidacy.address.get_or_init(|| address.clone());
+        Ok(Kept::Held(()))
+    }
+
+    async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error> {
+        let Some(candidacy) = self.candidacy(id) else { return Ok(Kept::Gone) };
+        let _turn = candidacy.turn.lock().await;
+        let kept = match candidacy.won.get() {
+            Some((store, heartbeat)) => store.lock().beat(*heartbeat).await,
+            None => self.look().await.map(drop),
+        };
+        if let Err(Error::NotOwner(_)) = kept {
+            self.end(id);
+            return Ok(Kept::Gone);
+        }
+        kept.map(|()| Kept::Held(self.database.ttl))
+    }
+
+    async fn observe(&self, known: Option<&Leading>) -> Result<Option<Leading>, Error> {
+        loop {
+            let leader = self.leader().await?;
+            if leader.as_ref() != known {
+                return Ok(leader);
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
+        let won = self.candidacy(leading.candidacy).and_then(|candidacy| Some(Arc::clone(&candidacy.won.get()?.0)));
+        won.unwrap_or_else(|| Arc::new(PostgresClusterStore::lost(&self.database.server.cluster)))
+    }
+
+    async fn leave(&self, id: CandidacyId) -> Result<(), Error> {
+        self.end(id);
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! What one look at the database shows, and whether it lets a standby take over.
+
+use super::database::Query;
+use leasehold_model::election::{CandidacyId, Leading};
+use leasehold_model::{Address, ClusterName};
+use sqlx::postgres::PgRow;
+use sqlx::{FromRow, Row};
+use std::time::Duration;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+/// A new row token of `id`. It begins with the id, so that others can name the leader.
+pub(super) fn token(id: CandidacyId) -> [u8; 16] {
+    let mut token = Uuid::new_v4().into_bytes();
+    token[..8].copy_from_slice(&id.0.to_be_bytes());
+    token
+}
+
+/// The candidacy that made `token`.
+pub(super) fn candidacy(token: &[u8; 16]) -> CandidacyId {
+    CandidacyId(i64::from_be_bytes(std::array::from_fn(|at| token[at])))
+}
+
+/// The leadership of `token`. A candidacy wins once, so its id says everything.
+pub(super) fn leading(token: &[u8; 16], address: Address) -> Leading {
+    Leading { candidacy: candidacy(token), since: 0, address }
+}
+
+/// The lock, the last owner and the last heartbeat of a cluster.
+#[derive(Debug, Clone)]
+pub(super) struct Observation {
+    read_only: bool,
+    locked: bool,
+    owner: Option<Leading>,
+    heartbeat: Option<LastHeartbeat>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct LastHeartbeat {
+    /// Its leader's token, and its number.
+    id: ([u8; 16], i64),
+    ttl: Duration,
+    /// Whether it was committed on this server, since that last started.
+    on_this_server: bool,
+}
+
+impl Observation {
+    /// Answers exactly one row. Trying for a shared lock reads one entry of the server's lock table, and `pg_locks` reads all.
+    pub fn query(cluster: &ClusterName) -> Query<'_, Self> {
+        const OBSERVE: &str = "SELECT current_setting('transaction_read_only')::boolean AS read_only, \
+             NOT pg_try_advisory_xact_lock_shared(hashtextextended($2, 0)) AS locked, head.owner, head.owner_address, \
+             beat.owner AS beat_owner, beat.number, beat.ttl_ms, beat.server = pg_postmaster_start_time() AS on_this_server \
+             FROM (SELECT) AS one LEFT JOIN head ON head.cluster = $1 LEFT JOIN heartbeats AS beat ON beat.cluster = head.id";
+        sqlx::query_as(OBSERVE).bind(cluster.as_str()).bind(crate::cluster::postgres::lock::name(cluster))
+    }
+
+    /// Who holds the lock. For a moment after it has changed hands, this is still the predecessor.
+    pub fn leader(&self) -> Option<Leading> {
+        self.owner.clone().filter(|_| self.locked)
+    }
+}
+
+impl FromRow<'_, PgRow> for Observation {
+    fn from_row(row: &PgRow) -> sqlx::Result<Self> {
+        let address = row.try_get::<Option<String>, _>("owner_address")?.and_then(|text| Address::new(text).ok());
+        let owner = row.try_get::<Option<[u8; 16]>, _>("owner")?;
+        let heartbeat = |owner| -> sqlx::Result<_> {
+            Ok(LastHeartbeat {
+                id: (owner, row.try_get("number")?),
+                ttl: Duration::from_millis(row.try_get::<i64, _>("ttl_ms")?.unsigned_abs()),
+                on_this_server: row.try_get("on_this_server")?,
+            })
+        };
+        Ok(Self {
+            read_only: row.try_get("read_only")?,
+            locked: row.try_get("locked")?,
+            owner: owner.zip(address).map(|(token, address)| leading(&token, address)),
+            heartbeat: row.try_get::<Option<[u8; 16]>, _>("beat_owner")?.map(heartbeat).transpose()?,
+        })
+    }
+}
+
+/// Whether a standby may take over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Vacancy {
+    /// The lock is held; by whom, if that is known.
+    Taken(Option<Leading>),
+    /// The lock is free here, but the last leader may still be granting beside another server.
+    NotYet,
+    /// No earlier leader can grant any more.
+    Open,
+}
+
+/// The last heartbeat that this process has seen, and when it first saw it. The heartbeat began before then.
+#[derive(Debug, Default)]
+pub(super) struct Watch(Option<(([u8; 16], i64), Instant)>);
+
+impl Watch {
+    /// R7 across a failover of the database. On one server a free lock proves that the last leader confirms nothing any more. A leader
+    /// that is cut off with a former primary still confirms there, but only for the ttl of its last heartbeat.
+    ///
+    /// # Errors
+    /// Says why nobody can lead on this server.
+    pub fn judge(&mut self, observation: Observation, now: Instant) -> Result<Vacancy, String> {
+        if observation.read_only {
+            return Err("the server is read-only; name every server that may be the primary in store.url".to_owned());
+        }
+        let leader = observation.leader();
+        let Some(heartbeat) = observation.heartbeat else {
+            return Ok(if observation.locked { Vacancy::Taken(leader) } else { Vacancy::Open });
+        };
+        self.0.take_if(|(seen, _)| *seen != heartbeat.id);
+        let age = now.duration_since(self.0.get_or_insert((heartbeat.id, now)).1);
+        if !observation.locked {
+            return Ok(if heartbeat.on_this_server || age >= heartbeat.ttl { Vacancy::Open } else { Vacancy::NotYet });
+        }
+        // A manager without standbys holds the lock and makes no heartbeats.
+        let is_leaders = leader.as_ref().is_some_and(|leader| leader.candidacy == candidacy(&heartbeat.id.0));
+        // A frozen leader's session ends within a ttl of its last word, which is at most a ttl after its last heartbeat.
+        if is_leaders && age > heartbeat.ttl * 2 {
+            let advice = "check that a synchronous replica is connected";
+            return Err(format!("the lock is held, but no heartbeat has committed for {age:.0?}; {advice}"));
+        }
+        Ok(Vacancy::Taken(leader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(10);
+    const TOKEN: [u8; 16] = [7; 16];
+
+    fn seen(locked: bool, number: i64, on_this_server: bool) -> Observation {
+        let owner = Some(leading(&TOKEN, Address::new("a:1").unwrap()));
+        let heartbeat = Some(LastHeartbeat { id: (TOKEN, number), ttl: TTL, on_this_server });
+        Observation { read_only: false, locked, owner, heartbeat }
+    }
+
+    #[test]
+    fn a_free_lock_is_open_at_once_on_the_last_leaders_server() {
+        assert_eq!(Watch::default().judge(seen(false, 1, true), Instant::now()), Ok(Vacancy::Open));
+    }
+
+    #[test]
+    fn on_another_server_the_ttl_counts_from_the_first_sight_of_the_last_heartbeat() {
+        let (mut watch, start) = (Watch::default(), Instant::now());
+        assert!(matches!(watch.judge(seen(true, 1, true), start), Ok(Vacancy::Taken(Some(_)))));
+        assert_eq!(watch.judge(seen(false, 1, false), start + TTL * 9 / 10), Ok(Vacancy::NotYet));
+        assert_eq!(watch.judge(seen(false, 1, false), start + TTL), Ok(Vacancy::Open));
+        // A heartbeat that was missed may be recent.
+        assert_eq!(watch.judge(seen(false, 2, false), start + TTL * 5), Ok(Vacancy::NotYet));
+        assert_eq!(watch.judge(seen(false, 2, false), start + TTL * 6), Ok(Vacancy::Open));
+    }
+
+    #[test]
+    fn a_lock_that_outlasts_its_heartbeats_is_reported_unless_its_holder_has_no_standbys() {
+        let (mut watch, start) = (Watch::default(), Instant::now());
+        watch.judge(seen(true, 1, true), start).unwrap();
+        assert!(watch.judge(seen(true, 1, true), start + TTL * 2).is_ok());
+        assert!(watch.judge(seen(true, 1, true), start + TTL * 3).unwrap_err().contains("synchronous replica"));
+        let alone = leading(&[8; 16], Address::new("b:1").unwrap());
+        let observation = Observation { owner: Some(alone.clone()), ..seen(true, 1, true) };
+        assert_eq!(watch.judge(observation, start + TTL * 3), Ok(Vacancy::Taken(Some(alone))));
+    }
+}

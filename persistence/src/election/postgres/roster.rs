@@ -1,0 +1,194 @@
+//! The managers of a cluster on PostgreSQL, and the servers of its URL.
+//!
+//! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is gone, or that
+//! is not renewed, is a manager that vanished.
+
+use super::PostgresOptions;
+use super::database::{Database, Link};
+use super::observation::Observation;
+use crate::cluster::Error;
+use crate::cluster::postgres::error::Failed;
+use crate::cluster::postgres::primary::{endpoint, within};
+use crate::election::Roster;
+use async_trait::async_trait;
+use futures::future::{BoxFuture, join_all};
+use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
+use leasehold_model::{Address, ClusterName};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{ConnectOptions, Connection, query_as};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long the database may take to answer. `status` divides its time among all managers, so this is short.
+const DEADLINE: Duration = Duration::from_millis(800);
+/// How often a manager renews its row. At most half of the shortest ttl.
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// For how long the servers' answers are reused, so that many reports open no more connections than one.
+const PROBES_KEPT_FOR: Duration = Duration::from_millis(500);
+
+/// The roster of one cluster. It has its own session, so that it delays neither the election nor a write.
+pub struct PostgresRoster {
+    database: Arc<Database>,
+    link: Link,
+    probes: Mutex<Option<(Instant, Vec<Probe>)>>,
+}
+
+/// How one server answered.
+#[derive(Clone)]
+struct Probe {
+    endpoint: String,
+    answer: Result<Role, String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Primary,
+    /// A primary whose commits wait for a synchronous replica.
+    Blocked,
+    ReadOnly,
+}
+
+async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Err(Error::Unavailable(format!("PostgreSQL: no answer within {DEADLINE:?}")));
+    timeout(DEADLINE, call).await.unwrap_or_else(late)
+}
+
+async fn probe(host: &PgConnectOptions) -> Probe {
+    const ROLE: &str = "SELECT current_setting('transaction_read_only')::boolean, EXISTS (SELECT FROM pg_stat_activity \
+         WHERE wait_event = 'SyncRep' AND query_start < now() - interval '2 seconds')";
+    let ask = async {
+        let mut connection = host.connect().await?;
+        let role = match query_as(ROLE).fetch_one(&mut connection).await? {
+            (true, _) => Role::ReadOnly,
+            (false, true) => Role::Blocked,
+            (false, false) => Role::Primary,
+        };
+        connection.close().await.map(|()| role)
+    };
+    Probe { endpoint: endpoint(host), answer: within(DEADLINE, ask).await.map_err(|failed| failed.to_string()) }
+}
+
+impl PostgresRoster {
+    /// The roster of `cluster`. Connects when it is first used.
+    ///
+    /// # Errors
+    /// As [`super::PostgresElections::new`].
+    pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
+        let database = Arc::new(Database::new(options, cluster)?);
+        Ok(Self { link: Link::new(Arc::clone(&database)), database, probes: Mutex::default() })
+    }
+
+    fn cluster(&self) -> &str {
+        self.database.server.cluster.as_str()
+    }
+
+    /// Waits for no replica: each attempt would leave a session behind while that is down.
+    async fn renew(&self, address: &Address, http_port: u16) -> Result<(), Error> {
+        const RENEW: &str = "WITH expired AS (DELETE FROM managers WHERE cluster = $1 AND address <> $2 \
+             AND seen < now() - make_interval(secs => $4)) \
+             INSERT INTO managers (cluster, address, http_port, pid, seen) VALUES ($1, $2, $3, pg_backend_pid(), now()) \
+             ON CONFLICT (cluster, address) DO UPDATE SET http_port = excluded.http_port, pid = excluded.pid, \
+             seen = excluded.seen RETURNING set_config('synchronous_commit', 'off', true)";
+        let renew = query_as::<_, ()>(RENEW).bind(self.cluster()).bind(address.as_str()).bind(i32::from(http_port));
+        self.link.fetch(renew.bind(MISSING_REPORTED_FOR.as_secs_f64())).await.map(drop)
+    }
+
+    async fn probes(&self) -> Vec<Probe> {
+        let mut kept = self.probes.lock().await;
+        if let Some((_, probes)) = kept.as_ref().filter(|(at, _)| at.elapsed() < PROBES_KEPT_FOR) {
+            return probes.clone();
+        }
+        let probes = join_all(self.database.server.hosts().await.iter().map(probe)).await;
+        *kept = Some((Instant::now(), probes.clone()));
+        probes
+    }
+}
+
+#[async_trait]
+impl Roster for PostgresRoster {
+    async fn announce(&self, address: &Address, http_port: u16, stop: BoxFuture<'static, ()>) {
+        const REMOVE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = $2 \
+             RETURNING set_config('synchronous_commit', 'off', true)";
+        let keep_listed = async {
+            let mut listed = true;
+            loop {
+                let renewed = self.renew(address, http_port).await;
+                if let (Err(error), true) = (&renewed, listed) {
+                    tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
+                }
+                listed = renewed.is_ok();
+                sleep(RENEW_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = keep_listed => {}
+            () = stop => {}
+        }
+        let remove = query_as::<_, ()>(REMOVE).bind(self.cluster()).bind(address.as_str());
+        if let Err(error) = bounded(self.link.fetch(remove)).await {
+            tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
+        }
+    }
+
+    async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
+        let port = query_as::<_, (i32,)>("SELECT http_port FROM managers WHERE cluster = $1 AND address = $2");
+        let mut ports = bounded(self.link.fetch(port.bind(self.cluster()).bind(address.as_str()))).await?;
+        Ok(ports.pop().and_then(|(port,)| port.try_into().ok()))
+    }
+
+    async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
+        const LIST: &str = "SELECT address, seen > now() - make_interval(secs => $2) \
+             AND pid IN (SELECT pid FROM pg_stat_activity) AS present FROM managers WHERE cluster = $1 \
+             ORDER BY present DESC, address LIMIT 1024";
+        let silence = (self.database.ttl.as_duration() + RENEW_EVERY).as_secs_f64();
+        let read = async {
+            let observation = self.link.fetch(Observation::query(&self.database.server.cluster)).await?.remove(0);
+            let listed =
+                self.link.fetch(query_as::<_, (String, bool)>(LIST).bind(self.cluster()).bind(silence)).await?;
+            Ok((observation.leader().map(|leader| leader.address), listed))
+        };
+        let (leader, listed) = bounded(read).await?;
+        let mut managers = Vec::from_iter(leader.map(|address| ManagerStatus { address, role: ManagerRole::Leader }));
+        for (address, present) in listed {
+            let place = format!("{}, table managers", self.database.server.place);
+            let address = Address::new(address).map_err(|error| Error::Corrupt { place, what: error.to_string() })?;
+            if managers.first().is_none_or(|first| first.address != address) {
+                let role = if present { ManagerRole::Standby } else { ManagerRole::Missing };
+                managers.push(ManagerStatus { address, role });
+            }
+        }
+        Ok(managers)
+    }
+
+    /// Every build that has this election reads the present format.
+    async fn has_older_manager(&self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    async fn members(&self) -> Vec<StoreMember> {
+        let member = |Probe { endpoint, answer }| {
+            let (name, state) = match answer {
+                Ok(Role::Primary | Role::Blocked) => (Some("primary"), MemberState::Healthy),
+                Ok(Role::ReadOnly) => (Some("read-only"), MemberState::Healthy),
+                Err(_) => (None, MemberState::Unavailable),
+            };
+            StoreMember { name: name.map(str::to_owned), endpoint: format!("postgres://{endpoint}"), state }
+        };
+        self.probes().await.into_iter().map(member).collect()
+    }
+
+    async fn outage(&self) -> Option<String> {
+        let mut reasons = Vec::new();
+        for Probe { endpoint, answer } in self.probes().await {
+            reasons.push(match answer {
+                Ok(Role::Primary) => return None,
+                Ok(Role::Blocked) => format!("{endpoint} waits for a synchronous replica"),
+                Ok(Role::ReadOnly) => format!("{endpoint} is read-only"),
+                Err(why) => format!("{endpoint}: {why}"),
+            });
+        }
+        Some(format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons)))
+    }
+}

@@ -1,0 +1,110 @@
+//! The store on which several managers elect their leader: what a configuration becomes, for etcd and for PostgreSQL.
+
+use super::manager::{configured, store_failure};
+use super::store_url;
+use crate::cli::{Exit, Failure};
+use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StorageUrl};
+use leasehold_credentials::File;
+use leasehold_model::Ttl;
+use leasehold_persistence::cluster::Error as StoreError;
+use leasehold_persistence::election::{
+    Elections, EtcdElections, EtcdRoster, PostgresElections, PostgresOptions, PostgresRoster, Roster,
+};
+use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+/// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
+const FIRST_ANSWER: Duration = Duration::from_secs(1);
+
+/// A store that is configured and not yet reached.
+pub(crate) struct ElectionStore<'a> {
+    config: &'a ManagerConfig,
+    backend: Backend,
+    /// The leadership's ttl that is asked for.
+    pub ttl: Ttl,
+}
+
+enum Backend {
+    Etcd(EtcdOptions),
+    Postgres(PostgresOptions),
+}
+
+impl<'a> ElectionStore<'a> {
+    /// Refuses what can be refused for the configuration alone: for a start, and for `config check`.
+    ///
+    /// # Errors
+    /// 78, naming the key.
+    pub fn new(config: &'a ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
+        let ttl = Ttl::from_duration(leadership.lease_ttl);
+        let ttl = ttl.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
+        let EtcdAccess { endpoints, request_timeout, compaction_retention_revisions, user, ca_file, identity } =
+            leadership.etcd.clone();
+        let backend = if let (StorageUrl::Postgres(url), true) = (&config.store, endpoints.is_empty()) {
+            configured(config)?;
+            Backend::Postgres(PostgresOptions { url: url.clone(), ttl, request_timeout })
+        } else {
+            let tls = ca_file.map(|ca| EtcdTls { ca, identity });
+            let options = EtcdOptions { endpoints, user, tls, request_timeout, compaction_retention_revisions };
+            let connection = EtcdConnection::lazy(options).map_err(|error| store_failure(config, &error))?;
+            Backend::Etcd(connection.options().clone())
+        };
+        Ok(Self { config, backend, ttl })
+    }
+
+    /// What people call it.
+    pub const fn name(&self) -> &'static str {
+        match self.backend {
+            Backend::Etcd(_) => "etcd",
+            Backend::Postgres(_) => "PostgreSQL",
+        }
+    }
+
+    /// What is said of it when it can elect a leader.
+    pub const fn healthy(&self) -> &'static str {
+        match self.backend {
+            Backend::Etcd(_) => "etcd has a quorum",
+            Backend::Postgres(_) => "PostgreSQL accepts writes",
+        }
+    }
+
+    /// The file of the certificate that this process shows it.
+    pub fn certificate(&self) -> Option<File> {
+        match &self.backend {
+            Backend::Etcd(options) => Some(File::new("store.cert_file", &options.tls.as_ref()?.identity.as_ref()?.0)),
+            Backend::Postgres(_) => store_url(&self.config.store, None).certificate(),
+        }
+    }
+
+    /// The managers and the store's members.
+    pub fn roster(&self) -> Result<Arc<dyn Roster>, Failure> {
+        let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
+        Ok(match &self.backend {
+            Backend::Etcd(options) => Arc::new(EtcdRoster::new(options, cluster.clone()).map_err(failed)?),
+            Backend::Postgres(options) => Arc::new(PostgresRoster::new(options, cluster).map_err(failed)?),
+        })
+    }
+
+    /// The election, whether or not the store answers yet: who starts before it waits for it. What it refuses later ends the election.
+    /// Leaderships write on the runtime `storing`.
+    pub async fn elections(&self, storing: Handle) -> Result<Arc<dyn Elections>, Failure> {
+        let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
+        let options = match &self.backend {
+            Backend::Etcd(options) => options,
+            Backend::Postgres(options) => {
+                return Ok(Arc::new(PostgresElections::new(options, cluster, storing).map_err(failed)?));
+            }
+        };
+        let connection = EtcdConnection::driven_by(storing, options.clone()).map_err(failed)?;
+        let silent = || Err(StoreError::Unavailable(format!("no etcd endpoint answered within {FIRST_ANSWER:?}")));
+        match timeout(FIRST_ANSWER, connection.reach(cluster)).await.unwrap_or_else(|_| silent()) {
+            Err(error @ StoreError::Unavailable(_)) => tracing::warn!(%error, "etcd does not answer; trying on"),
+            reached => reached.map_err(failed)?,
+        }
+        // R45: a connection of its own, driven by the election's own thread.
+        let electing = EtcdConnection::lazy(options.clone()).map_err(failed)?;
+        Ok(Arc::new(EtcdElections::new(electing, cluster.clone()).storing_by(connection)))
+    }
+}
