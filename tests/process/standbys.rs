@@ -50,7 +50,7 @@ fn a_killed_leader_is_replaced_without_waiting_for_its_ttl_and_is_reported_missi
         let said = text(&cluster.replicas.place.manager(&["status", "--manager", &all]).stdout);
         parts.iter().all(|part| said.contains(part)).then_some(())
     };
-    wait_for("the roster", || says(&cluster, &[&cluster.managers[2].grpc, "standby", "PostgreSQL server", "primary"]));
+    wait_for("the roster", || says(&cluster, &[&cluster.managers[2].grpc, "standby", "POSTGRESQL SERVER", "primary"]));
     cluster.managers[0].process.kill();
     within("the successor's first grant", SOON, || cluster.standby_grants());
     cluster.assert_nothing_moved(&cluster.managers);
