@@ -9,6 +9,8 @@ pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 pub const MAX_TABLE: usize = 32 * 1024 * 1024;
 /// Bytes of an invocation's payload: 1 MiB.
 pub const MAX_PAYLOAD: usize = 1024 * 1024;
+/// Calls in one batch: 256.
+pub const MAX_BATCH: usize = 256;
 /// Bytes of an idempotency key: 128, at least 1.
 pub const MAX_IDEMPOTENCY_KEY: usize = 128;
 /// Bytes of a method's name: 128, at least 1.

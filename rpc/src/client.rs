@@ -32,7 +32,7 @@ use leasehold_model::{AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId, 
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 /// Sends one request by `call` and waits for at most `within`.
 pub(crate) async fn send<Q, A, F>(
@@ -83,6 +83,12 @@ fn no_departures(status: Status) -> Status {
 /// A manager without `SteerPlacement` and `PreviewPlacement` has refused the call.
 fn no_steering(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_steering()) } else { status }
+}
+
+/// An executor without `InvokeBatch` has run none of the calls.
+fn no_batches(status: Status) -> Status {
+    let unknown = || status::refused(&Refusal::UnknownMethod { what: "batches of invocations".to_owned() });
+    if status.code() == tonic::Code::Unimplemented { unknown() } else { status }
 }
 
 /// A manager, over the network.
@@ -406,6 +412,19 @@ impl AgentClient {
     #[must_use]
     pub fn of(self, executor: ExecutorId) -> Self {
         Self { meant: Some(executor.to_string().parse().expect("an id has letters, digits and dashes")), ..self }
+    }
+
+    /// Opens the stream of answers to `calls`. An executor that does not know batches refuses with `UNKNOWN_METHOD`.
+    pub(crate) async fn invoke_batch(
+        mut self,
+        calls: Vec<wire::BatchedCall>,
+    ) -> Result<Streaming<wire::InvokeBatchResponse>, CallError> {
+        let within = Duration::from_millis(calls.iter().map(|call| call.timeout_ms).max().unwrap_or_default());
+        let call = |mut request| async move {
+            self.address(&mut request, within);
+            self.client.invoke_batch(request).await.map_err(no_batches)
+        };
+        send(wire::InvokeBatchRequest { calls }, within, call).await
     }
 
     /// What each call says beside its message. The server stops waiting when the caller does.

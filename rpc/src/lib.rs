@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`manager`], [`api`] | the services as traits over plain values |
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
+//! | [`batching`] | calls to one executor that share a gRPC call |
 //! | [`managers`] | several managers as one, of which at most one leads |
 //! | [`probe`] | what answers at an address that was meant for something else |
 //! | [`routing`] | routing updates: shared by a server's watchers, and turned into tables by a client |
@@ -19,6 +20,7 @@
 pub mod api;
 #[cfg(feature = "baseline")]
 pub mod baseline;
+pub mod batching;
 pub mod blocking;
 pub mod bounds;
 pub mod channel;

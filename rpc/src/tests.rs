@@ -1,5 +1,6 @@
 //! What needs the generated types: decoding, round trips, golden bytes, peers that misbehave.
 
+mod batching;
 mod golden;
 mod hostile;
 mod make;

@@ -12,6 +12,7 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, AgentId};
 use leasehold_rpc::api::Invoker;
+use leasehold_rpc::batching::BatchingClient;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::AgentClient;
 use leasehold_rpc::managers::Managers;
@@ -125,7 +126,7 @@ struct TcpExecutors(Dialer);
 
 impl ExecutorDialer for TcpExecutors {
     fn dial(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
-        Ok(Arc::new(AgentClient::new(self.0.dial(address))))
+        Ok(Arc::new(BatchingClient::new(self.0.dial(address))))
     }
 }
 

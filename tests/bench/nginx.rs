@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-const ROUNDS: usize = 7;
+const ROUNDS: usize = 15;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Goes round 1,000 prepared requests. The arguments are a method, a path with `%d`, and `key` to add `Leasehold-Key`.
 const SCRIPT: &str = r#"

@@ -2,12 +2,16 @@
 
 use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings, millis, text};
 use crate::bounds::{MAX_IDEMPOTENCY_KEY, MAX_METHOD, MAX_PAYLOAD};
-use crate::wire;
+use crate::wire::invoke_batch_response::Outcome;
+use crate::{status, wire};
 use leasehold_model::agents::{
     AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery,
 };
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
+use std::time::Duration;
+use tonic::Status;
 
 /// `Invoke`.
 pub(crate) fn invocation(wire: wire::InvokeRequest) -> Decoded<Invocation> {
@@ -38,6 +42,28 @@ pub(crate) fn answer(wire: wire::InvokeResponse) -> Decoded<InvocationAnswer> {
         payload: wire.payload,
         replayed: wire.replayed,
     })
+}
+
+/// One call of `InvokeBatch`, and how long its caller waits.
+pub(crate) fn batched_call(call: wire::BatchedCall) -> Result<(Invocation, Duration), InvalidValue> {
+    if call.timeout_ms == 0 {
+        return Err(InvalidValue::new("timeout_ms", 0, "at least 1"));
+    }
+    let request = call.request.ok_or_else(|| InvalidValue::new("request", "nothing", "a call"))?;
+    Ok((invocation(request)?, Duration::from_millis(call.timeout_ms)))
+}
+
+/// How one call of a batch ended.
+pub(crate) fn batched_outcome(
+    response: wire::InvokeBatchResponse,
+) -> Result<Result<InvocationAnswer, CallError>, InvalidValue> {
+    match response.outcome.ok_or_else(|| InvalidValue::new("outcome", "nothing", "an answer or a failure"))? {
+        Outcome::Answer(answered) => answer(answered).map(Ok),
+        Outcome::Failure(wire::CallFailure { code, message, details }) => {
+            let status = Status::with_details(code.cast_signed().into(), message, details.into());
+            Ok(Err(status::call_error(&status, true)))
+        }
+    }
 }
 
 /// `Delete`.

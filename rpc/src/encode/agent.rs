@@ -1,12 +1,15 @@
 //! Invocations, and what an executor says of itself.
 
 use super::{condition, holdings};
-use crate::wire;
+use crate::wire::invoke_batch_response::Outcome;
+use crate::{status, wire};
 use leasehold_model::agents::{
     AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery,
 };
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ShardId};
+use std::time::Duration;
 
 /// `Invoke`.
 pub(crate) fn invocation(invocation: Invocation) -> wire::InvokeRequest {
@@ -27,6 +30,25 @@ pub(crate) fn answer(answer: InvocationAnswer) -> wire::InvokeResponse {
         executor: answer.executor.into(),
         replayed: answer.replayed,
     }
+}
+
+/// One call of `InvokeBatch`.
+pub(crate) fn batched_call(call: Invocation, within: Duration) -> wire::BatchedCall {
+    let timeout_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX).max(1);
+    wire::BatchedCall { request: Some(invocation(call)), timeout_ms }
+}
+
+/// The answer to the call at `index` of a batch.
+pub(crate) fn batched_outcome(index: u32, outcome: Result<InvocationAnswer, CallError>) -> wire::InvokeBatchResponse {
+    let outcome = match outcome {
+        Ok(answered) => Outcome::Answer(answer(answered)),
+        Err(error) => {
+            let status = status::status(&error);
+            let (message, details) = (status.message().to_owned(), status.details().to_vec());
+            Outcome::Failure(wire::CallFailure { code: status.code() as u32, message, details })
+        }
+    };
+    wire::InvokeBatchResponse { index, outcome: Some(outcome) }
 }
 
 /// `Delete`.

@@ -13,7 +13,8 @@ pub(crate) mod routing;
 mod status;
 
 pub(crate) use agent::{
-    agent_page, agent_query, answer, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,
+    agent_page, agent_query, answer, batched_call, batched_outcome, deletion, deletion_answer, inspection, invocation,
+    shards_page, shards_query,
 };
 pub(crate) use cluster::{draining, explanation, routing_table, shard};
 pub(crate) use follow::{followed, host_report, subscription};

@@ -41,7 +41,9 @@ impl Rule {
             | "/leasehold.v1.ManagerService/Deregister"
             | "/leasehold.v1.ManagerService/FollowShards"
             | "/leasehold.v1.ExecutorService/AssignShards" => Self::Lease,
-            "/leasehold.v1.AgentService/Invoke" | "/leasehold.v1.AgentService/Delete" => match role {
+            "/leasehold.v1.AgentService/Invoke"
+            | "/leasehold.v1.AgentService/InvokeBatch"
+            | "/leasehold.v1.AgentService/Delete" => match role {
                 Role::Gateway => Self::Caller,
                 Role::Manager | Role::Executor => Self::Member,
             },

@@ -4,10 +4,12 @@ use super::Limits;
 use super::admission::Bound;
 use super::run::{Common, answered, common, sized};
 use crate::api::Invoker;
-use crate::bounds::MEANT;
+use crate::bounds::{MAX_BATCH, MEANT};
 use crate::status::{invalid, refused};
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{decode, encode, wire};
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
 use leasehold_model::error::Refusal;
 use leasehold_model::{ExecutorId, InvalidValue};
 use std::sync::Arc;
@@ -72,6 +74,30 @@ impl AgentService for Handlers {
         self.is_meant(request.metadata())?;
         let invocation = decode::invocation(request.into_inner()).map_err(invalid)?;
         answered(self.api.invoke(invocation, within).await, encode::answer)
+    }
+
+    type InvokeBatchStream = BoxStream<'static, Result<wire::InvokeBatchResponse, Status>>;
+
+    async fn invoke_batch(
+        &self,
+        request: Request<wire::InvokeBatchRequest>,
+    ) -> Result<Response<Self::InvokeBatchStream>, Status> {
+        let at_most = self.patience(&request).map_err(invalid)?;
+        self.is_meant(request.metadata())?;
+        let calls = request.into_inner().calls;
+        if calls.len() > MAX_BATCH {
+            return Err(invalid(InvalidValue::new("calls", calls.len(), format!("at most {MAX_BATCH} calls"))));
+        }
+        let run = |(index, call)| {
+            let (api, slot) = (Arc::clone(&self.api), self.calls.take());
+            let outcome = async move {
+                let _slot = slot?;
+                let (invocation, within) = decode::batched_call(call).map_err(Refusal::InvalidField)?;
+                api.invoke(invocation, within.min(at_most)).await
+            };
+            outcome.map(move |outcome| Ok(encode::batched_outcome(index, outcome)))
+        };
+        Ok(Response::new((0..).zip(calls).map(run).collect::<FuturesUnordered<_>>().boxed()))
     }
 
     async fn delete(&self, request: Request<wire::DeleteRequest>) -> Result<Response<wire::DeleteResponse>, Status> {

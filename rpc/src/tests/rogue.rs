@@ -22,6 +22,15 @@ impl AgentService for Rogue {
         (self.0)().map(Response::new)
     }
 
+    type InvokeBatchStream = tonic::Streaming<wire::InvokeBatchResponse>;
+
+    async fn invoke_batch(
+        &self,
+        _: Request<wire::InvokeBatchRequest>,
+    ) -> Result<Response<Self::InvokeBatchStream>, Status> {
+        Err(Status::unimplemented("it only invokes"))
+    }
+
     async fn delete(&self, _: Request<wire::DeleteRequest>) -> Result<Response<wire::DeleteResponse>, Status> {
         Err(Status::unimplemented("it only invokes"))
     }

@@ -4649,6 +4649,55 @@ pub struct InvokeResponse {
     #[prost(bool, tag = "5")]
     pub replayed: bool,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InvokeBatchRequest {
+    /// At most 256. They run in no order.
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<BatchedCall>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BatchedCall {
+    /// The call.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<InvokeRequest>,
+    /// How long its caller waits: at least 1.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvokeBatchResponse {
+    /// Which of the calls, counted from 0.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    /// How it ended.
+    #[prost(oneof = "invoke_batch_response::Outcome", tags = "2, 3")]
+    pub outcome: ::core::option::Option<invoke_batch_response::Outcome>,
+}
+/// Nested message and enum types in `InvokeBatchResponse`.
+pub mod invoke_batch_response {
+    /// How it ended.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Outcome {
+        /// What Invoke would have answered.
+        #[prost(message, tag = "2")]
+        Answer(super::InvokeResponse),
+        /// The status that Invoke would have ended with.
+        #[prost(message, tag = "3")]
+        Failure(super::CallFailure),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallFailure {
+    /// The gRPC status code.
+    #[prost(uint32, tag = "1")]
+    pub code: u32,
+    /// The status message.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// What grpc-status-details-bin would hold: a google.rpc.Status.
+    #[prost(bytes = "vec", tag = "3")]
+    pub details: ::prost::alloc::vec::Vec<u8>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRequest {
     /// Which agent: as in InvokeRequest.
@@ -4780,6 +4829,31 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.AgentService", "Invoke"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends. Before 0.1.1 it is UNIMPLEMENTED.
+        pub async fn invoke_batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InvokeBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::InvokeBatchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.AgentService/InvokeBatch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.AgentService", "InvokeBatch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Deletes one agent with everything it remembers; answered likewise when there is none. The caller's grpc-timeout says how long it waits.
         pub async fn delete(
             &mut self,
@@ -4823,6 +4897,20 @@ pub mod agent_service_server {
             &self,
             request: tonic::Request<super::InvokeRequest>,
         ) -> std::result::Result<tonic::Response<super::InvokeResponse>, tonic::Status>;
+        /// Server streaming response type for the InvokeBatch method.
+        type InvokeBatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::InvokeBatchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends. Before 0.1.1 it is UNIMPLEMENTED.
+        async fn invoke_batch(
+            &self,
+            request: tonic::Request<super::InvokeBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::InvokeBatchStream>,
+            tonic::Status,
+        >;
         /// Deletes one agent with everything it remembers; answered likewise when there is none. The caller's grpc-timeout says how long it waits.
         async fn delete(
             &self,
@@ -4946,6 +5034,52 @@ pub mod agent_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.AgentService/InvokeBatch" => {
+                    #[allow(non_camel_case_types)]
+                    struct InvokeBatchSvc<T: AgentService>(pub Arc<T>);
+                    impl<
+                        T: AgentService,
+                    > tonic::server::ServerStreamingService<super::InvokeBatchRequest>
+                    for InvokeBatchSvc<T> {
+                        type Response = super::InvokeBatchResponse;
+                        type ResponseStream = T::InvokeBatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InvokeBatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AgentService>::invoke_batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InvokeBatchSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

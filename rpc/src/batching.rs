@@ -1,0 +1,193 @@
+//! Sends the small invocations that wait for one executor at the same instant as one `InvokeBatch`.
+//!
+//! A gRPC call costs both ends more than a read of an agent does. Nothing waits for company here: a batch holds what became ready
+//! in one turn of the runtime, and each answer is passed on as it arrives. A call goes alone if no other is under way, if it is
+//! large, if the executor did not answer the last one, or if the executor is too old for batches.
+
+use crate::api::Invoker;
+use crate::bounds::MAX_BATCH;
+use crate::channel::Channel;
+use crate::client::{AgentClient, unusable};
+use crate::security::peer::PeerCredential;
+use crate::{decode, encode, status, wire};
+use async_trait::async_trait;
+use leasehold_model::agents::DeletionAnswer;
+use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::message::{Invocation, InvocationAnswer};
+use leasehold_model::{AgentId, ExecutorId};
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::Streaming;
+
+/// Bytes of the largest payload in a batch. A full batch stays well below the largest message.
+const MAX_BATCHED_PAYLOAD: usize = 4096;
+/// How long the end of a stream is awaited after its last answer.
+const END_PATIENCE: Duration = Duration::from_secs(1);
+
+type Outcome = Result<InvocationAnswer, CallError>;
+/// `None`: the call was not sent, and its caller sends it alone.
+type Reply = oneshot::Sender<Option<Outcome>>;
+
+/// An executor's address, for a router. Calls are batched once [`Invoker::only`] has named the executor.
+#[derive(Debug, Clone)]
+pub struct BatchingClient {
+    shared: Arc<Shared>,
+    executor: Option<ExecutorId>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    client: AgentClient,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    under_way: usize,
+    /// Who answered the last call that ended. Calls to others go alone, so that each knows whether it was sent.
+    answering: Option<ExecutorId>,
+    /// Who does not know `InvokeBatch`.
+    too_old: Option<ExecutorId>,
+    /// The batch that takes calls, and whom it is for.
+    open: Option<(ExecutorId, Vec<(wire::BatchedCall, Reply)>)>,
+}
+
+/// Counts a call until it is dropped.
+struct UnderWay<'a> {
+    shared: &'a Shared,
+    answered_by: Option<ExecutorId>,
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        state.under_way -= 1;
+        state.answering = self.answered_by;
+    }
+}
+
+impl BatchingClient {
+    /// Calls what is at the other end of `channel`.
+    #[must_use]
+    pub fn new(channel: Channel) -> Self {
+        Self { shared: Arc::new(Shared { client: AgentClient::new(channel), state: Mutex::default() }), executor: None }
+    }
+
+    fn alone(&self) -> AgentClient {
+        self.executor.into_iter().fold(self.shared.client.clone(), AgentClient::of)
+    }
+
+    /// Counts the call as under way, and puts it into the open batch if it may go there.
+    fn begin(&self, invocation: &Invocation, within: Duration) -> Option<oneshot::Receiver<Option<Outcome>>> {
+        let mut state = self.shared.state();
+        state.under_way += 1;
+        let executor = self.executor.filter(|id| state.answering == Some(*id) && state.too_old != Some(*id))?;
+        if state.under_way == 1 || invocation.payload.len() > MAX_BATCHED_PAYLOAD {
+            return None;
+        }
+        let (meant, calls) = state.open.get_or_insert_with(|| {
+            tokio::spawn(Arc::clone(&self.shared).send_open_batch());
+            (executor, Vec::new())
+        });
+        (*meant == executor && calls.len() < MAX_BATCH).then(|| {
+            let (reply, outcome) = oneshot::channel();
+            calls.push((encode::batched_call(invocation.clone(), within), reply));
+            outcome
+        })
+    }
+}
+
+impl Shared {
+    /// Nothing is left half changed by a panic here.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send_open_batch(self: Arc<Self>) {
+        tokio::task::yield_now().await;
+        let Some((executor, mut calls)) = self.state().open.take() else { return };
+        calls.retain(|(_, reply)| !reply.is_closed());
+        let (calls, mut replies): (Vec<_>, Vec<_>) = calls.into_iter().map(|(call, reply)| (call, Some(reply))).unzip();
+        let rest = if calls.len() < 2 {
+            None
+        } else {
+            match self.client.clone().of(executor).invoke_batch(calls).await {
+                Ok(answers) => Some(pass_on(answers, &mut replies).await),
+                Err(CallError::Refused(Refusal::UnknownMethod { .. })) => {
+                    self.state().too_old = Some(executor);
+                    None
+                }
+                Err(error) => Some(error),
+            }
+        };
+        for reply in replies.into_iter().flatten() {
+            // A caller that has gone needs no answer.
+            drop(reply.send(rest.clone().map(Err)));
+        }
+    }
+}
+
+/// Gives each answer to its caller. Returns what the others are told: their calls may have run.
+async fn pass_on(mut answers: Streaming<wire::InvokeBatchResponse>, replies: &mut [Option<Reply>]) -> CallError {
+    for _ in 0..replies.len() {
+        let all_gone = poll_fn(|cx| {
+            let gone = replies.iter_mut().flatten().all(|reply| reply.poll_closed(cx).is_ready());
+            if gone { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let answer = tokio::select! {
+            biased;
+            answer = answers.message() => answer,
+            // Dropping the stream cancels the calls.
+            () = all_gone => Ok(None),
+        };
+        let answer = match answer {
+            Ok(Some(answer)) => answer,
+            Ok(None) => return CallError::Unknown("the batch ended without this answer".to_owned()),
+            Err(status) => return CallError::Unknown(status::with_causes(status.message().to_owned(), &status)),
+        };
+        if let Some(reply) = replies.get_mut(answer.index as usize).and_then(Option::take) {
+            drop(reply.send(Some(decode::batched_outcome(answer).unwrap_or_else(|invalid| Err(unusable(invalid))))));
+        }
+    }
+    // Dropped before its end, the stream would be reset, and a server closes a connection with many resets.
+    drop(timeout(END_PATIENCE, answers.message()).await);
+    CallError::Unknown("the executor answered another call of the batch twice".to_owned())
+}
+
+#[async_trait]
+impl Invoker for BatchingClient {
+    fn only(&self, executor: ExecutorId) -> Option<Arc<dyn Invoker>> {
+        Some(Arc::new(Self { shared: Arc::clone(&self.shared), executor: Some(executor) }))
+    }
+
+    fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
+        self.shared.client.relayed(executor, peer)
+    }
+
+    async fn invoke(&self, invocation: Invocation, within: Duration) -> Outcome {
+        let mut under_way = UnderWay { shared: &self.shared, answered_by: None };
+        let (deadline, batched) = (Instant::now() + within, self.begin(&invocation, within));
+        let unknown = |why| Some(Err(CallError::Unknown(why)));
+        let batched = match batched {
+            Some(outcome) => match timeout_at(deadline, outcome).await {
+                Ok(outcome) => outcome.unwrap_or_else(|_| unknown("the runtime is shutting down".to_owned())),
+                Err(_) => unknown(format!("no answer within {within:?}")),
+            },
+            None => None,
+        };
+        let outcome = match batched {
+            Some(outcome) => outcome,
+            None => self.alone().invoke(invocation, deadline.saturating_duration_since(Instant::now())).await,
+        };
+        under_way.answered_by = self.executor.filter(|_| matches!(outcome, Ok(_) | Err(CallError::Refused(_))));
+        outcome
+    }
+
+    async fn delete(&self, agent: AgentId, within: Duration) -> Result<DeletionAnswer, CallError> {
+        self.alone().delete(agent, within).await
+    }
+}
