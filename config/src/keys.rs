@@ -30,43 +30,42 @@ key!(
     "cluster.name",
     Kind::Name,
     "leasehold",
-    "The cluster's name. A manager and an executor that name different clusters never talk to each other."
+    "The cluster's name. Processes of other clusters are ignored."
 );
 key!(
     CALLED_CLUSTER,
     "cluster.name",
     Kind::Name,
     unset "that of the first manager that answers" e.g. "leasehold",
-    "The cluster to route to. Managers of any other cluster are ignored."
+    "The cluster's name. Processes of other clusters are ignored."
 );
 key!(
     SHARD_COUNT,
     "cluster.shard_count",
     Kind::Whole { min: 1, max: 65_536 },
     "1024",
-    "How many shards there are. Fixed when the store is first written; another value then refuses to start."
+    "The number of shards, fixed at the first start."
 );
 key!(
     EXPECTED_SHARD_COUNT,
     "cluster.shard_count",
     Kind::Whole { min: 1, max: 65_536 },
-    unset "whatever the manager says is accepted" e.g. "1024",
-    "How many shards this executor expects; a manager with another count refuses it."
+    unset "any" e.g. "1024",
+    "A manager with another count refuses this executor."
 );
 key!(
     PROFILE,
     "lease.profile",
     Kind::OneOf(&["wan", "lan", "fast"]),
     "wan",
-    "Sets duration and call_deadline_floor together: wan 60s and 10s, lan 12s and 2s, fast 3s and 500ms."
+    "Sets duration and call_deadline_floor: wan 60s and 10s, lan 12s and 2s, fast 3s and 500ms."
 );
 key!(
     LEASE_DURATION,
     "lease.duration",
     Kind::Duration { min: MS, max: DAY },
     unset "as lease.profile says" e.g. "60s",
-    "How long a lease lasts. At least 3 x call_deadline_floor; below 6 x there is a warning. An executor follows the \
-     lease it was granted, and uses its own setting only until then."
+    "At least 3 x call_deadline_floor; below 6 x there is a warning. An executor's own setting counts only until its first grant."
 );
 key!(
     CALL_DEADLINE_FLOOR,
@@ -80,8 +79,7 @@ key!(
     "lease.allowance",
     Kind::Allowance,
     "0.1%",
-    "The tolerated difference in clock rates. An executor shortens its lease by this fraction. It covers normal NTP \
-     operation, not a large slew."
+    "The tolerated difference in clock rates. It covers normal NTP operation, not a large slew."
 );
 key!(
     SETTLE,
@@ -95,16 +93,14 @@ key!(
     "rebalance.max_moves_per_pass",
     Kind::Whole { min: 1, max: 65_536 },
     "128",
-    "How many shards may be on the move at once. A move counts until its shard is served. Shards without an \
-     owner are not counted: they go out in one commit."
+    "The most moves at once, each until its shard is served. Shards without an owner do not count."
 );
 key!(
     STORE_URL,
     "store.url",
     Kind::SharedStorage("PATH"),
     "sqlite:leasehold-data/manager.db",
-    "Where the manager keeps its state; see docs/stores.md. Keep a PostgreSQL password in a passfile or PGPASSWORD, \
-     not here. memory: is lost when the process ends."
+    "Where the manager keeps its state; see docs/stores.md, also for passwords."
 );
 key!(
     REQUEST_TIMEOUT,
@@ -139,21 +135,21 @@ key!(
     STORE_CA_FILE,
     "store.ca_file",
     Kind::File,
-    unset "no certificate is trusted: https endpoints need it" e.g. "/etc/leasehold/etcd-ca.pem",
+    unset "none; https needs it" e.g. "/etc/leasehold/etcd-ca.pem",
     "With etcd over https: the CA certificates, in PEM."
 );
 key!(
     STORE_CERT_FILE,
     "store.cert_file",
     Kind::File,
-    unset "no certificate of its own" e.g. "/etc/leasehold/etcd-client.pem",
+    unset "none" e.g. "/etc/leasehold/etcd-client.pem",
     "With etcd over https: this process's certificate, in PEM. Together with key_file."
 );
 key!(
     STORE_KEY_FILE,
     "store.key_file",
     Kind::File,
-    unset "no certificate of its own" e.g. "/etc/leasehold/etcd-client.key",
+    unset "none" e.g. "/etc/leasehold/etcd-client.key",
     "With etcd over https: the key of cert_file, in PEM."
 );
 key!(
@@ -182,38 +178,32 @@ key!(
     LEADERSHIP_ADDRESS,
     "leadership.address",
     Kind::Address,
-    unset "the address that listen.grpc was bound to" e.g. "10.0.0.1:7470",
+    unset "listen.grpc" e.g. "10.0.0.1:7470",
     "With standbys: where this manager is reached while it leads. Needed when listen.grpc is a wildcard such as 0.0.0.0."
 );
-key!(
-    MANAGER_GRPC,
-    "listen.grpc",
-    Kind::Listen,
-    "127.0.0.1:7470",
-    "Where gRPC is served: executors, routers, the command line."
-);
+key!(MANAGER_GRPC, "listen.grpc", Kind::Listen, "127.0.0.1:7470", "Where gRPC is served.");
 key!(
     MANAGER_HTTP,
     "listen.http",
     Kind::Listen,
     "127.0.0.1:7471",
-    "Where HTTP is served: /livez, /readyz, /metrics; with standbys also /leaderz."
+    "Where HTTP is served, with /livez, /readyz and /metrics."
 );
+key!(EXECUTOR_GRPC, "listen.grpc", Kind::Listen, "127.0.0.1:7480", "Where gRPC is served.");
 key!(
-    EXECUTOR_GRPC,
-    "listen.grpc",
+    EXECUTOR_HTTP,
+    "listen.http",
     Kind::Listen,
-    "127.0.0.1:7480",
-    "Where gRPC is served: the manager's pushes, and invocations."
+    "127.0.0.1:7481",
+    "Where HTTP is served, with /livez, /readyz and /metrics."
 );
-key!(EXECUTOR_HTTP, "listen.http", Kind::Listen, "127.0.0.1:7481", "Where HTTP is served: /livez, /readyz, /metrics.");
-key!(GATEWAY_GRPC, "listen.grpc", Kind::Listen, "127.0.0.1:7490", "Where gRPC is served: invocations of any agent.");
+key!(GATEWAY_GRPC, "listen.grpc", Kind::Listen, "127.0.0.1:7490", "Where gRPC is served.");
 key!(
     GATEWAY_HTTP,
     "listen.http",
     Kind::Listen,
     "127.0.0.1:7491",
-    "Where HTTP is served: POST /v1/agents/{type}/{id}/{method}, /livez, /readyz, /metrics."
+    "Where HTTP is served, with /livez, /readyz and /metrics."
 );
 key!(
     EXECUTOR_NAME,
@@ -226,7 +216,7 @@ key!(
     EXECUTOR_ADDRESS,
     "executor.address",
     Kind::Address,
-    unset "the address that listen.grpc was bound to" e.g. "10.0.0.5:7480",
+    unset "listen.grpc" e.g. "10.0.0.5:7480",
     "Where managers and routers dial this executor. Needed when listen.grpc is a wildcard such as 0.0.0.0."
 );
 key!(
@@ -255,8 +245,7 @@ key!(
     "executor.handoff_grace",
     Kind::Duration { min: Duration::ZERO, max: HOUR },
     unset "10s, in lease.profile fast 3s" e.g. "10s",
-    "How long running invocations may take to finish when their shard is given up or the process is asked \
-     to stop; 0s stops them at once."
+    "How long running invocations may take to finish when their shard is given up."
 );
 key!(
     REGISTRATION_PATIENCE,
@@ -278,7 +267,7 @@ key!(
     "agents.queue",
     Kind::Whole { min: 1, max: 65_536 },
     "256",
-    "How many invocations may wait for one agent. Beyond it they are refused with OVERLOADED."
+    "The most invocations that wait for one agent. More get OVERLOADED."
 );
 key!(
     AGENTS_IDLE_AFTER,
@@ -291,14 +280,14 @@ key!(
     BRIDGE_APPS,
     "bridge.apps",
     Kind::Apps,
-    unset "no application decides for any agent type" e.g. "cart=http://127.0.0.1:9000",
+    unset "none" e.g. "cart=http://127.0.0.1:9000",
     "Agent types whose behaviour is an application, called over HTTP or HTTPS (docs/bridge.md)."
 );
 key!(
     BRIDGE_CA_FILE,
     "bridge.ca_file",
     Kind::File,
-    unset "the system's certificates alone" e.g. "/etc/leasehold/apps-ca.pem",
+    unset "the system's certificates" e.g. "/etc/leasehold/apps-ca.pem",
     "With applications over https: the CA certificates, in PEM."
 );
 key!(
@@ -313,15 +302,14 @@ key!(
     "bridge.calls",
     Kind::Whole { min: 1, max: 65_536 },
     "64",
-    "How many calls of one application may be under way at once. Further ones wait, within bridge.timeout."
+    "The most calls at once to one application. More wait."
 );
 key!(
     OPLOG_URL,
     "oplog.url",
     Kind::Storage("DIR"),
     "sqlite:leasehold-data/oplogs",
-    "The oplog store, which all executors must share; see docs/stores.md. sqlite: works on one machine only. \
-     memory: works in one process and is lost when it ends."
+    "The oplog store, which all executors must share; see docs/stores.md. sqlite: works on one machine only."
 );
 key!(
     OPLOG_CA_FILE,
@@ -387,7 +375,7 @@ key!(
     "oplog.archive.endpoint",
     Kind::Endpoint,
     unset "Amazon's" e.g. "https://s3.example:9000",
-    "With s3: where the storage is served, if it is not Amazon's. http:// only on this machine, unless allow_http says otherwise."
+    "With s3: where the storage is served."
 );
 key!(
     ARCHIVE_REGION,
@@ -400,15 +388,14 @@ key!(
     ARCHIVE_CREDENTIALS_FILE,
     "oplog.archive.credentials_file",
     Kind::File,
-    unset "from the environment, as AWS's own tools take them: AWS_ACCESS_KEY_ID and so on" e.g. "/etc/leasehold/s3-credentials",
-    "With s3: a file with aws_access_key_id and aws_secret_access_key in its section [default], as AWS's tools write it. It may be changed \
-     while the executor runs."
+    unset "AWS_ACCESS_KEY_ID and AWS's other variables" e.g. "/etc/leasehold/s3-credentials",
+    "With s3: an AWS credentials file with a section [default]. It is read again when it changes."
 );
 key!(
     ARCHIVE_CA_FILE,
     "oplog.archive.ca_file",
     Kind::File,
-    unset "the system's certificates alone" e.g. "/etc/leasehold/s3-ca.pem",
+    unset "the system's certificates" e.g. "/etc/leasehold/s3-ca.pem",
     "With s3 over https: the CA certificates, in PEM."
 );
 key!(
@@ -430,15 +417,14 @@ key!(
     "limits.connections",
     Kind::Whole { min: 1, max: 1_000_000 },
     "4096",
-    "How many connections may be open at a listener. Beyond it a new one is closed. A manager allows as many routing \
-     watchers; a library host uses two connections."
+    "The most connections at a listener, and a manager's routing watchers. A library host uses two."
 );
 key!(
     CALLS,
     "limits.calls",
     Kind::Whole { min: 16, max: 1_000_000 },
     "4096",
-    "How many calls may be under way at once. Beyond it they are refused with OVERLOADED. Renewals are not counted."
+    "The most calls at once, without renewals. More get OVERLOADED."
 );
 key!(
     ROUTE_MANAGERS,

@@ -42,13 +42,6 @@ class HaCluster(Cluster):
     def manager_address(self, name):
         return f"127.0.0.1:{free_port()}"
 
-    def etcd(self, member):
-        """Starts a member of a store that is etcd."""
-        self.store.start(member)
-
-    def etcd_is_healthy(self, member):
-        return self.store.is_healthy(member)
-
     def manager(self, name):
         """Starts a manager, always at the same address."""
         self.serve(

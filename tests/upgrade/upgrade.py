@@ -20,7 +20,7 @@ from typing import Any
 sys.path.append(str(Path(__file__).resolve().parents[1] / "demos"))
 
 from demo_cluster import PATIENCE, Cluster, Failed, Probes, allow, free_port, say, wait_for
-from demo_ha import MANAGERS, MEMBERS, RESTARTED, HaCluster
+from demo_ha import MANAGERS, RESTARTED, HaCluster
 from demo_library import Demo, Services
 from demo_story import BUSY, SECOND, Story, arguments, perform
 
@@ -179,9 +179,7 @@ class AgentUpgrade(Story):
 
     def start(self) -> None:
         say(f"starting etcd, three managers, three executors and two gateways in {self.cluster.folder}")
-        for member in MEMBERS:
-            self.cluster.etcd(member)
-        wait_for("etcd to be healthy", lambda: all(map(self.cluster.etcd_is_healthy, MEMBERS)))
+        self.cluster.store.start_all()
         for name in MANAGERS:
             self.cluster.manager(name)
         wait_for("a leader", self.cluster.leader)

@@ -14,11 +14,13 @@ use super::gate::{Gate, GatedLinks};
 use super::handle::ManagerHandle;
 use super::{LeadershipEnd, ManagerContext, Running, Settings, Stage};
 use crate::clock::SharedClock;
+use crate::throttle::Throttle;
 use actix::prelude::*;
-use leasehold_model::election::{self, CandidacyId, Effect, End, Event, Kept, Leading, Note};
+use leasehold_model::election::{self, Call, CandidacyId, Effect, End, Event, Kept, Leading, Note};
 use leasehold_model::{Address, Tick};
 use leasehold_persistence::Elections;
 use leasehold_persistence::cluster::{Class, Error as StoreError};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -80,6 +82,7 @@ pub struct Election {
     leader: Option<Address>,
     timer: Option<SpawnHandle>,
     failure: Option<StoreError>,
+    failed_calls: BTreeMap<Call, Throttle>,
     standing: watch::Sender<LeaderStatus>,
     ended: watch::Sender<Option<ElectionEnd>>,
 }
@@ -94,8 +97,8 @@ impl Election {
         let core = election::Election::new(parts.election, parts.clock.now());
         let (standing, standings) = watch::channel(LeaderStatus::Standby(None));
         let (ended, end) = watch::channel(None);
-        let (reign, leader, timer, failure) = (None, None, None, None);
-        (Self { core, parts, reign, leader, timer, failure, standing, ended }, standings, end)
+        let (reign, leader, timer, failure, failed_calls) = Default::default();
+        (Self { core, parts, reign, leader, timer, failure, failed_calls, standing, ended }, standings, end)
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
@@ -150,7 +153,10 @@ impl Election {
             }
             Effect::TakeDown(end) => self.take_down(end, ctx),
             Effect::Follow(leader) => {
-                tracing::info!(leader = leader.as_ref().map(Address::as_str), "another leader is followed");
+                match &leader {
+                    Some(leader) => tracing::info!(leader = leader.as_str(), "another leader is followed"),
+                    None => tracing::info!("no other leader is known"),
+                }
                 self.leader = leader;
                 self.publish();
             }
@@ -326,11 +332,14 @@ impl Election {
         }));
     }
 
-    fn note(&self, note: &Note) {
+    fn note(&mut self, note: &Note) {
         match note {
             Note::Failed(call, why) => {
                 self.parts.metrics.failed(*call);
-                tracing::warn!(call = call.as_str(), why, "a call of the election failed; it will be repeated");
+                if let Some(suppressed) = self.failed_calls.entry(*call).or_default().admit(self.parts.clock.now()) {
+                    let call = call.as_str();
+                    tracing::warn!(call, why, suppressed, "a call of the election failed; it will be repeated");
+                }
             }
             Note::CandidacyLost(why) => {
                 self.parts.metrics.acknowledged(None);

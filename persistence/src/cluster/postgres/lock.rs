@@ -93,7 +93,8 @@ async fn holder_of(server: &Server, connection: &mut PgConnection, key: i64) -> 
     let stored = server.bounded(stored.fetch_optional(connection)).await.ok().flatten();
     let address = stored.and_then(|row| row.try_get::<Option<String>, _>(0).ok().flatten());
     let address = address.map_or(String::new(), |address| format!(", gRPC {address}"));
-    Error::NotOwner(format!("{} is held by {who}{address}", server.place))
+    let advice = "to run several managers, set leadership.standbys = true on all of them";
+    Error::NotOwner(format!("{} is held by {who}{address}; {advice}", server.place))
 }
 
 /// Writes the token `owner` into the cluster's row, on the connection that holds the lock: from then on no earlier owner's write

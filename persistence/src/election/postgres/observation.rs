@@ -83,7 +83,7 @@ impl FromRow<'_, PgRow> for Observation {
 /// Whether a standby may take over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Vacancy {
-    /// The lock is held; by whom, if that is known.
+    /// The lock is held; by whom, if that is known and its last heartbeat still counts.
     Taken(Option<Leading>),
     /// The lock is free here, but the last leader may still be granting beside another server.
     NotYet,
@@ -121,7 +121,7 @@ impl Watch {
             let advice = "check that a synchronous replica is connected";
             return Err(format!("the lock is held, but no heartbeat has committed for {age:.0?}; {advice}"));
         }
-        Ok(Vacancy::Taken(leader))
+        Ok(Vacancy::Taken(leader.filter(|_| !is_leaders || age <= heartbeat.ttl)))
     }
 }
 
@@ -158,7 +158,8 @@ mod tests {
     fn a_lock_that_outlasts_its_heartbeats_is_reported_unless_its_holder_has_no_standbys() {
         let (mut watch, start) = (Watch::default(), Instant::now());
         watch.judge(seen(true, 1, true), start).unwrap();
-        assert!(watch.judge(seen(true, 1, true), start + TTL * 2).is_ok());
+        assert!(matches!(watch.judge(seen(true, 1, true), start + TTL), Ok(Vacancy::Taken(Some(_)))));
+        assert_eq!(watch.judge(seen(true, 1, true), start + TTL * 2), Ok(Vacancy::Taken(None)));
         assert!(watch.judge(seen(true, 1, true), start + TTL * 3).unwrap_err().contains("synchronous replica"));
         let alone = leading(&[8; 16], Address::new("b:1").unwrap());
         let observation = Observation { owner: Some(alone.clone()), ..seen(true, 1, true) };
