@@ -119,6 +119,12 @@ impl Problem {
         self
     }
 
+    /// Adds what to do about it.
+    pub(super) fn with_advice(mut self, advice: &str) -> Self {
+        self.detail = format!("{}; {advice}", self.detail);
+        self
+    }
+
     /// A routed call that failed; `whereabouts` is what the table says meanwhile.
     pub(super) fn routed(error: &RouterError, whereabouts: Option<Whereabouts>) -> Self {
         let detail = error.to_string();

@@ -2,7 +2,7 @@
 
 use crate::cluster::folder;
 use crate::figure::{Measured, Result};
-use crate::rounds::median;
+use crate::rounds::{in_turns, median};
 use actix::{Actor, Addr, Context, Handler};
 use leasehold::agents;
 use leasehold_actors::clock::{Clock, HolderClock};
@@ -34,6 +34,7 @@ const AGENTS: usize = 2_000;
 const INVOCATIONS: u32 = 7;
 const SNAPSHOT_EVERY: u32 = 4;
 const ROUNDS: u64 = 9;
+const RECOVERY_ROUNDS: usize = 41;
 
 const SHARD: ShardId = ShardId(0);
 
@@ -116,17 +117,17 @@ pub async fn agents() -> Result<Measured> {
         futures::future::try_join_all(calls).await?;
     }
     drop(first);
-    let (mut values, mut baselines) = (Vec::new(), Vec::new());
-    for round in 0..ROUNDS {
-        let life = Life::begin(Arc::clone(&store), round + 2)?;
+    let mut epoch = 1;
+    let recover = async || {
+        epoch += 1;
+        let life = Life::begin(Arc::clone(&store), epoch)?;
         let (began, shards) = (Instant::now(), vec![(SHARD, life.admitted.epoch)]);
         life.host.send(Recover { shards }).await?;
-        values.push(AGENTS as f64 / began.elapsed().as_secs_f64());
+        let took = began.elapsed();
         assert_eq!(life.metrics.replays.get(), AGENTS as u64, "all of them are recovered");
-        baselines.push(read_all(folder.path()).await?);
-        eprintln!("  round {}: {:.0} against {:.0}", round + 1, values[round as usize], baselines[round as usize]);
-    }
-    Ok(Measured { value: median(values), baseline: median(baselines) })
+        Ok(AGENTS as f64 / took.as_secs_f64())
+    };
+    in_turns(RECOVERY_ROUNDS, recover, async || read_all(folder.path()).await).await
 }
 
 /// Agents per second, each with its record and its entries from its newest snapshot on.

@@ -304,6 +304,7 @@ fn a_service_without_a_tunnel_is_not_exposed_until_route_forward_says_so() {
     let mut answer = String::new();
     cluster.send("GET / HTTP/1.0|Leasehold-Key: k").0.read_to_string(&mut answer).unwrap();
     assert!(answer.starts_with("HTTP/1.0 421") && answer.contains("leasehold-owner: h1 "), "{answer}");
+    assert!(answer.contains("set route.forward"), "{answer}");
 }
 
 #[test]

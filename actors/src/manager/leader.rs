@@ -10,9 +10,10 @@ pub(super) mod membership;
 mod notes;
 pub(super) mod placement;
 pub(super) mod quotas;
+mod sessions;
 
 use super::Settings;
-use super::executor_session::{Close, Deliver, Delivered, ExecutorSession, Hint, PushAnswered, SessionContext};
+use super::executor_session::PushAnswered;
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
 use super::members::MembersReader;
@@ -29,28 +30,19 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::{ExecutorKind, Subscription};
 use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, View};
 use leasehold_model::membership::{BeatAnswer, Calendar, Joined};
-use leasehold_model::message::{Push, ShardExplanation};
+use leasehold_model::message::ShardExplanation;
 use leasehold_model::protocol::{Deregistration, Grant, Registration};
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, ManagerId, ShardId, StoreMark, Tick};
 use leasehold_rpc::manager::Pushes;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long the process at a registering address may take to say who it is (R35).
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
-
-/// Mailbox of an `ExecutorSession`: only the `Leader` sends to it, by `do_send`, and a newer set replaces an older one.
-const SESSION_MAILBOX: usize = 64;
-
-/// Sessions that are opened together begin this far apart. A new leader that dialled every executor at once would keep the
-/// first renewals waiting.
-const SESSION_SPACING: Duration = Duration::from_millis(1);
-/// Further sessions share the starting times of these.
-const SPACED_SESSIONS: u32 = 250;
 
 /// Where the answer to a registration or a renewal goes.
 pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
@@ -150,8 +142,7 @@ pub struct Leader {
     links: Arc<dyn ExecutorLinks>,
     clock: SharedClock,
     push_deadline: Duration,
-    sessions: BTreeMap<ExecutorId, Addr<ExecutorSession>>,
-    for_sessions: Option<Arc<SessionContext>>,
+    sessions: sessions::Sessions,
     followers: Followers,
     pub(super) members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
@@ -194,8 +185,7 @@ impl Leader {
             links: with.links,
             clock: with.clock,
             push_deadline: settings.push_deadline,
-            sessions: BTreeMap::new(),
-            for_sessions: None,
+            sessions: sessions::Sessions::default(),
             followers: Followers::default(),
             members,
             replies: HashMap::new(),
@@ -228,7 +218,6 @@ impl Leader {
     }
 
     fn perform(&mut self, effects: Vec<Effect>, ctx: &mut Context<Self>) {
-        let mut opened = 0;
         for effect in effects {
             match effect {
                 Effect::Commit { batch, commands } => {
@@ -244,15 +233,10 @@ impl Leader {
                     executor,
                     found: answered_by == Some(executor),
                 }),
-                Effect::OpenSession(executor, address) => {
-                    self.open_session(executor, &address, SESSION_SPACING * (opened % SPACED_SESSIONS), ctx);
-                    opened += 1;
-                }
+                Effect::OpenSession(executor, address) => self.open_session(executor, address, ctx),
                 Effect::CloseSession(executor) => {
                     self.followers.close(executor);
-                    if let Some(session) = self.sessions.remove(&executor) {
-                        session.do_send(Close);
-                    }
+                    self.sessions.close(executor);
                 }
                 Effect::Push(push) if self.core.kind_of(push.executor) == Some(ExecutorKind::Follower) => {
                     self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
@@ -260,17 +244,13 @@ impl Leader {
                 Effect::Push(push) => self.deliver(push, ctx),
                 Effect::Hint(push) => {
                     self.metrics.quotas().hinted();
-                    self.prompt(push);
+                    self.prompt(push, ctx);
                 }
-                Effect::Prompt(push) => self.prompt(push),
+                Effect::Prompt(push) => self.prompt(push, ctx),
                 Effect::Served { executor, applied, loading } => {
                     self.persistence.do_send(Record::Served { executor, applied, loading, at: self.clock.now() });
                 }
-                Effect::Delivered(executor, revision) => {
-                    if let Some(session) = self.sessions.get(&executor) {
-                        session.do_send(Delivered(revision));
-                    }
-                }
+                Effect::Delivered(executor, revision) => self.sessions.delivered(executor, revision),
                 Effect::Arm(at) => self.arm(at, ctx),
                 Effect::Publish(state, changes) => {
                     self.watch_quotas(ctx);
@@ -320,48 +300,6 @@ impl Leader {
             let answered_by = inspected.ok().and_then(Result::ok).map(|inspection| inspection.executor);
             actor.step(answer(answered_by), ctx);
         }));
-    }
-
-    /// The session pushes nothing before `pause` is over.
-    fn open_session(&mut self, executor: ExecutorId, address: &Address, pause: Duration, ctx: &mut Context<Self>) {
-        let link = self.links.link(address);
-        let shared = self.for_sessions.get_or_insert_with(|| {
-            let (deadline, metrics) = (self.push_deadline, self.metrics.clone());
-            Arc::new(SessionContext { deadline, leader: ctx.address().recipient(), metrics })
-        });
-        let session = ExecutorSession::new(link, Arc::clone(shared));
-        let session = ExecutorSession::create(|ctx| {
-            ctx.set_mailbox_capacity(SESSION_MAILBOX);
-            if !pause.is_zero() {
-                ctx.wait(fut::wrap_future(sleep(pause)));
-            }
-            session
-        });
-        self.sessions.insert(executor, session);
-    }
-
-    /// A session that died is replaced by a fresh one, which begins with the newest set.
-    fn deliver(&mut self, push: Push, ctx: &mut Context<Self>) {
-        let executor = push.executor;
-        if self.sessions.get(&executor).is_some_and(|session| !session.connected()) {
-            let address = self.core.state().executor(executor).map(|row| row.address.clone());
-            tracing::error!(%executor, "the session with this executor died; it is begun anew");
-            if let Some(address) = address {
-                self.open_session(executor, &address, Duration::ZERO, ctx);
-            }
-        }
-        if let Some(session) = self.sessions.get(&executor) {
-            session.do_send(Deliver(push));
-        }
-    }
-
-    /// Asks an executor to renew at once. A follower does so after any set on its stream.
-    fn prompt(&self, push: Push) {
-        if let Some(session) = self.sessions.get(&push.executor) {
-            session.do_send(Hint(push));
-        } else {
-            self.followers.send(push);
-        }
     }
 
     fn arm(&mut self, at: Tick, ctx: &mut Context<Self>) {
@@ -427,9 +365,7 @@ impl Actor for Leader {
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
-        for session in std::mem::take(&mut self.sessions).into_values() {
-            session.do_send(Close);
-        }
+        self.sessions.close_all();
         let unexplained = || LeadershipEnd::Lost("the leader stopped without a reason".to_owned());
         self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(unexplained())).is_some());
     }

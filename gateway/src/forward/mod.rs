@@ -55,6 +55,8 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// margin is twice the slowest attempt that was not delivered, and at most this.
 const MAX_MARGIN: Duration = Duration::from_millis(1500);
 
+const FORWARDING_IS_OFF: &str = "call the owner, or set route.forward at this gateway";
+
 /// What a [`Forwarder`] is made of.
 pub struct Parts {
     /// Knows the owners.
@@ -260,7 +262,9 @@ impl Forwarder {
             // A service that waited for its shard before it refused has made the pause already.
             let again_at = Instant::now().max(began + backoff.next(rand::random()));
             if !repeat || again_at + margin >= deadline || !request.rewind() {
-                return Err(Problem::failed(&error).may_have_run(may_have_run));
+                let problem = Problem::failed(&error).may_have_run(may_have_run);
+                let redirects = port == Port::Http && matches!(error, CallError::Refused(Refusal::WrongOwner { .. }));
+                return Err(if redirects { problem.with_advice(FORWARDING_IS_OFF) } else { problem });
             }
             self.router.refresh();
             // A new table ends the pause early.

@@ -79,10 +79,9 @@ impl Database {
 
     /// A refusal ends a process only at its start. Later it is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
     async fn connect(&self) -> Result<PgConnection, Error> {
-        self.server.connect().await.map_err(|failed| match self.server.refused(&failed) {
-            Error::Incompatible(why) if self.reached.load(Ordering::Relaxed) => Error::Unavailable(why),
-            error => error,
-        })
+        let (server, reached) = (&self.server, self.reached.load(Ordering::Relaxed));
+        let failed = |failed| if reached { unwritten(&server.place, &failed) } else { server.refused(&failed) };
+        server.connect().await.map_err(failed)
     }
 
     /// The rows of `query`, within the request timeout.
