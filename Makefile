@@ -196,7 +196,7 @@ sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulati
 	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"
 
 # Packages and their checks. BIN_AMD64 and BIN_ARM64 name folders of binaries to use instead of building them.
-.PHONY: package image manifests test-package test-manual test-image test-chart test-alerts
+.PHONY: package image manifests test-package test-manual test-image test-chart test-crates test-alerts
 WITH_TOOLS = PATH="$(CURDIR)/target/tools/bin:$$PATH"
 # In namespaces of its own, a check can use the manual's addresses and reaches nothing else.
 ISOLATED = $(WITH_TOOLS) unshare --net --mount /usr/bin/python3 -B
@@ -241,6 +241,9 @@ test-chart: package ## validate the Helm chart and the plain manifests against a
 	@scripts/install.sh $(YAML) etcd-server:etcd openssl:openssl iproute2:ip
 	@scripts/conda-tool.sh kubernetes-helm:helm kubernetes-server:kube-apiserver kubernetes-client:$(CURDIR)/target/tools/bin/kubectl
 	$(ISOLATED) tests/release/chart.py
+
+test-crates: protoc ## pack every crate, and build each from its package alone
+	$(CARGO) package --locked --workspace
 
 test-alerts: ## check and test the alert rules, and parse the dashboard's queries
 	@scripts/install.sh prometheus:promtool iproute2:ip

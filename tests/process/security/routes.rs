@@ -22,7 +22,8 @@ const EXPIRED_TOKEN: &str = "a-token-that-was-valid-at-the-start";
 fn documented(kind: &str) -> BTreeMap<&'static str, &'static str> {
     let rows = include_str!("../../../docs/security.md").lines().filter(|line| line.starts_with("| `/"));
     let rows = rows.map(|row| row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect::<Vec<_>>());
-    rows.filter(|row| row[2] == "all" || row[2].contains(kind)).map(|row| (row[1], row[3])).collect()
+    let rows = rows.filter(|row| row[2] == "all" || row[2].contains(kind));
+    rows.flat_map(|row| row[1].split("`, `").zip(std::iter::repeat(row[3]))).collect()
 }
 
 async fn reflect(client: &Client, address: &str, request: MessageRequest) -> MessageResponse {
