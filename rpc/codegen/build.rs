@@ -1,4 +1,6 @@
 //! Generates Rust from the protos, without a system protoc.
+//!
+//! `proto` is a link to the folder of `rpc`, so that `cargo package` takes the files along.
 
 use protox::prost_reflect::prost_types::field_descriptor_proto::Type;
 
@@ -7,8 +9,8 @@ use protox::prost_reflect::prost_types::field_descriptor_proto::Type;
 const PRE_ENCODED: &str = "WatchRoutingTableResponse";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../proto");
-    let mut descriptors = protox::compile(include!("../proto/files.rs"), ["../proto"])?;
+    println!("cargo:rerun-if-changed=proto");
+    let mut descriptors = protox::compile(include!("proto/files.rs"), ["proto"])?;
     let messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
     for field in messages.filter(|message| message.name() == PRE_ENCODED).flat_map(|message| &mut message.field) {
         field.set_type(Type::Bytes);
