@@ -10,7 +10,7 @@ import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { tmpdir } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Fenced, type Handler, join, type Lease, NotMine } from "leasehold";
+import { continueOnRead, Fenced, type Handler, join, type Lease, NotMine } from "leasehold";
 import pg from "pg";
 
 const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
@@ -127,6 +127,7 @@ const server = createServer((request, response) => {
     else response.writeHead(error instanceof URIError ? 400 : 500).end(`${error}\n`);
   });
 });
+continueOnRead(server); // a request is refused before its body is sent, so a gateway can repeat it at the owner
 const colon = address.lastIndexOf(":");
 await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
 await shards.runUntilSignal(server); // drains while the server still answers, and then closes it

@@ -11,3 +11,4 @@ export type { JoinOptions } from "./options.js";
 export type { Quotas, Reservation, ReserveOptions } from "./quotas.js";
 export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";
 export type { Closable } from "./stopping.js";
+export { continueOnRead, type HttpServer } from "./uploads.js";

@@ -1,0 +1,29 @@
+/** Lets a service refuse an upload before its body is sent. */
+
+import type { IncomingMessage, ServerResponse } from "node:http";
+
+/** A server of `node:http` or `node:https`. */
+export interface HttpServer {
+  on(event: "checkContinue", listener: (request: IncomingMessage, response: ServerResponse) => void): unknown;
+  emit(event: "request", request: IncomingMessage, response: ServerResponse): unknown;
+}
+
+/**
+ * Makes `server` answer `Expect: 100-continue` only when your handler begins to read the body, and returns it.
+ *
+ * By default Node.js asks for the body at once, and a gateway cannot repeat a long body at the owner. Enter the shard
+ * before you read the body, and begin to read it before you call `writeHead`.
+ */
+export function continueOnRead<S extends HttpServer>(server: S): S {
+  server.on("checkContinue", (request, response) => {
+    // Every way to consume a stream calls `_read`.
+    const read = request._read;
+    request._read = (size) => {
+      request._read = read;
+      if (!response.headersSent) response.writeContinue();
+      request._read(size);
+    };
+    server.emit("request", request, response);
+  });
+  return server;
+}
