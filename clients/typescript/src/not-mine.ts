@@ -4,6 +4,8 @@ import { type ServerResponse, STATUS_CODES } from "node:http";
 import type { Duplex } from "node:stream";
 
 const RETRY_AFTER_MS = 50;
+/** The start of a problem's `type`. It is an identifier, not a link. */
+const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
 
 /** The process that owns a shard. */
 export interface Owner {
@@ -53,7 +55,7 @@ export class NotMine extends Error {
     const name = this.reason.toLowerCase();
     const problem = {
       ...this.#details,
-      type: `docs/errors.md#${name}`,
+      type: PROBLEM_TYPE + name,
       title: name.replaceAll("_", " "),
       status: this.status,
       detail: this.message,

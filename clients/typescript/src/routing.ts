@@ -35,7 +35,9 @@ function located(executor: string, shard: number, location: Location): NotMine {
   const { reason, message } = location;
   const owner = ownerIn(location);
   if (reason === "WRONG_OWNER" && owner) {
-    const details = { shard: String(shard), owner: owner.name, address: owner.address };
+    const details: Record<string, string> = { shard: String(shard), owner: owner.name, address: owner.address };
+    if (location.owner?.id !== undefined) details.owner_id = location.owner.id;
+    if (location.revision !== undefined) details.revision = String(location.revision);
     return new NotMine(shard, reason, message, details, owner);
   }
   if (reason === "SHARDING_NOT_READY") return new NotMine(shard, reason, message, { executor });

@@ -17,6 +17,7 @@ export type { TestQuota };
 
 /** Longer than any test, so that nothing needs to be renewed. */
 const VALID_MS = 86_400_000;
+const OTHER_ID = "00000000-0000-4000-8000-000000000001";
 const METRICS = `# TYPE leasehold_executor_unflushed_handovers counter
 leasehold_executor_unflushed_handovers_total 0
 # EOF
@@ -244,6 +245,8 @@ export class TestShards<State> {
     const owner = (name: string, epoch: bigint) => ({ name, address: `${name}.invalid:1`, epoch: String(epoch) });
     if (shard in this.#sets.own) return { ...moving, owner: owner("test", lease.epoch) };
     if (shard in this.#sets.leaving) return moving;
-    return { ...at("WRONG_OWNER", `shard ${shard} is owned by other`), owner: owner("other", lease.epoch + 1n) };
+    const other = { id: OTHER_ID, ...owner("other", lease.epoch + 1n) };
+    const message = `shard ${shard} is owned by other at epoch ${other.epoch}; send the call to ${other.address}`;
+    return { ...at("WRONG_OWNER", message), owner: other, revision: this.#answers };
   }
 }

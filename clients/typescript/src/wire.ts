@@ -43,7 +43,8 @@ export interface Location {
   to: number;
   reason: string;
   message: string;
-  owner?: { name: string; address: string; epoch: WireInteger; tunnelled?: boolean };
+  owner?: { id?: string; name: string; address: string; epoch: WireInteger; tunnelled?: boolean };
+  revision?: WireInteger;
 }
 
 export type Reply =

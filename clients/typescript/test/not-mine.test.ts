@@ -5,7 +5,7 @@ import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { NotMine } from "leasehold";
-import { kit } from "./support.js";
+import { kit, recorder, ScriptedHolder } from "./support.js";
 
 async function refusal(call: Promise<unknown>): Promise<NotMine> {
   const error = await call.catch((error) => error);
@@ -33,9 +33,9 @@ test("a request, an upgrade and a fetch handler get the same redirect", async (t
     const names = ["content-type", "leasehold-shard", "leasehold-owner", "leasehold-epoch", "retry-after"];
     const headers = names.map((name) => response.headers.get(name));
     assert.deepEqual(headers, ["application/problem+json", "0", "other other.invalid:1", "2", null]);
-    const { status, reason, title, address } = JSON.parse(await response.text());
+    const { status, reason, title, address, owner_id, revision } = JSON.parse(await response.text());
     assert.deepEqual([response.status, status, reason, title], [421, 421, "WRONG_OWNER", "wrong owner"]);
-    assert.equal(address, "other.invalid:1");
+    assert.deepEqual([address, typeof owner_id, typeof revision], ["other.invalid:1", "string", "string"]);
   }
 });
 
@@ -46,4 +46,21 @@ test("a shard without an owner is worth a retry, and one that does not exist is 
   assert.equal(JSON.parse(unassigned.body).retry_after_ms, 50);
   const invalid = await refusal(shards.enterShard(1, () => {}));
   assert.deepEqual([invalid.status, invalid.reason, invalid.headers["retry-after"]], [400, "INVALID_FIELD", undefined]);
+});
+
+test("a redirect has the body that the Rust library sends", async (t) => {
+  const holder = await new ScriptedHolder().listen(t);
+  const shards = await holder.join({ handler: recorder().handler });
+  const detail = "shard 0 is owned by b at epoch 7; send the call to b:1";
+  const type = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#wrong_owner";
+  const problem = { type, title: "wrong owner", status: 421, detail, reason: "WRONG_OWNER" };
+  let to = 0;
+  for (const [id, revision] of [["c0de", 0], []]) {
+    const refused = refusal(shards.acquire("a"));
+    to = (await holder.line("locate", ({ line }) => line > to)).line;
+    const owner = { id, name: "b", address: "b:1", epoch: 7 };
+    holder.send({ type: "location", to, reason: "WRONG_OWNER", message: detail, owner, revision });
+    const details = { shard: "0", owner: "b", address: "b:1", ...(id && { owner_id: "c0de", revision: "0" }) };
+    assert.deepEqual(JSON.parse((await refused).body), { ...problem, ...details });
+  }
 });

@@ -59,5 +59,5 @@ class Locator:
         location = await self.locate(shard)
         reason, owner = location.get("reason", "SHARDING_NOT_READY"), owner_in(location)
         if reason == "WRONG_OWNER" and owner is not None:
-            return wrong_owner(shard, owner)
+            return wrong_owner(shard, owner, location["owner"].get("id"), location.get("revision"))
         return unavailable(shard, reason, location["message"], self._name)

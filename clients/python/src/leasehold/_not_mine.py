@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from ._errors import LeaseholdError
 
 RETRY_AFTER_MS = 50
+# The start of a problem's `type`. It is an identifier, not a link.
+PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,7 @@ class NotMine(LeaseholdError):
         name = self.reason.lower()
         problem: dict[str, object] = {
             **self._details,
-            "type": f"docs/errors.md#{name}",
+            "type": PROBLEM_TYPE + name,
             "title": name.replace("_", " "),
             "status": self.status,
             "detail": self.message,
@@ -67,11 +69,12 @@ class NotMine(LeaseholdError):
         return json.dumps(problem, separators=(",", ":"), sort_keys=True).encode() + b"\n"
 
 
-def wrong_owner(shard: int, owner: Owner) -> NotMine:
-    """The refusal that redirects."""
+def wrong_owner(shard: int, owner: Owner, owner_id: str | None, revision: int | None) -> NotMine:
+    """The refusal that redirects. The holder may leave out the owner's id and the routing table's revision."""
     how = " with the header Leasehold-Key" if owner.tunnelled else ""
     message = f"shard {shard} is owned by {owner.name} at epoch {owner.epoch}; send the call to {owner.address}{how}"
-    details = {"shard": str(shard), "owner": owner.name, "address": owner.address}
+    known = {"shard": shard, "owner": owner.name, "address": owner.address, "owner_id": owner_id, "revision": revision}
+    details = {name: str(value) for name, value in known.items() if value is not None}
     return NotMine(shard, "WRONG_OWNER", message, owner, details)
 
 

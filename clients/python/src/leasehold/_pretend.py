@@ -12,6 +12,7 @@ from ._member import Member
 
 # Long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
+OTHER_ID = "00000000-0000-4000-8000-000000000001"
 
 
 @dataclass
@@ -159,7 +160,8 @@ class PretendHolder:
             return location | {"reason": "HANDOFF_IN_PROGRESS", "message": f"shard {shard} is being handed off"}
         if shard not in self._epochs:
             return location | {"reason": "SHARD_UNASSIGNED", "message": f"shard {shard} has no owner"}
-        other = {"name": "other", "address": "other.invalid:1", "epoch": self._epochs[shard] + 1}
+        other = {"id": OTHER_ID, "name": "other", "address": "other.invalid:1", "epoch": self._epochs[shard] + 1}
+        location["revision"] = self._answers
         return location | {"reason": "WRONG_OWNER", "message": f"shard {shard} is owned by other", "owner": other}
 
     def _reserve(self, line: int, request: Message) -> None:
