@@ -1,13 +1,14 @@
 """The lines on the socket, against a holder that the test scripts."""
 
 import asyncio
+import json
 import os
 import stat
 import time
 
 import pytest
 from leasehold import InvalidOption, LeaseholdError, Lost, NotMine, QuotaError
-from support import Recorder, join, joined, refusal, scripted, until
+from support import PATIENCE_S, Recorder, join, joined, refusal, scripted, until
 
 
 def error(code, message="no", **more):
@@ -191,3 +192,60 @@ async def a_forked_child_refuses_calls_and_does_not_keep_the_socket():
         holder.say(own={"3": 7, "4": 1})
         await holder.claim(have={"3": 7, "4": 1})
         assert len(holder.sent("hello")) == 1
+
+
+@pytest.mark.parametrize("known", [True, False])
+async def a_redirect_has_the_body_that_the_rust_library_sends(known):
+    async with joined() as (holder, shards):
+        refused = asyncio.create_task(refusal(shards, 3))
+        owner = {"name": "b", "address": "b:1", "epoch": 7} | ({"id": "c0de"} if known else {})
+        location = {"type": "location", "reason": "WRONG_OWNER", "message": "", "owner": owner}
+        holder.send(location | {"to": (await holder.request("locate"))["line"]} | ({"revision": 0} if known else {}))
+        assert json.loads((await refused).body) == {
+            "type": "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#wrong_owner",
+            "title": "wrong owner",
+            "status": 421,
+            "detail": "shard 3 is owned by b at epoch 7; send the call to b:1",
+            "reason": "WRONG_OWNER",
+            "shard": "3",
+            "owner": "b",
+            "address": "b:1",
+        } | ({"owner_id": "c0de", "revision": "0"} if known else {})
+
+
+async def many_shards_are_loaded_and_handed_over_in_batches_but_stop_admitting_at_once():
+    shard_count, turns, admitting = 1024, [], []
+
+    async def most_callbacks_in_one_turn(total):
+        async with asyncio.timeout(PATIENCE_S):
+            while len(handler.events) < total:
+                before = len(handler.events)
+                await asyncio.sleep(0)
+                turns.append(len(handler.events) - before)
+        return max(turns)
+
+    async def flush(lease):
+        admitting.extend(lease.shards.held())
+
+    handler = Recorder(flushing=flush)
+    async with joined(handler) as (holder, _):
+        holder.say(own=dict.fromkeys(range(shard_count), 7), shard_count=shard_count)
+        assert await most_callbacks_in_one_turn(shard_count) <= shard_count / 4
+        await holder.claim(loading=None)
+        holder.say(leaving=dict.fromkeys(range(shard_count), 60_000))
+        assert await most_callbacks_in_one_turn(2 * shard_count) <= shard_count / 4
+        await holder.claim(have={}, fenced=None)
+        assert not admitting
+
+
+async def a_shard_that_is_taken_back_before_its_batch_is_never_loaded():
+    handler = Recorder()
+    async with joined(handler) as (holder, _):
+        await holder.claim()
+        holder.say(own=dict.fromkeys(range(1024), 7), shard_count=1024)
+        async with asyncio.timeout(PATIENCE_S):
+            while not handler.events:
+                await asyncio.sleep(0)
+        holder.say(own={"1022": 7})
+        await holder.claim(have={"1022": 7}, loading=None)
+        assert 1023 not in handler.leases

@@ -54,6 +54,8 @@ export class Assignment<S> {
   readonly #stopTasks = sharedController();
   readonly #serving: Promise<void>;
   #timers: NodeJS.Timeout[] = [];
+  /** The deadline for which the timers are set. */
+  #timedDeadline = Number.POSITIVE_INFINITY;
   #stage: "new" | "onAssigned" | "a call" | "a task" | "onRevoked" = "new";
 
   constructor(host: Host<S>, shard: number, epoch: bigint, prepared: { state: S } | undefined) {
@@ -73,28 +75,37 @@ export class Assignment<S> {
     return !this.over.signal.aborted;
   }
 
-  /** Begins a hand-over. Asking again never extends it. */
+  /** Admits no more calls. `beginHandOver` must follow. Asking again never extends the grace. */
   revoke(deadline: number): void {
     if (!this.check() || deadline >= this.deadline) return;
     this.deadline = deadline;
-    if (!this.loaded) {
-      this.end("MOVED_WHILE_LOADING");
-      return;
-    }
-    const leftMs = Math.max(0, deadline - this.#host.clock());
+    this.admits = false;
+    if (!this.loaded) this.end("MOVED_WHILE_LOADING");
+  }
+
+  /** Tells the work of a revoked shard, and sets its timers. Returns whether there was anything to do. */
+  beginHandOver(): boolean {
+    if (this.deadline >= this.#timedDeadline || !this.check()) return false;
+    this.#timedDeadline = this.deadline;
+    const leftMs = Math.max(0, this.deadline - this.#host.clock());
     this.#timers.forEach(clearTimeout);
     this.#timers = [
       setTimeout(() => this.#abortTasks(), Math.max(0, leftMs - this.#host.graceMs / 2)),
       setTimeout(() => this.end("GRACE_OVER"), leftMs),
     ];
-    this.admits = false;
     this.ending.abort();
+    return true;
+  }
+
+  get #isRevoked(): boolean {
+    return this.deadline < Number.POSITIVE_INFINITY;
   }
 
   giveBack(why: string): void {
-    if (!this.check() || this.ending.signal.aborted) return;
+    if (!this.check() || this.#isRevoked) return;
     this.past.refusal = { epoch: this.lease.epoch, why };
     this.revoke(this.#host.clock() + this.#host.graceMs);
+    this.beginHandOver();
     this.#host.changed(this.lease.shard);
   }
 
@@ -110,7 +121,7 @@ export class Assignment<S> {
   end(why: Outcome, cause?: unknown): void {
     if (this.over.signal.aborted) return;
     const reason = new LeaseOver(why, cause);
-    if (isLoss(why) && this.loaded && this.ending.signal.aborted) {
+    if (isLoss(why) && this.loaded && this.#isRevoked) {
       this.#host.unflushed++;
       const detail = `${reason.message}; it was waiting for ${this.#stage}`;
       this.#log("error", `a hand-over ended without its flush, and buffered writes may be lost: ${detail}`);

@@ -14,6 +14,11 @@ import type { Answer, Holdings } from "./wire.js";
 const SAMPLE_EVERY_MS = 1000;
 /** The length of all reasons for refusals in one claim, so that it fits a line. */
 const MAX_REASONS_LENGTH = 500_000;
+/**
+ * The most loads and hand-overs that begin in one turn of the event loop. Thousands at once would delay the next claim
+ * and its answer until the lease has ended.
+ */
+const BATCH_SHARDS = 128;
 
 export class Host<S> {
   readonly member: Member<S>;
@@ -31,6 +36,8 @@ export class Host<S> {
   readonly #past = new Map<number, Past>();
   readonly #changes = new Map<number, Changes>();
   #sets: Pick<Answer, "own" | "leaving"> = {};
+  #listed = 0;
+  #batchDue: NodeJS.Immediate | undefined;
   #sample: { at: number; load: Holdings["load"] } = { at: Number.NEGATIVE_INFINITY, load: {} };
 
   constructor(member: Member<S>, setup: Setup<S>) {
@@ -44,10 +51,16 @@ export class Host<S> {
     return this.clock() < this.validUntil;
   }
 
+  /** How many shards a claim or its answer lists. */
+  get size(): number {
+    return Math.max(this.assignments.size, this.#listed);
+  }
+
   /** Applies an answer to the line that was sent at `sentAt`. */
   apply(answer: Answer, sentAt: number): void {
     const { own = {}, leaving = {}, why = {} } = answer;
     this.#sets = { own, leaving };
+    this.#listed = Object.keys(own).length + Object.keys(leaving).length;
     this.writer = answer.writer ?? this.writer;
     this.validUntil = sentAt + answer.valid_ms;
     for (const [shard, assignment] of this.assignments) {
@@ -57,7 +70,8 @@ export class Host<S> {
       else if (BigInt(epoch) !== assignment.lease.epoch) assignment.end(isLoss(cause) ? cause : "EPOCH_CHANGED");
       else assignment.check();
     }
-    for (const shard of Object.keys(own)) this.#assign(Number(shard));
+    clearImmediate(this.#batchDue);
+    this.#beginBatch(this.#steps());
     const { valid } = this;
     this.#preparing.follow(valid ? (answer.prepare ?? []) : [], (shard) => valid && shard in own);
   }
@@ -114,15 +128,31 @@ export class Host<S> {
     return holdings;
   }
 
+  /** Begins the hand-overs and loads that the last answer asks for, and pauses after each. */
+  *#steps(): Generator<void> {
+    const { own = {}, leaving = {} } = this.#sets;
+    for (const shard of Object.keys(leaving)) if (this.assignments.get(Number(shard))?.beginHandOver()) yield;
+    for (const shard of Object.keys(own)) if (this.#assign(Number(shard))) yield;
+  }
+
+  #beginBatch(steps: Generator<void>): void {
+    for (let count = 0; count < BATCH_SHARDS; count++) if (steps.next().done) return;
+    this.#batchDue = setImmediate(() => {
+      this.#beginBatch(steps);
+      this.member.claimSoon();
+    });
+  }
+
   /** Starts an assignment if the shard is offered above its floor, and its last one has finished. */
-  #assign(shard: number): void {
+  #assign(shard: number): boolean {
     const offered = this.#sets.own?.[shard];
-    if (offered === undefined || this.assignments.has(shard) || !this.valid) return;
+    if (offered === undefined || this.assignments.has(shard) || !this.valid) return false;
     const epoch = BigInt(offered);
-    if (epoch <= (this.#past.get(shard)?.floor ?? -1n)) return;
+    if (epoch <= (this.#past.get(shard)?.floor ?? -1n)) return false;
     const assignment = new Assignment(this, shard, epoch, this.#preparing.take(shard));
     this.assignments.set(shard, assignment);
     this.#past.set(shard, assignment.past);
+    return true;
   }
 
   /** Adds the shards that the holder still lists, although they were refused or must not be loaded again. */

@@ -69,7 +69,7 @@ export class Member<S> {
   claimSoon(): void {
     if (this.#claimDue || this.#over) return;
     this.#claimDue = true;
-    const delayMs = Math.floor(this.host.assignments.size / SHARDS_PER_MS);
+    const delayMs = Math.floor(this.host.size / SHARDS_PER_MS);
     if (delayMs === 0) setImmediate(() => this.claim());
     else setTimeout(() => this.claim(), delayMs);
   }

@@ -49,6 +49,7 @@ class Assignment(Scope):
         self.grace_end = math.inf
         self.running = 0
         self.calls = 0
+        self._timed_end = math.inf
         self._begun = False
         self._may_spawn = True
         self._load_failed = False
@@ -163,25 +164,43 @@ class Assignment(Scope):
         if self.alive() and not self.ending:
             self.member.refusals[self.shard] = (self.epoch, reason_text(why))
             self.revoke(now() + self.member.grace)
+            self.begin_hand_over()
+            self.member.changed()
 
     def fenced(self, recorded: int) -> None:
         self.member.raise_floor(self.shard, recorded)
         self.lose(Lost.FENCED)
 
     def revoke(self, grace_end: float) -> None:
-        """Begins the hand-over, or moves its end to what the holder has said last."""
+        """Admits no more calls, and takes the end of the grace that was named last. `begin_hand_over` must follow."""
         if self.ended:
             return
-        self.grace_end, left = grace_end, grace_end - now()
+        self.grace_end = grace_end
         if self.stage is Stage.LOADING:
             self.lose(Lost.MOVED_WHILE_LOADING)
-            return
+        elif not self.ending:
+            self.ending = True
+            self.member.serving.pop(self.shard, None)
+
+    def begin_hand_over(self) -> bool:
+        """Wakes the work of a revoked shard, and sets its timers. Returns whether there was anything to do."""
+        if self.ended or self.grace_end >= self._timed_end:
+            return False
+        if self._tasks_timer is None:
+            self._tasks_timer = self.member.loop.call_later((self.grace_end - now()) / 2, self._cancel_spawned)
+            self.changes.notify()
+        self._watch_grace()
+        return True
+
+    def _watch_grace(self) -> None:
+        """Ends the lease if the grace is over. Else it sets the timer, since an answer may have moved the end."""
         if self._grace_timer is not None:
             self._grace_timer.cancel()
-        self._grace_timer = self.member.loop.call_later(left, self.lose, Lost.GRACE_OVER)
-        if not self.ending:
-            self._tasks_timer = self.member.loop.call_later(left / 2, self._cancel_spawned)
-            self._stop_admitting()
+        if now() >= self.grace_end:
+            self.lose(Lost.GRACE_OVER)
+        else:
+            self._timed_end = self.grace_end
+            self._grace_timer = self.member.loop.call_later(self.grace_end - now(), self._watch_grace)
 
     def _stop_admitting(self) -> None:
         self.ending = True

@@ -7,7 +7,8 @@ import logging
 import math
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, Any, ParamSpec
 
 from ._assignment import Assignment, Stage
@@ -26,9 +27,14 @@ log = logging.getLogger("leasehold")
 
 P = ParamSpec("P")
 
-# With more shards than this, one claim gathers the changes of GATHER_S.
+# With more shards than this, one claim gathers the changes of GATHER_S at least. A claim and its answer list every
+# shard, so the time grows with their number. Else they would take most of the CPU.
 MANY_SHARDS = 64
 GATHER_S = 0.005
+GATHER_PER_SHARD_S = 2.5e-6
+# The most loads and hand-overs that begin in one turn of the event loop. Thousands at once would delay the next claim
+# and its answer until the lease has ended.
+BATCH_SHARDS = 128
 # The event loop's timers stop while the machine sleeps, so the deadline is also checked this often.
 WATCH_S = 1.0
 SAMPLE_LOAD_S = 1.0
@@ -72,6 +78,7 @@ class Member:
 
         self._sent_at: OrderedDict[int, float] = OrderedDict()
         self._claim_due: asyncio.Handle | None = None
+        self._batch_due: asyncio.Handle | None = None
         self._live = False
         self._thread = 0
         self.watch: asyncio.TimerHandle | None = None
@@ -178,19 +185,38 @@ class Member:
 
     def _begin_work(self, coming: list[int]) -> None:
         self.preparing.keep({*coming, *self._own})
-        for shard in self._own:
-            self._assign(shard)
+        if self._batch_due is not None:
+            self._batch_due.cancel()
+        self._begin_batch(self._steps())
         for shard in coming:
             self.preparing.begin(shard)
 
-    def _assign(self, shard: int) -> None:
+    def _steps(self) -> Iterator[int]:
+        """Begins the hand-overs and loads that the last answer asks for, and yields the shard of each."""
+        for shard in self._leaving:
+            if (assignment := self.assignments.get(shard)) and assignment.begin_hand_over():
+                yield shard
+        for shard in self._own:
+            if self._assign(shard):
+                yield shard
+
+    def _begin_batch(self, steps: Iterator[int]) -> None:
+        self._batch_due = None
+        if self.check_time():
+            if len(list(islice(steps, BATCH_SHARDS))) == BATCH_SHARDS:
+                self._batch_due = self.loop.call_soon(self._begin_batch, steps)
+            self.changed()
+
+    def _assign(self, shard: int) -> bool:
         """E8: a shard is loaded once under each epoch, and only after its last assignment has ended."""
         epoch = self._own.get(shard, 0)
-        if shard not in self.assignments and epoch > self._floors.get(shard, 0):
-            self._floors[shard] = epoch
-            self.lost.discard(shard)
-            self.refusals.pop(shard, None)
-            self.assignments[shard] = Assignment(self, shard, epoch, self.preparing.take(shard))
+        if shard in self.assignments or epoch <= self._floors.get(shard, 0):
+            return False
+        self._floors[shard] = epoch
+        self.lost.discard(shard)
+        self.refusals.pop(shard, None)
+        self.assignments[shard] = Assignment(self, shard, epoch, self.preparing.take(shard))
+        return True
 
     def raise_floor(self, shard: int, recorded: int) -> None:
         self._floors[shard] = max(self._floors.get(shard, 0), recorded)
@@ -206,8 +232,9 @@ class Member:
         """Wakes those who wait, and sends a claim soon."""
         self.changes.notify()
         if self._claim_due is None and self.channel.write is not None:
-            if len(self.assignments) > MANY_SHARDS:
-                self._claim_due = self.loop.call_later(GATHER_S, self._send_claim)
+            listed = max(len(self.assignments), len(self._own) + len(self._leaving))
+            if listed > MANY_SHARDS:
+                self._claim_due = self.loop.call_later(max(GATHER_S, listed * GATHER_PER_SHARD_S), self._send_claim)
             else:
                 self._claim_due = self.loop.call_soon(self._send_claim)
 
