@@ -2,6 +2,7 @@
 
 import json
 import time
+import uuid
 
 import pytest
 from world import LONG, T, World, request, wait_for
@@ -208,6 +209,7 @@ def test_a_refusal_has_the_status_headers_and_body_of_the_rust_library(world: Wo
     body = json.loads(text)
     assert (body["status"], body["reason"], body["title"]) == (421, "WRONG_OWNER", "wrong owner")
     assert body["detail"] == f"shard {shard} is owned by h2 at epoch {epoch}; send the call to {h2.address}"
+    assert uuid.UUID(body["owner_id"]) and body["revision"].isdecimal()
     assert h1.ask("enter", shard=2)["reason"] == "INVALID_FIELD"
 
     h2.ask("enter", shard=shard, keep=True)
