@@ -67,7 +67,6 @@ def test_case_67_a_frozen_application_loses_each_shard_once_flushes_none_and_get
     began = max(process.freeze() for process in frozen)
     h2.holds(8)
     write = h1.send("write", shard=min(held))
-    time.sleep(max(0, began + 3 * T - time.monotonic()))
     for process in frozen:
         process.thaw()
     assert h1.reply(write) == "over"
@@ -88,7 +87,7 @@ def test_case_68_a_refused_shard_goes_elsewhere_and_one_refused_by_all_is_report
     wait_for("h1 to have the refused shard", lambda: 0 in h1.held())
     h1.holds(2)
     others, began = h2.holds(2), time.monotonic()
-    time.sleep(2 * T)
+    time.sleep(2 * T)  # Nothing must happen, so there is no condition to wait for.
     assert not world.journal.callbacks(since=began)
     assert world.run("status").returncode == 0
 
@@ -97,7 +96,7 @@ def test_case_68_a_refused_shard_goes_elsewhere_and_one_refused_by_all_is_report
     assert world.says("shard 0 is refused", "status").returncode == 1
     assert "no such tenant database" in world.says("wrong schema", "explain", 0).stdout
     began = time.monotonic()
-    time.sleep(4 * T)
+    time.sleep(4 * T)  # The window in which offers are counted.
     assert 1 <= len(world.journal.all("refusing", since=began)) <= 6
     assert not h2.events("lost") and len(others.items() & h2.held().items()) >= 1
 
@@ -170,13 +169,14 @@ def test_case_70_the_shards_of_an_application_that_exits_without_a_word_do_not_w
 def test_case_71_short_cuts_of_the_socket_change_nothing(world: World, cuts: int) -> None:
     world.cluster(4)
     relay, path = world.relay_to(world.sidecar()[1])
-    h1, _ = world.two(socket=path, stall_timeout=None if cuts == 50 else LONG)
+    h1, h2 = world.two(socket=path, stall_timeout=None if cuts == 50 else LONG)
+    other = min(h2.held())
     held, table, began = h1.held(), world.admin("shards", "--json"), time.monotonic()
     with calling(world.gateway()):
         for _ in range(cuts):
             relay.cut = True
             wait_for("the cut", lambda: not relay.peers)
-            time.sleep(0.1)
+            wait_for("h1 to notice it", lambda: h1.ask("enter", shard=other)["reason"] == "SHARDING_NOT_READY")
             assert h1.ask("enter", shard=min(held)) == {"epoch": held[min(held)]}
             relay.cut = False
             wait_for("the holder's answer", lambda: relay.peers and h1.ask("owner_of", key="a"))
@@ -291,7 +291,8 @@ for answer in Pool(64).map(lambda n: call('{h1.address}', f'/keys/key-{{n}}'), r
 def test_case_75_slow_loading_keeps_the_lease_and_is_broken_off_when_the_shard_moves(world: World) -> None:
     world.cluster(4, lease=T)
     h1 = world.start("h1", {"load": 3 * T}, stall_timeout=None)
-    time.sleep(4)
+    first_lease_end = h1.logs("assigned", 4).until
+    wait_for("h1 to outlive its first lease", lambda: time.monotonic() > first_lease_end and h1.ask("state")["ready"])
     h2 = world.start("h2", {"load": 3 * T}, stall_timeout=None)
     shard = h2.logs("assigned").shard
     steps = [(it.host, it.event, it.why) for it in world.journal.callbacks(shard=shard)]

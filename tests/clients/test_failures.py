@@ -4,7 +4,7 @@ import signal
 import time
 
 import pytest
-from world import LONG, G, T, World, wait_for
+from world import LONG, PORTABLE, SUCCESSOR_LEASE, G, T, World, wait_for
 
 
 @pytest.mark.short
@@ -21,7 +21,7 @@ def test_the_shards_of_a_killed_application_move_at_once_even_if_its_process_gro
 def test_after_its_holder_is_killed_an_application_gets_a_new_one_and_its_share_without_waiting_for_the_lease(
     world: World,
 ) -> None:
-    world.cluster(4)
+    world.cluster(4, lease=SUCCESSOR_LEASE)
     h1, h2 = world.two()
     held, holder, began = h1.held(), h1.holder(), time.monotonic()
     holder.kill()
@@ -32,6 +32,7 @@ def test_after_its_holder_is_killed_an_application_gets_a_new_one_and_its_share_
     assert not [it for it in h1.events("revoked", since=began) if held.get(it.shard) == it.epoch]
 
 
+@pytest.mark.skipif(PORTABLE, reason="a successor waits for the lease")
 def test_an_application_serves_on_while_no_holder_runs_and_is_back_well_before_the_lease_ends(world: World) -> None:
     world.cluster(4, lease=60)
     holder, path = world.sidecar()
@@ -48,7 +49,7 @@ def test_an_application_serves_on_while_no_holder_runs_and_is_back_well_before_t
 
 
 def test_a_new_holder_frees_nothing_that_a_frozen_application_may_still_serve(world: World) -> None:
-    world.cluster(2)
+    world.cluster(2, lease=SUCCESSOR_LEASE)
     holder, path = world.sidecar()
     h1, h2 = world.two(socket=path, stall_timeout=T)
     h1.freeze()
@@ -109,7 +110,7 @@ def test_when_application_and_holder_are_both_killed_the_shards_move_after_the_l
 
 
 def test_when_both_are_killed_a_successor_with_the_identity_file_waits_only_for_the_stall_timeout(world: World) -> None:
-    world.cluster(4)
+    world.cluster(4, lease=SUCCESSOR_LEASE)
     options = {"identity_file": str(world.folder / "h1.identity"), "stall_timeout": T}
     h1, h2 = world.two(**options)
     holder = h1.holder()

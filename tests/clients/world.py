@@ -30,6 +30,9 @@ POLL = 0.005
 LONG = 600.0
 # The lease and the grace of the failure cases.
 T, G = 3.0, 1.0
+# The portable fallbacks do not know the boot, so an identity file proves nothing and a successor waits for the lease.
+PORTABLE = os.environ.get("LEASEHOLD_PLATFORM") == "portable"
+SUCCESSOR_LEASE = T if PORTABLE else LONG
 
 Answer = TypeVar("Answer")
 
