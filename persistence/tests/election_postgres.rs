@@ -2,9 +2,10 @@
 
 use crate::election_conformance::{Backend, Candidate, LONG, PATIENCE, SHORT, address};
 use crate::writes::{SHARDS, cluster, count};
+use futures::stream::{self, StreamExt};
 use leasehold_harness::{Pooler, Postgres, free_port};
-use leasehold_model::election::Kept;
-use leasehold_model::report::MemberState;
+use leasehold_model::election::{CandidacyId, Kept, Leading};
+use leasehold_model::report::{MemberState, StoreMember};
 use leasehold_persistence::cluster::{self, Error};
 use leasehold_persistence::{StoreUrl, oplog};
 use std::time::Duration;
@@ -13,6 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 fn url_of(ports: &[u16]) -> String {
     let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     format!("postgres://leasehold@{}/leasehold", hosts.join(","))
+}
+
+/// A leadership that never was, so that observing answers at once.
+fn stranger() -> Leading {
+    Leading { candidacy: CandidacyId(0), since: 0, address: address(9) }
 }
 
 /// Asks until the answer is `Some`.
@@ -58,6 +64,21 @@ async fn a_read_only_server_is_never_taken_for_the_primary() {
     }
 }
 
+#[tokio::test]
+async fn a_former_primary_that_still_accepts_writes_is_passed_over() {
+    let former = Postgres::start_with(&[("synchronous_commit", "local")]);
+    let promoted = former.synchronous_replica();
+    former.url().elections(LONG).check(&cluster(), count(SHARDS)).await.unwrap();
+    promoted.promote();
+    let leader = Candidate::stand(&promoted.url(), 1, LONG).await;
+    let (leading, url) = (leader.win().await, url_of(&[former.port(), promoted.port()]));
+    // On the former primary the lock is free, so nobody leads there.
+    let sees_the_leader =
+        async || matches!(url.elections(LONG).observe(Some(&stranger())).await, Ok(Some(it)) if it == leading);
+    // A busy machine may make the promoted server answer too late now and then. Chance does not find it 20 times in a row.
+    eventually(async || stream::iter(0..20).all(|_| sees_the_leader()).await.then_some(())).await;
+}
+
 /// R7: the former primary still confirms the lock, so only the heartbeat ends its leader, and the successor waits for that.
 #[tokio::test]
 async fn after_a_failover_nobody_leads_within_the_ttl_of_the_former_leaders_last_heartbeat() {
@@ -87,6 +108,9 @@ async fn while_the_synchronous_replica_is_down_nobody_wins_and_the_roster_says_w
     let observed = candidate.elections.observe(None).await;
     assert!(matches!(&observed, Err(Error::Unavailable(why)) if why.contains("did not commit")), "{observed:?}");
     eventually(async || roster.outage().await.filter(|why| why.contains("waits for a synchronous replica"))).await;
+    let is_blocked = |it: &StoreMember| it.name.as_ref().is_some_and(|name| name.contains("waiting for a sync"));
+    let blocked = eventually(async || roster.members().await.into_iter().find(is_blocked)).await;
+    assert_eq!(blocked.state, MemberState::Unavailable);
     replica.start_again();
     candidate.win().await;
 }

@@ -123,7 +123,16 @@ impl From<CallError> for Failure {
             CallError::Unreachable(_) => Exit::NobodyAnswers,
             CallError::Unknown(_) => Exit::TryAgain,
         };
-        Self::new(exit, error.to_string())
+        let CallError::Refused(Refusal::NotLeader { leader }) = &error else {
+            return Self::new(exit, error.to_string());
+        };
+        // A leader that is named has been asked, too.
+        let cause =
+            leader.as_ref().map_or("it knows no leader".to_owned(), |it| format!("the leader {it} did not answer"));
+        Self::new(
+            exit,
+            format!("{error}, and {cause}; a standby takes over after leadership.leader_lease_ttl, so try again"),
+        )
     }
 }
 

@@ -159,6 +159,9 @@ impl ReplicaProcess {
 const PATHS: &str =
     "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz, /leaderz and /metrics";
 
+/// `/readyz` needs no credentials, so the store's own error stays in the log.
+const CHECK_STORE: &str = "if this lasts, the store is down or read-only, and this manager's log says which";
+
 /// What `/readyz` goes by, besides who leads.
 #[derive(Default)]
 struct Signs {
@@ -188,11 +191,11 @@ fn not_ready(
         }
         match (standby, standing.leadership(), standing.leader()) {
             (StandbyGrpc::Redirect, ..) if signs.introduced.load(Ordering::Acquire) => None,
-            (StandbyGrpc::Redirect, ..) => Some(format!("{store} has not said yet who leads")),
+            (StandbyGrpc::Redirect, ..) => Some(format!("{store} has not said yet who leads; {CHECK_STORE}")),
             (StandbyGrpc::Closed, Some(_), _) if signs.open.load(Ordering::Acquire) => None,
             (StandbyGrpc::Closed, Some(_), _) => Some("it leads; its gRPC port is not open yet".to_owned()),
             (StandbyGrpc::Closed, None, Some(leader)) => Some(format!("standing by; {leader} leads")),
-            (StandbyGrpc::Closed, None, None) => Some("no leader is known".to_owned()),
+            (StandbyGrpc::Closed, None, None) => Some(format!("no leader is known; {CHECK_STORE}")),
         }
     })
 }

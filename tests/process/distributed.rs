@@ -194,7 +194,9 @@ fn a_manager_waits_for_etcd_and_once_let_in_stays_ready_while_nobody_leads() {
     let mut early = cluster.manager(REDIRECT);
     early.process.wait_for_log("etcd does not answer; trying on");
     assert_eq!(early.get("/livez").0, 200);
-    assert_eq!(early.get("/readyz"), (503, "not ready: etcd has not said yet who leads\n".to_owned()));
+    let (code, said) = early.get("/readyz");
+    assert!(code == 503 && said.starts_with("not ready: etcd has not said yet who leads; "), "{code} {said}");
+    assert!(said.contains("down or read-only"), "{said}");
     assert_eq!(early.get("/leaderz"), (503, "no leader is known\n".to_owned()));
     cluster.store.restart();
     within("its leadership", 3 * SLACK, || early.leads());

@@ -1,10 +1,18 @@
 //! Several managers on PostgreSQL. Cuts of the network: `make demo-ha STORE=postgres` and `make test-split`.
 
-use crate::processes::{Place, Process, refused, text, wait_for};
+use crate::processes::{PATIENCE, Place, Process, refused, text, wait_for};
 use crate::replicas::{LONG, REDIRECT, Replica, Replicas, SOON, list, within};
+use leasehold_actors::lease_key::fresh_follower;
 use leasehold_harness::Postgres;
+use leasehold_model::error::CallError;
+use leasehold_model::protocol::{Grant, Registration, Renewal};
+use leasehold_model::{Address, Claim, ClusterName, ExecutorName};
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager;
 use rustix::process::Signal;
 use serde_json::Value;
+use tokio::runtime::Runtime;
 
 const GRANTED: &str = "leasehold_renewals_total{outcome=\"granted\"}";
 
@@ -37,6 +45,11 @@ impl Cluster {
     fn standby_grants(&self) -> bool {
         self.managers[1..].iter().any(|manager| manager.metric(GRANTED) > 0.0)
     }
+}
+
+fn is_stopped(process: &Process) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.pid())).unwrap().flatten();
+    threads.flat_map(|it| std::fs::read_to_string(it.path().join("status"))).all(|it| it.contains("(stopped)"))
 }
 
 /// Leases outlast whatever a busy machine adds to a failover.
@@ -75,17 +88,40 @@ fn a_standby_redirects_to_the_leader_and_follows_it_when_it_is_stopped() {
 #[test]
 fn a_frozen_leader_is_replaced_and_grants_nothing_when_it_wakes() {
     let cluster = Cluster::start(Postgres::start(), PATIENT);
-    let frozen = &cluster.managers[0];
+    let (frozen, runtime) = (&cluster.managers[0], Runtime::new().unwrap());
+    let (address, _entered) = (Address::new(&frozen.grpc).unwrap(), runtime.enter());
+    let client = ManagerClient::new(Dialer::tcp().dial(&address)).deadline(PATIENCE);
+    let (life, name) = (fresh_follower(), ExecutorName::new("caller").unwrap());
+    let registration = Registration::new(ClusterName::new("leasehold").unwrap(), life.clone(), name, address);
+    let renewal = |Grant { set, seq, .. }| {
+        let claim = Claim { manager: set.manager, applied: set.revision, shards: set.shards };
+        Renewal::new(life.executor, life.lease_key.clone(), claim, seq)
+    };
+    let grant = runtime.block_on(async { client.renew(renewal(client.register(registration).await?)).await }).unwrap();
     frozen.process.signal(Signal::STOP);
+    wait_for("every thread to stop", || is_stopped(&frozen.process).then_some(()));
+    // It waits in the frozen manager's socket.
+    let renewal = renewal(grant);
+    let answer = runtime.spawn(async move { client.renew(renewal).await });
     wait_for("the successor's first grant", || cluster.standby_grants().then_some(()));
-    // It can reach no other manager.
-    let _newcomer = cluster.replicas.executor(&frozen.grpc, "executor-3");
     frozen.process.signal(Signal::CONT);
-    assert!(!frozen.leads());
-    let granted = frozen.metric(GRANTED);
+    let answer = runtime.block_on(answer).unwrap();
+    assert!(matches!(answer, Err(CallError::Refused(_))), "{answer:?}");
     frozen.process.wait_for_log("a standby again");
-    cluster.replicas.place.served(&list(&cluster.managers), 3);
-    assert_eq!((frozen.metric(GRANTED), frozen.leaderships().len()), (granted, 1));
+    assert_eq!((frozen.leads(), frozen.leaderships().len()), (false, 1));
+}
+
+#[test]
+fn status_names_a_leader_that_does_not_answer() {
+    let cluster = Cluster::start(Postgres::start(), &[LONG, PATIENT].concat());
+    let (leader, standby) = (&cluster.managers[0], &cluster.managers[1]);
+    wait_for("the standby to be ready", || (standby.get("/readyz").0 == 200).then_some(()));
+    leader.process.signal(Signal::STOP);
+    wait_for("every thread to stop", || is_stopped(&leader.process).then_some(()));
+    let both = format!("{},{}", leader.grpc, standby.grpc);
+    let advice = format!("the leader {} did not answer; a standby takes over", leader.grpc);
+    let status = || cluster.replicas.place.manager(&["status", "--manager", &both, "--timeout", "2s"]);
+    wait_for("the advice", || text(&status().stderr).contains(&advice).then_some(()));
 }
 
 #[test]

@@ -145,7 +145,7 @@ async fn lone_and_large_calls_go_alone_and_a_full_batch_takes_no_more() {
     assert!(join_all(large).await.iter().all(Result::is_ok));
     assert_eq!(stand.batches(), [0; 0]);
     assert_eq!(stand.echoes(1000).await, Vec::from_iter((0..1000).map(Ok)));
-    assert!(stand.batches().iter().all(|size| *size <= MAX_BATCH), "{:?}", stand.batches());
+    assert_eq!(stand.batches().into_iter().max(), Some(MAX_BATCH), "{:?}", stand.batches());
 }
 
 #[tokio::test]

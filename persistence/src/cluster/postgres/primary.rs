@@ -4,8 +4,12 @@ use super::error::{Failed, is_misconfiguration};
 use futures::stream::{FuturesUnordered, StreamExt};
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::{ConnectOptions, Connection, Row, raw_sql};
+use std::future::ready;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+/// How long the other hosts may take to answer once one accepts writes.
+const OTHERS_WITHIN: Duration = Duration::from_millis(200);
 
 /// `HOST:PORT`, for people.
 pub(crate) fn endpoint(host: &PgConnectOptions) -> String {
@@ -13,7 +17,7 @@ pub(crate) fn endpoint(host: &PgConnectOptions) -> String {
     format!("{name}:{}", host.get_port())
 }
 
-/// Connects to the only host, or to the first of several that accepts writes. All are tried at once, so that a dead one costs no time.
+/// Connects to the only host, or to the one of several that accepts writes. All are tried at once, so that a dead one costs little time.
 pub(crate) async fn connect(hosts: &[PgConnectOptions], limit: Duration) -> Result<PgConnection, Failed> {
     if let [only] = hosts {
         return within(limit, only.connect()).await;
@@ -23,7 +27,10 @@ pub(crate) async fn connect(hosts: &[PgConnectOptions], limit: Duration) -> Resu
     let (mut reasons, mut misconfigured) = (Vec::new(), None);
     while let Some((endpoint, result)) = attempts.next().await {
         match result {
-            Ok(Some(connection)) => return Ok(connection),
+            Ok(Some(first)) => {
+                let others = attempts.take_until(sleep(OTHERS_WITHIN)).filter_map(|(_, it)| ready(it.ok().flatten()));
+                return within(limit, last_promoted(first, others.collect().await)).await;
+            }
             Ok(None) => reasons.push(format!("{endpoint} is read-only")),
             Err(failed) if is_misconfiguration(&failed) => misconfigured = Some(failed),
             Err(failed) => reasons.push(format!("{endpoint}: {failed}")),
@@ -31,6 +38,21 @@ pub(crate) async fn connect(hosts: &[PgConnectOptions], limit: Duration) -> Resu
     }
     reasons.sort();
     Err(misconfigured.unwrap_or(Failed::NoPrimary(reasons)))
+}
+
+/// A former primary that was started again accepts writes too. Each promotion begins a higher timeline.
+async fn last_promoted(mut newest: PgConnection, others: Vec<PgConnection>) -> sqlx::Result<PgConnection> {
+    for mut other in others {
+        if timeline(&mut other).await? > timeline(&mut newest).await? {
+            newest = other;
+        }
+    }
+    Ok(newest)
+}
+
+/// Eight hexadecimal digits.
+async fn timeline(connection: &mut PgConnection) -> sqlx::Result<String> {
+    raw_sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)").fetch_one(connection).await?.try_get(0)
 }
 
 /// Awaits the driver for at most `limit`.

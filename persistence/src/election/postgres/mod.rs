@@ -17,7 +17,7 @@ use database::{Database, Link};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
-use observation::{Observation, Vacancy, Watch};
+use observation::{LoneLeader, Observation, Vacancy, Watch};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -43,6 +43,7 @@ pub struct PostgresElections {
     database: Arc<Database>,
     link: Link,
     watch: Mutex<Watch>,
+    lone_leader: Mutex<LoneLeader>,
     candidacy: Mutex<Option<Arc<Candidacy>>>,
     /// Where leaderships write, so that no keepalive waits behind a large write.
     storing: Handle,
@@ -80,7 +81,8 @@ impl PostgresElections {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
-        Ok(Self { database, link, watch: Mutex::default(), candidacy: Mutex::default(), storing })
+        let (watch, lone_leader, candidacy) = Default::default();
+        Ok(Self { database, link, watch, lone_leader, candidacy, storing })
     }
 
     fn candidacy(&self, id: CandidacyId) -> Option<Arc<Candidacy>> {
@@ -92,7 +94,11 @@ impl PostgresElections {
     }
 
     fn judge(&self, observation: Observation) -> Result<Vacancy, Error> {
-        let judged = locked(&self.watch).judge(observation, tokio::time::Instant::now());
+        let (ttl, now) = (self.database.ttl.as_duration(), tokio::time::Instant::now());
+        if let Some(leader) = locked(&self.lone_leader).newly_found(&observation, ttl, now) {
+            tracing::warn!(%leader, "the leader runs without leadership.standbys, so it is not replaced if it freezes; set it there too");
+        }
+        let judged = locked(&self.watch).judge(observation, now);
         judged.map_err(|why| Error::Unavailable(format!("{}: {why}", self.database.server.place)))
     }
 
@@ -117,6 +123,8 @@ impl PostgresElections {
             (Vacancy::Open, Some(candidacy)) => {
                 let (ttl, place) = (self.database.ttl.as_duration(), &self.database.server.place);
                 let late = |_| Err(Error::Unavailable(format!("{place}: the takeover did not commit within {ttl:?}")));
+                // The look may have reached a former primary. The next one finds the server that the takeover finds.
+                self.link.disconnect().await;
                 timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late)
             }
             (Vacancy::Open | Vacancy::NotYet, _) => Ok(None),

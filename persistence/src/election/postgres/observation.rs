@@ -58,6 +58,11 @@ impl Observation {
     pub fn leader(&self) -> Option<Leading> {
         self.owner.clone().filter(|_| self.locked)
     }
+
+    /// The leader, if the last heartbeat is not its own: it has just won, or it runs without standbys.
+    fn leader_without_heartbeat(&self) -> Option<Leading> {
+        self.leader().filter(|leader| self.heartbeat.is_none_or(|beat| candidacy(&beat.id.0) != leader.candidacy))
+    }
 }
 
 impl FromRow<'_, PgRow> for Observation {
@@ -106,6 +111,8 @@ impl Watch {
             return Err("the server is read-only; name every server that may be the primary in store.url".to_owned());
         }
         let leader = observation.leader();
+        // A manager without standbys holds the lock and makes no heartbeats.
+        let is_leaders = leader.is_some() && observation.leader_without_heartbeat().is_none();
         let Some(heartbeat) = observation.heartbeat else {
             return Ok(if observation.locked { Vacancy::Taken(leader) } else { Vacancy::Open });
         };
@@ -114,14 +121,26 @@ impl Watch {
         if !observation.locked {
             return Ok(if heartbeat.on_this_server || age >= heartbeat.ttl { Vacancy::Open } else { Vacancy::NotYet });
         }
-        // A manager without standbys holds the lock and makes no heartbeats.
-        let is_leaders = leader.as_ref().is_some_and(|leader| leader.candidacy == candidacy(&heartbeat.id.0));
         // A frozen leader's session ends within a ttl of its last word, which is at most a ttl after its last heartbeat.
         if is_leaders && age > heartbeat.ttl * 2 {
             let advice = "check that a synchronous replica is connected";
             return Err(format!("the lock is held, but no heartbeat has committed for {age:.0?}; {advice}"));
         }
         Ok(Vacancy::Taken(leader.filter(|_| !is_leaders || age <= heartbeat.ttl)))
+    }
+}
+
+/// A leader without heartbeats, and when to report it. `None` for the time once it is reported.
+#[derive(Debug, Default)]
+pub(super) struct LoneLeader(Option<(CandidacyId, Option<Instant>)>);
+
+impl LoneLeader {
+    /// The address of a leader that has made no heartbeat for `ttl`, once for each such leader.
+    pub fn newly_found(&mut self, observation: &Observation, ttl: Duration, now: Instant) -> Option<Address> {
+        let leader = observation.leader_without_heartbeat()?;
+        self.0.take_if(|(known, _)| *known != leader.candidacy);
+        let (_, due) = self.0.get_or_insert((leader.candidacy, Some(now + ttl)));
+        due.take_if(|due| *due <= now).map(|_| leader.address)
     }
 }
 
@@ -152,6 +171,15 @@ mod tests {
         // A heartbeat that was missed may be recent.
         assert_eq!(watch.judge(seen(false, 2, false), start + TTL * 5), Ok(Vacancy::NotYet));
         assert_eq!(watch.judge(seen(false, 2, false), start + TTL * 6), Ok(Vacancy::Open));
+    }
+
+    #[test]
+    fn a_leader_without_heartbeats_is_reported_once_after_a_ttl() {
+        let (mut lone, start) = (LoneLeader::default(), Instant::now());
+        let alone = Observation { owner: Some(leading(&[8; 16], Address::new("b:1").unwrap())), ..seen(true, 1, true) };
+        let mut found = |seen: &Observation| [0, 1, 2].map(|ttls| lone.newly_found(seen, TTL, start + TTL * ttls));
+        assert_eq!(found(&seen(true, 1, true)), [None, None, None]);
+        assert_eq!(found(&alone), [None, Address::new("b:1").ok(), None]);
     }
 
     #[test]

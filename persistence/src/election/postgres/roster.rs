@@ -170,7 +170,8 @@ impl Roster for PostgresRoster {
     async fn members(&self) -> Vec<StoreMember> {
         let member = |Probe { endpoint, answer }| {
             let (name, state) = match answer {
-                Ok(Role::Primary | Role::Blocked) => (Some("primary"), MemberState::Healthy),
+                Ok(Role::Primary) => (Some("primary"), MemberState::Healthy),
+                Ok(Role::Blocked) => (Some("primary, waiting for a synchronous replica"), MemberState::Unavailable),
                 Ok(Role::ReadOnly) => (Some("read-only"), MemberState::Healthy),
                 Err(_) => (None, MemberState::Unavailable),
             };
