@@ -6,8 +6,8 @@ use crate::options::Options;
 use crate::predecessor::{ApplicationFile, Record};
 use crate::relay::Relay;
 use futures::future::OptionFuture;
-use leasehold_rpc::platform::Platform;
 use leasehold_shards::Shards;
+use rustix::process::Pid;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
@@ -23,8 +23,14 @@ pub(crate) struct Membership {
 
 impl Membership {
     /// Returns when the application is out of the cluster.
-    pub(crate) async fn run(&self, application: String, options: Options, relay: Relay) -> Result<(), Error> {
-        let own = Record { application, stall_timeout: options.stall_timeout, boot: Platform::current().boot_id() };
+    pub(crate) async fn run(
+        &self,
+        application: String,
+        process: Option<Pid>,
+        options: Options,
+        relay: Relay,
+    ) -> Result<(), Error> {
+        let own = Record::new(application, process, options.stall_timeout);
         let address = OptionFuture::from(options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at)));
         let locks = async { Ok((address.await.transpose()?, self.succeed(&own, &options).await?)) };
         let (_address, file) = tokio::select! {
@@ -50,8 +56,8 @@ impl Membership {
     /// Waits until no application trusts an earlier holder. Joining then frees that holder's shards.
     async fn succeed(&self, own: &Record, options: &Options) -> Result<ApplicationFile, Error> {
         let (file, earlier) = ApplicationFile::lock(&options.identity_file).await?;
-        if let Some(Record { application, stall_timeout, .. }) = earlier {
-            let is_same = application == own.application;
+        if let Some(earlier) = earlier {
+            let (is_same, stall_timeout) = (earlier.application == own.application, earlier.stall_timeout);
             if !is_same {
                 tracing::warn!(
                     ?stall_timeout,
@@ -60,6 +66,7 @@ impl Membership {
             }
             tokio::select! {
                 _ = self.holds_nothing.wait(), if is_same => {}
+                () = earlier.ended() => {}
                 () = sleep(stall_timeout) => {}
             }
         }

@@ -6,6 +6,7 @@
 use crate::Error;
 use crate::lock::locked;
 use leasehold_rpc::platform::Platform;
+use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, Read};
@@ -22,7 +23,28 @@ pub(crate) struct Record {
     pub(crate) application: String,
     /// The longest `valid_ms` that it can have been given.
     pub(crate) stall_timeout: Duration,
-    pub(crate) boot: Option<String>,
+    boot: Option<String>,
+    /// Its PID namespace and its PID, if the kernel has confirmed them.
+    process: Option<(String, i32)>,
+}
+
+impl Record {
+    pub(crate) fn new(application: String, process: Option<Pid>, stall_timeout: Duration) -> Self {
+        let platform = Platform::current();
+        let process = platform.pid_namespace().zip(process.map(|pid| pid.as_raw_nonzero().get()));
+        Self { application, stall_timeout, boot: platform.boot_id(), process }
+    }
+
+    /// Resolves when the application's process has ended. Never resolves if that cannot be seen from here.
+    pub(crate) async fn ended(&self) {
+        let platform = Platform::current();
+        let is_visible =
+            |(namespace, pid): &&(String, i32)| *pid > 0 && Some(namespace) == platform.pid_namespace().as_ref();
+        match self.process.as_ref().filter(is_visible).and_then(|(_, pid)| Pid::from_raw(*pid)) {
+            Some(pid) if self.boot.is_some() => platform.process_ended(pid).await,
+            Some(_) | None => std::future::pending().await,
+        }
+    }
 }
 
 /// The locked file.

@@ -159,6 +159,8 @@ pub(crate) enum Reply {
         message: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         owner: Option<Owner>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        revision: Option<u64>,
     },
     Reserved {
         to: u64,
@@ -219,6 +221,7 @@ pub(crate) struct Status {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Owner {
+    id: String,
     name: String,
     address: String,
     epoch: u64,
@@ -226,8 +229,8 @@ pub(crate) struct Owner {
 }
 
 impl From<leasehold_shards::Owner> for Owner {
-    fn from(leasehold_shards::Owner { name, address, epoch, tunnelled, .. }: leasehold_shards::Owner) -> Self {
-        Self { name, address, epoch, tunnelled }
+    fn from(leasehold_shards::Owner { id, name, address, epoch, tunnelled, .. }: leasehold_shards::Owner) -> Self {
+        Self { id, name, address, epoch, tunnelled }
     }
 }
 

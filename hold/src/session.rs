@@ -35,7 +35,7 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
     let (membership, (relay, mut callbacks)) = (Membership::default(), mpsc::unbounded_channel());
     let mut session = Session::new(&membership, hello.application.clone(), &options);
     session.connect(connection);
-    let mut left = pin!(membership.run(hello.application, options, Relay(relay)).fuse());
+    let mut left = pin!(membership.run(hello.application, process, options, Relay(relay)).fuse());
     let mut ended = pin!(OptionFuture::from(process.map(|pid| Platform::current().process_ended(pid).fuse())));
     let (mut stop, mut stopped, mut left_at) = (pin!(stop.fuse()), false, None::<Instant>);
     while left_at.is_none_or(|at| session.connection.is_some() && !(stopped && at.elapsed() >= LINGER)) {
@@ -234,11 +234,12 @@ impl<'a> Session<'a> {
     fn locate(&self, shards: &Shards<Relay>, &Locate { line, shard }: &Locate) -> Reply {
         // Entering would count a call.
         let refusal = if self.ledger.owns(shard) { None } else { shards.enter_shard(shard).err() };
-        let (reason, message) = match refusal {
+        let (reason, message) = match &refusal {
             Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
             None => ("HANDOFF_IN_PROGRESS", format!("shard {shard} is loading here; try again")),
         };
-        Reply::Location { to: line, reason, message, owner: shards.owner_of_shard(shard).map(Into::into) }
+        let (owner, revision) = (shards.owner_of_shard(shard).map(Into::into), refusal.and_then(|it| it.revision()));
+        Reply::Location { to: line, reason, message, owner, revision }
     }
 
     /// Does what is due. Returns when to look again.

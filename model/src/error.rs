@@ -77,7 +77,7 @@ pub enum Refusal {
     UnknownExecutor,
     /// `SUPERSEDED`: a newer process has this executor's name.
     #[error(
-        "a newer process registered under the same name: if both are to run, give each an executor.name of its own"
+        "a newer process registered under the same name: if both are to run, give each its own (executor.name, or the option `name` of a library)"
     )]
     Superseded,
     /// `NAME_TAKEN`: another process has this executor's name, and the manager did not find this one where it says that it is (R35).

@@ -60,6 +60,13 @@ impl Platform {
         Some(self.read_proc("sys/kernel/random/boot_id")?.trim().to_owned())
     }
 
+    /// What tells the PID namespace of this process from the others that exist. The fallback does not know.
+    #[must_use]
+    pub fn pid_namespace(self) -> Option<String> {
+        let link = (self != Self::Portable).then(|| std::fs::read_link("/proc/self/ns/pid").ok())??;
+        Some(link.display().to_string())
+    }
+
     /// Whether the process was started with SIGHUP ignored, as `nohup` does. The fallback guesses: `nohup` takes the
     /// terminal away from standard output.
     #[must_use]

@@ -143,6 +143,12 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
             "the other end does not know this call: a proxy, another service's port, or another version of Leasehold";
         return CallError::Unknown(format!("{what} ({})", chain(status)));
     }
+    // tonic reads the first byte of any body as this flag.
+    if status.code() == Code::Internal && status.message().contains("invalid compression flag") {
+        let http = status.message().split_once("with status: ").map_or("an unknown status", |(_, http)| http);
+        let advice = "this may be an HTTP port, so check that the address is a listen.grpc";
+        return CallError::Unknown(format!("the answer ({http}) is not gRPC; {advice}"));
+    }
     CallError::Unknown(chain(status))
 }
 

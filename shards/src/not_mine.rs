@@ -18,6 +18,8 @@ const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/doc
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Owner {
+    /// The id of its registration, a UUID.
+    pub id: String,
     /// Its name.
     pub name: String,
     /// The `host:port` that it gave for callers.
@@ -32,7 +34,8 @@ impl Owner {
     pub(crate) fn of(routing: &Routing, shard: ShardId) -> Option<Self> {
         let (owner, epoch) = routing.table.owner(shard)?;
         let tunnelled = routing.members.tunnels.get(&owner.executor).is_some();
-        Some(Self { name: owner.name.to_string(), address: owner.address.to_string(), epoch: epoch.get(), tunnelled })
+        let (id, name, address) = (owner.executor.to_string(), owner.name.to_string(), owner.address.to_string());
+        Some(Self { id, name, address, epoch: epoch.get(), tunnelled })
     }
 }
 
@@ -95,6 +98,12 @@ impl NotMine {
         self.owner.as_ref()
     }
 
+    /// The revision of the routing table that names the [`owner`](Self::owner).
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        if let Refusal::WrongOwner { revision, .. } = *self.refusal { Some(revision.0) } else { None }
+    }
+
     /// The machine-readable reason, as listed in `docs/errors.md`.
     #[must_use]
     pub fn reason(&self) -> &'static str {
@@ -125,7 +134,7 @@ impl NotMine {
 impl fmt::Display for NotMine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.owner {
-            Some(Owner { name, address, epoch, tunnelled }) => {
+            Some(Owner { name, address, epoch, tunnelled, .. }) => {
                 let how = if *tunnelled { " with the header Leasehold-Key" } else { "" };
                 write!(f, "shard {} is owned by {name} at epoch {epoch}; send the call to {address}{how}", self.shard)
             }

@@ -1,12 +1,13 @@
 //! `shard-executor hold`, spoken to line by line. tests/clients has the cases that need a whole application.
 
 use crate::library::Named;
-use crate::processes::{PATIENCE, Place, Process, refused, text, wait_for};
+use crate::processes::{PATIENCE, Place, Process, free_address, refused, text, wait_for};
 use leasehold_shards::{Shards, join};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -201,6 +202,60 @@ fn a_successor_frees_the_old_shards_only_on_the_same_applications_word_or_after_
         successor.until(&json!({"unfit": "only watching"}), |answer| answer["shard_count"] == 1);
         assert_eq!(Instant::now() >= client.valid_until, application == "b");
         taken_over(&other);
+    }
+}
+
+#[test]
+fn a_successor_frees_the_old_shards_at_once_when_the_old_application_has_ended() {
+    const APPLICATION: &str = r#"
+import json, os, socket, sys
+holder = socket.socket(socket.AF_UNIX)
+holder.connect("holder.sock")
+options = {"managers": sys.argv[1], "name": "app", "stall_timeout_ms": 3600000}
+hello = {"type": "hello", "version": 1, "application": "a", "pid": os.getpid(), "options": options}
+holder.sendall(json.dumps(hello).encode() + b"\n")
+sys.stdin.read()
+"#;
+    let mut sidecar = Sidecar::start();
+    drop(sidecar.connect());
+    let mut python = Command::new("python3");
+    python.args(["-c", APPLICATION, &sidecar.manager.1]).current_dir(sidecar.place.path());
+    let mut application = python.stdin(Stdio::piped()).spawn().unwrap();
+    wait_for("it to join", || sidecar.place.status(&sidecar.manager.1).filter(|it| it["executors"][0].is_object()));
+    sidecar.holder.kill();
+    sidecar.holder = sidecar.place.begin(&["hold", "--socket", "holder.sock"]);
+    let (mut successor, _) = sidecar.hello("b", json!({}));
+    (0..2).for_each(|_| assert!(successor.claim(&json!({}))["shard_count"].is_null()));
+    // Closes its input, which ends it.
+    assert!(application.wait().unwrap().success());
+    successor.until(&json!({}), |answer| answer["own"].is_object());
+}
+
+#[test]
+fn a_location_names_the_owners_id_and_the_tables_revision() {
+    let (sidecar, runtime) = (Sidecar::start(), Runtime::new().unwrap());
+    let other = sidecar.other(&runtime);
+    taken_over(&other);
+    let (mut client, _) = sidecar.hello("a", json!({"stall_timeout_ms": 600_000}));
+    client.until(&json!({}), |answer| answer["shard_count"] == 1);
+    let locate = json!({"type": "locate", "line": 1000, "shard": 0});
+    let location = wait_for("the owner", || Some(client.ask(&locate)).filter(|it| it["reason"] == "WRONG_OWNER"));
+    let status = sidecar.place.status(&sidecar.manager.1).unwrap();
+    assert!(status["executors"].to_string().contains(&location["owner"]["id"].to_string()), "{location} {status}");
+    assert!((1..=status["revision"].as_u64().unwrap()).contains(&location["revision"].as_u64().unwrap()));
+}
+
+#[test]
+fn a_wrong_port_of_the_manager_is_named_with_its_cause() {
+    let mut sidecar = Sidecar::start();
+    let (http, closed) = (sidecar.manager.0.logged("serving", "http"), free_address());
+    for (managers, cause) in [(http, "is not gRPC; this may be an HTTP port"), (closed, "refused")] {
+        let socket = format!("{managers}.sock");
+        let holder = sidecar.place.begin(&["hold", "--socket", &socket]);
+        let (mut client, options) = (sidecar.connect_to(&socket), json!({"managers": managers, "name": "app"}));
+        client.ask(&json!({"type": "hello", "version": 1, "application": "a", "options": options}));
+        let says_both = |line: &str| line.contains(&managers) && line.contains(cause);
+        wait_for(cause, || holder.log().lines().any(says_both).then_some(()));
     }
 }
 

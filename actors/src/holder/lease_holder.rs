@@ -507,7 +507,8 @@ impl LeaseHolder {
             }
             Note::AttemptFailed { failures, next, error } => {
                 let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
-                tracing::warn!(%executor, failures, left_ms, pause_ms, %error, "a call to the manager failed");
+                let managers = self.core.settings().managers.as_str();
+                tracing::warn!(%executor, managers, failures, left_ms, pause_ms, %error, "a call to the manager failed");
             }
             Note::NotDeregistered { error } => {
                 tracing::warn!(%executor, error, "could not deregister: any shards that it held wait for its lease to end");

@@ -268,6 +268,12 @@ impl Holder {
         self.advice.as_ref()
     }
 
+    /// What it was made with.
+    #[must_use]
+    pub const fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
     /// The life in force.
     #[must_use]
     pub const fn life(&self) -> &Life {

@@ -58,7 +58,7 @@ impl Leader {
             }
             Note::Displaced(executor, by) => {
                 let (name, address) = self.whereabouts(*executor);
-                tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each an executor.name of its own");
+                tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each its own (executor.name, or the option `name` of a library)");
             }
             Note::StaysDrained(executor) => {
                 let (name, _) = self.whereabouts(*executor);
