@@ -16,7 +16,7 @@ const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
         PRIMARY KEY (shard, cart, item))";
 const COUNT: &str = "INSERT INTO cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1";
-const CLAIM: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
+const ACQUIRE: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
     FROM set_config('transaction_isolation', 'read committed', true),
         pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
     ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
@@ -40,8 +40,8 @@ impl Handler for Carts {
     type State = Mutex<HashMap<String, BTreeSet<String>>>;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
-        // Claim before loading: from here on the database refuses every earlier owner.
-        if query(CLAIM, lease).execute(&self.0).await?.rows_affected() == 0 {
+        // Acquire before loading: from here on the database refuses every earlier owner.
+        if query(ACQUIRE, lease).execute(&self.0).await?.rows_affected() == 0 {
             let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.0).await?;
             return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
         }

@@ -19,7 +19,7 @@ const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
         PRIMARY KEY (shard, position))";
 const COUNT: &str = "INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1";
-const CLAIM: &str =
+const ACQUIRE: &str =
     "INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
     WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
 /// The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would not
@@ -63,8 +63,8 @@ impl Likes {
     }
 
     /// From here on the database refuses every earlier owner.
-    async fn claim(&self, lease: &Lease) -> Result<(), Refusal> {
-        if query(CLAIM, lease).execute(&self.pool).await?.rows_affected() == 0 {
+    async fn acquire(&self, lease: &Lease) -> Result<(), Refusal> {
+        if query(ACQUIRE, lease).execute(&self.pool).await?.rows_affected() == 0 {
             return Err(Refusal::fenced(self.recorded_epoch(lease).await?));
         }
         Ok(())
@@ -80,7 +80,7 @@ impl Handler for Likes {
     type State = Mutex<Posts>;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
-        self.claim(lease).await?;
+        self.acquire(lease).await?;
         Ok(self.load(lease.shard()).await?)
     }
 
@@ -89,8 +89,8 @@ impl Handler for Likes {
     }
 
     async fn on_promoted(&self, lease: &Lease, prepared: Self::State) -> Result<Self::State, Refusal> {
-        // Claim first: until then the last owner may still write.
-        self.claim(lease).await?;
+        // Acquire first: until then the last owner may still write.
+        self.acquire(lease).await?;
         Ok(self.catch_up(lease.shard(), prepared.into_inner()).await?)
     }
 

@@ -26,7 +26,7 @@ const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
     CREATE TABLE IF NOT EXISTS message (shard bigint, epoch bigint, writer text, number bigint, room text, body text,
         PRIMARY KEY (shard, epoch, writer, number))";
-const CLAIM: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
+const ACQUIRE: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
     FROM set_config('transaction_isolation', 'read committed', true), pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
     ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
 const SAVE: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
@@ -99,7 +99,7 @@ impl Handler for Rooms {
     type State = Arc<Chat>;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Arc<Chat>, Refusal> {
-        if query(CLAIM, lease).execute(&self.pool).await?.rows_affected() == 0 {
+        if query(ACQUIRE, lease).execute(&self.pool).await?.rows_affected() == 0 {
             let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.pool).await?;
             return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
         }

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A day in the life of a service that needs 2 s to load a shard: five copies of the example `likes` on PostgreSQL.
 
-They go through a rolling restart, scaling to eight and back, a join while the database refuses claims, a crash loop, a
+They go through a rolling restart, scaling to eight and back, a join while the database refuses acquisitions, a crash loop, a
 hot spot and a restart of the manager. Exit code 0: during planned changes callers saw no error and no slow call, no
 acknowledged write is missing, and whenever a shard was not served for a second, the status said so and history has that
 time. The logs are kept if something failed.
@@ -37,7 +37,7 @@ HISTORY_TOLERANCE = 0.3
 LOOK_PAUSE = 0.25
 HOT_CALLERS, HOT_PAUSE = 4, 0.01
 WHOLE_S = 600.0
-REFUSE_CLAIMS = """CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no claims''; END';
+REFUSE_ACQUISITIONS = """CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no acquisitions''; END';
     CREATE TRIGGER refuse BEFORE UPDATE OF epoch ON like_shard FOR EACH ROW EXECUTE FUNCTION refuse()"""
 ROOT = Path(__file__).resolve().parents[2]
 # The services that use a holder. scripts/python-env.sh and scripts/node-env.sh make these files.
@@ -136,7 +136,7 @@ class Day:
             if not self.short:
                 self.event("scale to eight", lambda: self.join(*self.names(6, 8)), unnoticed=True)
                 self.event("scale back", lambda: self.stop(*self.names(6, 8)), unnoticed=True)
-            self.event("join, claims refused", self.join_while_claims_are_refused, unnoticed=False)
+            self.event("join, acquisitions refused", self.join_while_acquisitions_are_refused, unnoticed=False)
             self.event("crash loop", self.crash_loop, unnoticed=False)
             if not self.short:
                 self.event("hot spot", self.hot_spot, unnoticed=True)
@@ -213,11 +213,11 @@ class Day:
             self.stop(name)
             self.join(name)
 
-    def join_while_claims_are_refused(self) -> None:
+    def join_while_acquisitions_are_refused(self) -> None:
         began, name = time.time(), "likes-6"
-        self.cluster.rows(REFUSE_CLAIMS)
+        self.cluster.rows(REFUSE_ACQUISITIONS)
         self.cluster.executor(name)
-        wait_for("a refused claim", lambda: "no claims" in (self.cluster.folder / "postgres.log").read_text())
+        wait_for("a refused acquisition", lambda: "no acquisitions" in (self.cluster.folder / "postgres.log").read_text())
         time.sleep(3)
         self.cluster.rows("DROP TRIGGER refuse ON like_shard")
         self.wait_until_settled(name)
@@ -298,7 +298,7 @@ class Day:
 
 if __name__ == "__main__":
     parser = arguments(__doc__)
-    parser.add_argument("--short", action="store_true", help="one restart, the refused claims and a short crash loop")
+    parser.add_argument("--short", action="store_true", help="one restart, the refused acquisitions and a short crash loop")
     parser.add_argument("--service", choices=["rust", *BEHIND_A_GATEWAY], default="rust", help="its language")
     parser.set_defaults(shards=100)
     options = parser.parse_args()

@@ -28,7 +28,7 @@ SCHEMA = """SELECT pg_advisory_xact_lock(7470);
         PRIMARY KEY (shard, position))"""
 COUNT = """INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1 RETURNING true"""
-CLAIM = """INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+ACQUIRE = """INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
     WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING true"""
 # The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would
 # not do: a lower number could commit later, and catching up would skip it.
@@ -52,7 +52,7 @@ class Likes(leasehold.Handler[Posts]):
     load_time: float
 
     async def on_assigned(self, lease: Lease) -> Posts:
-        await self.claim(lease)
+        await self.acquire(lease)
         return await self.on_prepare(lease.shard)
 
     async def on_prepare(self, shard: int) -> Posts:
@@ -60,15 +60,15 @@ class Likes(leasehold.Handler[Posts]):
         return await self.catch_up(shard, Posts())
 
     async def on_promoted(self, lease: Lease, state: Posts) -> Posts:
-        await self.claim(lease)  # Claim first: until then the last owner may still write.
+        await self.acquire(lease)  # Acquire first: until then the last owner may still write.
         return await self.catch_up(lease.shard, state)
 
     async def on_lost(self, lease: Lease, why: leasehold.Lost) -> None:
         print(f"lost {lease}: {why}", flush=True)
 
-    async def claim(self, lease: Lease) -> None:
+    async def acquire(self, lease: Lease) -> None:
         """From here on the database refuses every earlier owner."""
-        if not await self.pool.fetchval(CLAIM, lease.shard, lease.epoch, lease.writer):
+        if not await self.pool.fetchval(ACQUIRE, lease.shard, lease.epoch, lease.writer):
             raise leasehold.Fenced(await self.recorded_epoch(lease))
 
     async def catch_up(self, shard: int, posts: Posts) -> Posts:

@@ -21,7 +21,7 @@ const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
     PRIMARY KEY (shard, position))`;
 const COUNT = `INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
   WHERE old.shard_count = $1`;
-const CLAIM = `INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+const ACQUIRE = `INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)`;
 /**
  * The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would
@@ -76,12 +76,12 @@ async function load(shard: number, signal: AbortSignal): Promise<Posts> {
 
 const handler: Handler<Posts> = {
   async onAssigned(lease) {
-    await fenced(CLAIM, lease); // from here on the database refuses every earlier owner
+    await fenced(ACQUIRE, lease); // from here on the database refuses every earlier owner
     return load(lease.shard, lease.ending);
   },
   onPrepare: load,
   async onPromoted(lease, prepared) {
-    await fenced(CLAIM, lease); // claim first: until then the last owner may still write
+    await fenced(ACQUIRE, lease); // acquire first: until then the last owner may still write
     return catchUp(lease.shard, prepared);
   },
   onLost: (lease, why) => console.log(`lost ${lease}: ${why}`),

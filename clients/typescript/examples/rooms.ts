@@ -19,9 +19,9 @@ const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
   CREATE TABLE IF NOT EXISTS room_shard (shard int PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
   CREATE TABLE IF NOT EXISTS room_message (room text, number int, id text NOT NULL, body text NOT NULL,
     PRIMARY KEY (room, number), UNIQUE (room, id))`;
-const CLAIM = `INSERT INTO room_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
+const ACQUIRE = `INSERT INTO room_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING shard`;
-/** The lock on the shard's row keeps a new owner's claim out until the commit. A repeated id returns the first row. */
+/** The lock on the shard's row keeps a new owner's acquisition out until the commit. A repeated id returns the first row. */
 const STORE = `WITH owner AS (SELECT FROM room_shard WHERE shard = $1 AND epoch = $2 AND writer = $3 FOR UPDATE)
   INSERT INTO room_message SELECT $4, (SELECT coalesce(max(number), 0) + 1 FROM room_message WHERE room = $4), $5, $6
   FROM owner ON CONFLICT (room, id) DO UPDATE SET id = $5 RETURNING number, id, body`;
@@ -89,7 +89,7 @@ type Rooms = Map<string, Room>;
 
 const handler: Handler<Rooms> = {
   async onAssigned(lease) {
-    await fenced(CLAIM, lease);
+    await fenced(ACQUIRE, lease);
     return new Map();
   },
   onLost: (lease, why) => console.log(`lost ${lease}: ${why}`),

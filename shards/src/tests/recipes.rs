@@ -25,9 +25,9 @@ type Owner = (u64, &'static str);
 const FORMER: Owner = (9, "a");
 const NEW: Owner = (10, "b");
 
-/// One shard, kept by a recipe. `claim` and `write` say whether the store accepted.
+/// One shard, kept by a recipe. `acquire` and `write` say whether the store accepted.
 trait Store: Sync {
-    fn claim(&self, owner: Owner) -> bool;
+    fn acquire(&self, owner: Owner) -> bool;
     fn write(&self, owner: Owner, value: &str) -> bool;
     /// The values, one on each line.
     fn load(&self) -> String;
@@ -35,20 +35,20 @@ trait Store: Sync {
 
 /// What every recipe must do.
 fn check(store: &impl Store) {
-    assert!(store.claim(FORMER) && store.write(FORMER, "first"));
-    assert!(store.claim(FORMER), "a repeated claim");
-    assert!(!store.claim((9, "b")), "the same epoch for another writer");
-    assert!(store.claim(NEW), "a higher epoch with more digits");
+    assert!(store.acquire(FORMER) && store.write(FORMER, "first"));
+    assert!(store.acquire(FORMER), "a repeated acquisition");
+    assert!(!store.acquire((9, "b")), "the same epoch for another writer");
+    assert!(store.acquire(NEW), "a higher epoch with more digits");
     assert!(!store.write(FORMER, "late"), "a late write before the new owner's first");
     assert!(store.write(NEW, "second"));
-    assert!(!store.claim(FORMER) && !store.write(FORMER, "late"), "a late claim");
+    assert!(!store.acquire(FORMER) && !store.write(FORMER, "late"), "a late acquisition");
     assert_eq!(store.load(), "first\nsecond");
     race(store, (1 << 60, "c"), ((1 << 60) + 1, "d"));
 }
 
-/// `former` writes without a pause while `new` claims and loads. A double cannot tell their epochs apart.
+/// `former` writes without a pause while `new` acquires and loads. A double cannot tell their epochs apart.
 fn race(store: &impl Store, former: Owner, new: Owner) {
-    assert!(store.claim(former));
+    assert!(store.acquire(former));
     let mut expected = store.load();
     let (accepted, values) = mpsc::channel();
     let loaded = scope(|threads| {
@@ -57,12 +57,12 @@ fn race(store: &impl Store, former: Owner, new: Owner) {
             values.take_while(|value| store.write(former, value)).for_each(|value| accepted.send(value).unwrap());
         });
         expected += &format!("\n{}", values.recv().unwrap());
-        assert!(store.claim(new));
+        assert!(store.acquire(new));
         store.load()
     });
     expected.extend(values.iter().map(|value| format!("\n{value}")));
     assert_eq!(loaded, expected, "the new owner has loaded every accepted write");
-    assert_eq!(store.load(), expected, "nothing was written after the claim");
+    assert_eq!(store.load(), expected, "nothing was written after the acquisition");
 }
 
 struct Sql(Postgres);
@@ -74,8 +74,8 @@ impl Sql {
         Self(server)
     }
 
-    fn claiming((epoch, writer): Owner) -> String {
-        format!("PREPARE claim AS {} EXECUTE claim(7, {epoch}, '{writer}');", recipe("-- Claim"))
+    fn acquiring((epoch, writer): Owner) -> String {
+        format!("PREPARE acquire AS {} EXECUTE acquire(7, {epoch}, '{writer}');", recipe("-- Acquire"))
     }
 
     fn writing((epoch, writer): Owner, value: &str) -> String {
@@ -99,7 +99,7 @@ impl Sql {
     /// Runs `first` and then `second` while the former owner's write "slow" has passed the check but is not committed.
     /// It commits once both have ended or wait for a lock.
     fn during_a_write(&self, first: &str, second: &str) -> [Result<String, String>; 2] {
-        assert!(self.claim(FORMER));
+        assert!(self.acquire(FORMER));
         let _gate = self.0.session("SELECT pg_advisory_lock(1)");
         let gate = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
         wait_until("the gate is shut", PATIENCE, || !self.0.sql(&format!("SELECT 1 {gate}")).is_empty());
@@ -119,8 +119,8 @@ impl Sql {
 const LOAD: &str = "SELECT body FROM event ORDER BY id;";
 
 impl Store for Sql {
-    fn claim(&self, owner: Owner) -> bool {
-        !self.0.sql(&Self::claiming(owner)).is_empty()
+    fn acquire(&self, owner: Owner) -> bool {
+        !self.0.sql(&Self::acquiring(owner)).is_empty()
     }
 
     fn write(&self, owner: Owner, value: &str) -> bool {
@@ -138,17 +138,17 @@ fn the_postgresql_recipe_refuses_a_former_owner() {
 }
 
 #[test]
-fn a_postgresql_claim_waits_for_earlier_writes_and_later_ones_cannot_starve_it() {
+fn a_postgresql_acquisition_waits_for_earlier_writes_and_later_ones_cannot_starve_it() {
     let store = Sql::start();
-    let [loaded, late] = store.during_a_write(&(Sql::claiming(NEW) + LOAD), &Sql::writing(FORMER, "late"));
-    assert_eq!(late.unwrap(), "", "the write overtook the claim");
+    let [loaded, late] = store.during_a_write(&(Sql::acquiring(NEW) + LOAD), &Sql::writing(FORMER, "late"));
+    assert_eq!(late.unwrap(), "", "the write overtook the acquisition");
     assert_eq!(loaded.unwrap(), "10\nslow");
 }
 
 #[test]
-fn a_postgresql_claim_fails_in_a_transaction_whose_load_would_miss_a_write() {
+fn a_postgresql_acquisition_fails_in_a_transaction_whose_load_would_miss_a_write() {
     let store = Sql::start();
-    let at = |level: &str| format!("BEGIN ISOLATION LEVEL {level}; {} {LOAD} COMMIT", Sql::claiming(NEW));
+    let at = |level: &str| format!("BEGIN ISOLATION LEVEL {level}; {} {LOAD} COMMIT", Sql::acquiring(NEW));
     let loaded = store.during_a_write(&at("REPEATABLE READ"), &at("SERIALIZABLE"));
     assert_eq!(loaded, ["25001", "25001"].map(|state| Err(state.to_owned())));
 }
@@ -156,11 +156,11 @@ fn a_postgresql_claim_fails_in_a_transaction_whose_load_would_miss_a_write() {
 #[test]
 fn the_postgresql_recipe_fences_sessions_that_default_to_repeatable_read() {
     let store = Sql::start();
-    assert!(store.claim(FORMER));
+    assert!(store.acquire(FORMER));
     let strict = "SET default_transaction_isolation = 'repeatable read'; COMMIT;";
-    let claim = format!("{strict} BEGIN ISOLATION LEVEL READ COMMITTED; {} COMMIT; {LOAD}", Sql::claiming(NEW));
+    let acquire = format!("{strict} BEGIN ISOLATION LEVEL READ COMMITTED; {} COMMIT; {LOAD}", Sql::acquiring(NEW));
     let late = format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {} COMMIT", Sql::writing(FORMER, "late"));
-    assert_eq!(store.during_a_write(&claim, &late), [Ok("10\nslow".to_owned()), Err("40001".to_owned())]);
+    assert_eq!(store.during_a_write(&acquire, &late), [Ok("10\nslow".to_owned()), Err("40001".to_owned())]);
     assert_eq!(store.run(&late).unwrap(), "", "its retry is refused");
 }
 
@@ -170,8 +170,8 @@ fn evaluate(server: &Redis, script: &str, (epoch, writer): Owner, value: &str) -
 }
 
 impl Store for Redis {
-    fn claim(&self, owner: Owner) -> bool {
-        evaluate(self, "-- claim.lua", owner, "")
+    fn acquire(&self, owner: Owner) -> bool {
+        evaluate(self, "-- acquire.lua", owner, "")
     }
 
     fn write(&self, owner: Owner, value: &str) -> bool {
@@ -208,8 +208,8 @@ fn etcd(server: &Etcd, words: &[&str]) -> (i32, String) {
 }
 
 impl Store for Etcd {
-    fn claim(&self, (epoch, writer): Owner) -> bool {
-        accepted(etcd(self, &["claim", "7", &epoch.to_string(), writer]))
+    fn acquire(&self, (epoch, writer): Owner) -> bool {
+        accepted(etcd(self, &["acquire", "7", &epoch.to_string(), writer]))
     }
 
     fn write(&self, (epoch, writer): Owner, value: &str) -> bool {
@@ -229,7 +229,7 @@ fn the_etcd_recipe_refuses_a_former_owner() {
 #[test]
 fn the_etcd_recipe_stores_any_value_unchanged() {
     let server = Etcd::start();
-    assert!(server.claim(FORMER));
+    assert!(server.acquire(FORMER));
     for value in [r#"{"item": "tea", "note": "it's \"grün\"\n"}"#, "{\n\n  \"a\": 1\n}", "-1", ""] {
         assert_eq!(etcd(&server, &["write", "7", "9", "a", "a key", value]).0, 0, "{value}");
         assert_eq!(etcd(&server, &["etcdctl", "get", "--prefix", "data/"]).1, format!("data/7/a key\n{value}").trim());
@@ -243,8 +243,8 @@ fn s3(server: &S3, words: &[&str]) -> (i32, String) {
 }
 
 impl Store for S3 {
-    fn claim(&self, (epoch, writer): Owner) -> bool {
-        accepted(s3(self, &["claim", "7", &epoch.to_string(), writer]))
+    fn acquire(&self, (epoch, writer): Owner) -> bool {
+        accepted(s3(self, &["acquire", "7", &epoch.to_string(), writer]))
     }
 
     fn write(&self, (epoch, writer): Owner, value: &str) -> bool {
@@ -262,16 +262,16 @@ fn the_s3_recipe_refuses_a_former_owner() {
 }
 
 #[test]
-fn an_s3_claim_that_is_overtaken_by_a_compaction_still_fences() {
+fn an_s3_acquisition_that_is_overtaken_by_a_compaction_still_fences() {
     let server = S3::start();
-    assert!(server.claim(FORMER) && server.write(FORMER, "first"));
+    assert!(server.acquire(FORMER) && server.write(FORMER, "first"));
     server.strike("PutObject", Strike::Hold);
     scope(|threads| {
-        let claim = threads.spawn(|| server.claim(NEW));
-        wait_until("the claim is on its way", PATIENCE, || server.held() == 1);
+        let acquire = threads.spawn(|| server.acquire(NEW));
+        wait_until("the acquisition is on its way", PATIENCE, || server.held() == 1);
         let overtaken = server.write(FORMER, "second") && s3(&server, &["compact", "7", "9", "a", "both"]).0 == 0;
         server.release();
-        assert!(overtaken && claim.join().unwrap());
+        assert!(overtaken && acquire.join().unwrap());
     });
     let stored = server.keys().len();
     assert!(!server.write(FORMER, "late"), "both owners write");
@@ -285,7 +285,7 @@ fn an_s3_claim_that_is_overtaken_by_a_compaction_still_fences() {
 fn the_s3_recipe_retries_a_conflict_and_takes_no_failure_for_a_refusal() {
     let server = S3::start();
     server.strike("PutObject", Strike::Refuse("ConditionalRequestConflict"));
-    assert!(server.claim(NEW));
+    assert!(server.acquire(NEW));
     server.strike("GetObject", Strike::Refuse("InternalError"));
-    assert_eq!(s3(&server, &["claim", "7", "9", "a"]), (2, String::new()));
+    assert_eq!(s3(&server, &["acquire", "7", "9", "a"]), (2, String::new()));
 }
