@@ -27,7 +27,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, AgentId, ExecutorName, InvalidValue, ShardId, StoreMark};
+use leasehold_model::{Address, AgentId, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -421,6 +421,10 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let manager = ask.manager();
     let (key, shard) = if what.bytes().all(|byte| byte.is_ascii_digit()) {
         let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
+        if number >= ShardCount::MAX {
+            // The manager would refuse it by the range of any cluster, not of this one.
+            ask.answer(manager.status(Detail::Brief)).await?.shard_count.shard(number)?;
+        }
         (None, ShardId(number))
     } else {
         let count = ask.answer(manager.status(Detail::Brief)).await?.shard_count;

@@ -160,6 +160,7 @@ fn bad_arguments_exit_with_64_and_say_what_is_accepted() {
     let address = manager.address();
     for (args, says) in [
         (vec!["explain", "99"], "expected 0 to 15"),
+        (vec!["explain", "99999"], "expected 0 to 15"),
         (vec!["explain", "99999999999"], "a shard's number"),
         (vec!["drain", "a b"], "letters"),
         (vec!["status", "--timeout", "soon"], "--timeout"),

@@ -20,7 +20,7 @@ pub(super) fn log_moves(state: &ClusterState, moves: &[Move]) {
     let revision = state.revision.0;
     let mut changes = BTreeMap::<_, Change>::new();
     for Move { shard, from, to, cause } in moves {
-        let (epoch, from, to, cause) = (to.epoch, from.state.executor(), to.state.executor(), cause.as_str());
+        let (epoch, from, to, cause) = (to.epoch, from.state.executor(), to.state.owner(), cause.as_str());
         tracing::debug!(
             shard = shard.0,
             epoch = epoch.get(),
