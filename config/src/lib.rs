@@ -22,6 +22,7 @@
 
 mod archive;
 mod asked;
+mod compat;
 mod error;
 mod executor;
 mod file;
@@ -51,6 +52,7 @@ mod uses;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;
+pub use compat::load;
 pub use error::{ConfigError, Problem};
 pub use executor::{Agents, Bridge, ExecutorConfig, Identity, Oplog};
 pub use gateway::{GatewayConfig, Route};
@@ -151,26 +153,7 @@ impl<T> Loaded<T> {
     }
 }
 
-/// Loads `T` from `sources`.
-///
-/// # Errors
-/// Everything that is wrong with the sources, the keys, the values and what they come to together. Also any setting for TLS
-/// or tokens: `T` does not hold those, so they would be ignored.
-pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
-    let loaded = load_with_security(sources)?;
-    if let Some(uplink) = &loaded.uplink {
-        return Err(uplink::not_applied(uplink));
-    }
-    if !loaded.quotas.is_empty() {
-        return Err(quota::not_applied());
-    }
-    if !loaded.uses.is_empty() {
-        return Err(uses::not_applied());
-    }
-    if loaded.security.is_set() { Err(security::not_applied()) } else { Ok(loaded) }
-}
-
-/// As [`load`], for a caller that applies all of [`Loaded`], not only [`Loaded::config`]. Pass the result to the
+/// Loads `T` from `sources`. The caller must apply all of [`Loaded`], not only [`Loaded::config`]. Pass the result to the
 /// `from_loaded` of its process.
 ///
 /// # Errors

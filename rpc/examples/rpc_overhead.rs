@@ -17,7 +17,7 @@ use leasehold_rpc::baseline::{BareClient, BareServer};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
 use leasehold_rpc::manager::Manager;
-use leasehold_rpc::server::{Limits, serve_manager};
+use leasehold_rpc::server::ManagerServer;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -88,7 +88,7 @@ async fn main() {
     tokio::spawn(BareServer::new(&grant, &table()).serve(bare_listener, std::future::pending()));
     let (listener, address) = support::listener().await;
     let api: Arc<dyn Manager> = Arc::new(Ready(grant, Arc::new(table())));
-    tokio::spawn(serve_manager(listener, api, Limits::default(), std::future::pending()));
+    tokio::spawn(ManagerServer::new(api).serve(listener, std::future::pending()));
     let bare: Arc<Vec<_>> = Arc::new((0..64).map(|_| BareClient::dial(&bare_address)).collect());
     let ours: Arc<Vec<_>> = Arc::new((0..64).map(|_| ManagerClient::new(Dialer::tcp().dial(&address))).collect());
     let renewal = Arc::new(renewal);

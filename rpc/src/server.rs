@@ -26,16 +26,7 @@ pub use health::Health;
 pub use manager::ManagerServer;
 pub use relay::RelayedCall;
 
-use crate::api::{ExecutorApi, Invoker};
-use crate::manager::Manager;
-use std::future::Future;
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
-use tokio_stream::Stream;
-use tonic::transport::server::Connected;
 
 /// What a server admits. Beyond a bound of calls the answer is `OVERLOADED`; a connection beyond its bound is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,91 +81,4 @@ pub enum Error {
     /// No connection comes in any more, and nobody asked for the end: the listener is dead.
     #[error("nothing can connect any more: the listener is closed")]
     ListenerDead,
-}
-
-/// Serves a manager on `listener` until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_manager(
-    listener: TcpListener,
-    api: Arc<dyn Manager>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error> {
-    ManagerServer::new(api).limits(limits).serve(listener, shutdown).await
-}
-
-/// Serves a manager on accepted connections until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_manager_with_incoming<T>(
-    incoming: impl Stream<Item = io::Result<T>> + Send,
-    api: Arc<dyn Manager>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error>
-where
-    T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-{
-    ManagerServer::new(api).limits(limits).serve_with_incoming(incoming, shutdown).await
-}
-
-/// Serves an executor (with its agents) on `listener` until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_executor(
-    listener: TcpListener,
-    apis: (Arc<dyn ExecutorApi>, Arc<dyn Invoker>),
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error> {
-    ExecutorServer::new(apis.0, apis.1).limits(limits).serve(listener, shutdown).await
-}
-
-/// Serves an executor (with its agents) on accepted connections until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_executor_with_incoming<T>(
-    incoming: impl Stream<Item = io::Result<T>> + Send,
-    apis: (Arc<dyn ExecutorApi>, Arc<dyn Invoker>),
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error>
-where
-    T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-{
-    ExecutorServer::new(apis.0, apis.1).limits(limits).serve_with_incoming(incoming, shutdown).await
-}
-
-/// Serves a gateway on `listener` until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_gateway(
-    listener: TcpListener,
-    api: Arc<dyn Invoker>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error> {
-    AgentServer::new(api).limits(limits).serve(listener, shutdown).await
-}
-
-/// Serves a gateway on accepted connections until `shutdown`.
-///
-/// # Errors
-/// When the transport gives up.
-pub async fn serve_gateway_with_incoming<T>(
-    incoming: impl Stream<Item = io::Result<T>> + Send,
-    api: Arc<dyn Invoker>,
-    limits: Limits,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), Error>
-where
-    T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-{
-    AgentServer::new(api).limits(limits).serve_with_incoming(incoming, shutdown).await
 }

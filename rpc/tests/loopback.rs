@@ -534,8 +534,7 @@ async fn a_server_and_a_client_meet_over_any_kind_of_stream() {
     let (connect, accept) = tokio::sync::mpsc::unbounded_channel::<std::io::Result<tokio::io::DuplexStream>>();
     let accepted = tokio_stream::wrappers::UnboundedReceiverStream::new(accept);
     let api: Arc<dyn Manager> = Fake::open();
-    let server =
-        leasehold_rpc::server::serve_manager_with_incoming(accepted, api, Limits::default(), std::future::pending());
+    let server = leasehold_rpc::server::ManagerServer::new(api).serve_with_incoming(accepted, std::future::pending());
     tokio::spawn(server);
     let dialer = Dialer::with_connector(move |address: Address| {
         assert_eq!(address.as_str(), "manager-1:7001");
@@ -554,7 +553,7 @@ async fn a_server_whose_listener_is_dead_ends_and_says_so() {
     let same = std::net::TcpStream::from(std::os::fd::OwnedFd::from(listener.try_clone().unwrap()));
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let api: Arc<dyn Manager> = Fake::open();
-    let server = leasehold_rpc::server::serve_manager(listener, api, Limits::default(), std::future::pending());
+    let server = leasehold_rpc::server::ManagerServer::new(api).serve(listener, std::future::pending());
     let kill = async { same.shutdown(std::net::Shutdown::Both).unwrap() };
     let served = async { tokio::time::timeout(Duration::from_secs(30), server).await.expect("it ends") };
     let (served, ()) = tokio::join!(served, kill);

@@ -22,7 +22,7 @@ use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::{Counters, SqliteClusterStore, Transaction};
 use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::manager::Manager as _;
-use leasehold_rpc::server::{Limits as ServerLimits, serve_manager};
+use leasehold_rpc::server::ManagerServer;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -176,7 +176,7 @@ impl Manager {
         let handle = manage(store, links, (shards, settle), lease).await?;
         let (listener, address) = listener().await?;
         let api: Arc<dyn leasehold_rpc::manager::Manager> = Arc::new(handle.clone());
-        let server = Serving::start(|stop| serve_manager(listener, api, ServerLimits::default(), stop));
+        let server = Serving::start(|stop| ManagerServer::new(api).serve(listener, stop));
         Ok(Self { handle, address, counters, pushed, server })
     }
 

@@ -15,7 +15,7 @@ use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::server::{Limits, serve_executor};
+use leasehold_rpc::server::ExecutorServer;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -144,7 +144,7 @@ impl World {
         let addresses: Vec<_> = processes.iter().map(|(address, _)| address.clone()).collect();
         let (listener, address) = listener().await?;
         let apis = (Arc::new(Obedient::default()) as Arc<dyn ExecutorApi>, Arc::new(Idle) as _);
-        let server = Serving::start(|stop| serve_executor(listener, apis, Limits::default(), stop));
+        let server = Serving::start(|stop| ExecutorServer::new(apis.0, apis.1).serve(listener, stop));
         let (heard, hears) = watch::channel(None);
         let mut executors = JoinSet::new();
         for number in 0..EXECUTORS {

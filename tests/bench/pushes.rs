@@ -16,7 +16,7 @@ use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::manager::Manager;
-use leasehold_rpc::server::{Limits, serve_executor};
+use leasehold_rpc::server::ExecutorServer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -132,7 +132,7 @@ pub async fn p99_beyond_bare() -> Result<Measured> {
     for number in 0..EXECUTORS {
         let (listener, address) = listener().await?;
         let apis = (Arc::new(Noting(Arc::clone(&times))) as Arc<dyn ExecutorApi>, Arc::new(Idle) as _);
-        servers.push(Serving::start(|stop| serve_executor(listener, apis, Limits::default(), stop)));
+        servers.push(Serving::start(|stop| ExecutorServer::new(apis.0, apis.1).serve(listener, stop)));
         let mut registration = registration(number)?;
         registration.address = address;
         registrations.push(registration);

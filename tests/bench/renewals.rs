@@ -12,7 +12,7 @@ use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Counters;
 use leasehold_rpc::baseline::{BareClient, BareServer};
 use leasehold_rpc::manager::Manager as _;
-use leasehold_rpc::server::{Limits, serve_manager};
+use leasehold_rpc::server::ManagerServer;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -108,7 +108,7 @@ impl Subject {
         let (listener, address) = listener().await?;
         let served: Arc<dyn leasehold_rpc::manager::Manager> =
             Arc::clone(&api) as Arc<dyn leasehold_rpc::manager::Manager>;
-        let server = Serving::start(|stop| serve_manager(listener, served, Limits::default(), stop));
+        let server = Serving::start(|stop| ManagerServer::new(served).serve(listener, stop));
         let copies = self.members.iter().map(|member| {
             let renewal = member.renewal();
             Member::new(renewal.executor, renewal.lease_key, member.grant.clone())

@@ -5,7 +5,7 @@ use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use crate::manager::Manager;
 use crate::routing::{SharedUpdate, Updates, tables};
-use crate::server::{Limits, serve_manager};
+use crate::server::ManagerServer;
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::{decode, encode, wire};
 use futures::FutureExt;
@@ -220,7 +220,7 @@ impl Manager for OneChange {
 async fn serve(manager: OneChange) -> crate::channel::Channel {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = Address::new(listener.local_addr().unwrap().to_string()).unwrap();
-    tokio::spawn(serve_manager(listener, Arc::new(manager), Limits::default(), std::future::pending()));
+    tokio::spawn(ManagerServer::new(Arc::new(manager)).serve(listener, std::future::pending()));
     Dialer::tcp().dial(&address)
 }
 

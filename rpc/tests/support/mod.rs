@@ -341,15 +341,15 @@ where
 
 pub async fn manager(fake: &Arc<Fake>, limits: Limits) -> Served {
     let api = Arc::clone(fake);
-    served(|listener, shutdown| server::serve_manager(listener, api, limits, shutdown)).await
+    served(|listener, shutdown| server::ManagerServer::new(api).limits(limits).serve(listener, shutdown)).await
 }
 
 pub async fn executor(fake: &Arc<Fake>, limits: Limits) -> Served {
     let (api, agents) = (Arc::clone(fake), Arc::clone(fake));
-    served(|listener, shutdown| server::serve_executor(listener, (api, agents), limits, shutdown)).await
+    served(|listener, shutdown| server::ExecutorServer::new(api, agents).limits(limits).serve(listener, shutdown)).await
 }
 
 pub async fn gateway(fake: &Arc<Fake>, limits: Limits) -> Served {
     let api = Arc::clone(fake);
-    served(|listener, shutdown| server::serve_gateway(listener, api, limits, shutdown)).await
+    served(|listener, shutdown| server::AgentServer::new(api).limits(limits).serve(listener, shutdown)).await
 }

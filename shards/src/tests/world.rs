@@ -13,7 +13,7 @@ use leasehold_persistence::cluster::MemoryClusterStore;
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
-use leasehold_rpc::server::{Limits, serve_manager_with_incoming};
+use leasehold_rpc::server::ManagerServer;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{DuplexStream, copy_bidirectional, duplex};
@@ -125,7 +125,7 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
         let manager = manager::start(settings, Arc::new(MemoryClusterStore::new()), with).await.unwrap().handle;
         let (connections, incoming) = mpsc::unbounded();
         let api = Arc::new(manager.clone());
-        spawn_local(serve_manager_with_incoming(incoming.map(Ok), api, Limits::default(), std::future::pending()));
+        spawn_local(ManagerServer::new(api).serve_with_incoming(incoming.map(Ok), std::future::pending()));
         let world = World { manager, journal: Arc::default(), shards, hosts: Mutex::default(), connections };
         tokio::time::timeout(1000 * LEASE, test(&world)).await.expect("the test hangs");
     });

@@ -23,7 +23,7 @@ use leasehold_model::message::Weight;
 use leasehold_model::{ExecutorName, ShardCount};
 use leasehold_rpc::api::{ExecutorApi, Invoker};
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::server::serve_executor_with_incoming;
+use leasehold_rpc::server::ExecutorServer;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,10 @@ async fn serve(front: Arc<ExecutorFront>, orders: tokio::sync::watch::Receiver<O
         let apis = (Arc::clone(&front) as Arc<dyn ExecutorApi>, Arc::clone(&front) as Arc<dyn Invoker>);
         let Ok(incoming) = net::listen().await else { return };
         let deaf = told(orders.clone(), |orders| orders.deaf);
-        let served = serve_executor_with_incoming(Box::pin(incoming), apis, net::limits(), deaf).await;
+        let served = ExecutorServer::new(apis.0, apis.1)
+            .limits(net::limits())
+            .serve_with_incoming(Box::pin(incoming), deaf)
+            .await;
         served.expect("a simulated transport serves");
     }
 }

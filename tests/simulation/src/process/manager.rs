@@ -13,7 +13,7 @@ use leasehold_actors::manager::{
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::{ShardCount, Ttl, election, leader};
-use leasehold_rpc::server::serve_manager_with_incoming;
+use leasehold_rpc::server::ManagerServer;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ pub async fn run(site: Site, machine: Arc<Machine>) {
     let heard = HeardManager { inner: front, ear: Ear::Manager, host, clock, orders: orders.clone(), world };
     let closing = told(orders.clone(), |orders| orders.stop);
     let incoming = net::listen().await.expect("nobody else listens on this machine");
-    let serving = serve_manager_with_incoming(Box::pin(incoming), Arc::new(heard), net::limits(), closing);
+    let serving =
+        ManagerServer::new(Arc::new(heard)).limits(net::limits()).serve_with_incoming(Box::pin(incoming), closing);
     let serving = tokio::spawn(async move { serving.await.expect("a simulated transport serves") });
     let mut stopped = ended.clone();
     let end = tokio::select! {
