@@ -7,7 +7,7 @@ use leasehold_harness::Postgres;
 use leasehold_model::error::CallError;
 use leasehold_model::protocol::{Grant, Registration, Renewal};
 use leasehold_model::{Address, Claim, ClusterName, ExecutorName};
-use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::channel::{ChannelSettings, Dialer};
 use leasehold_rpc::client::ManagerClient;
 use leasehold_rpc::manager::Manager;
 use rustix::process::Signal;
@@ -90,7 +90,8 @@ fn a_frozen_leader_is_replaced_and_grants_nothing_when_it_wakes() {
     let cluster = Cluster::start(Postgres::start(), PATIENT);
     let (frozen, runtime) = (&cluster.managers[0], Runtime::new().unwrap());
     let (address, _entered) = (Address::new(&frozen.grpc).unwrap(), runtime.enter());
-    let client = ManagerClient::new(Dialer::tcp().dial(&address)).deadline(PATIENCE);
+    let patient = ChannelSettings { keepalive_timeout: PATIENCE, deadline: PATIENCE, ..ChannelSettings::default() };
+    let client = ManagerClient::new(Dialer::tcp().settings(patient).dial(&address));
     let (life, name) = (fresh_follower(), ExecutorName::new("caller").unwrap());
     let registration = Registration::new(ClusterName::new("leasehold").unwrap(), life.clone(), name, address);
     let renewal = |Grant { set, seq, .. }| {
