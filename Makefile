@@ -242,7 +242,9 @@ test-chart: package ## validate the Helm chart and the plain manifests against a
 	@scripts/conda-tool.sh kubernetes-helm:helm kubernetes-server:kube-apiserver kubernetes-client:$(CURDIR)/target/tools/bin/kubectl
 	$(ISOLATED) tests/release/chart.py
 
+# Cargo keeps the unpacked crates and their builds by version, so a second run would check against those of the first.
 test-crates: protoc ## pack every crate, and build each from its package alone
+	rm -rf "$${CARGO_HOME:-$$HOME/.cargo}"/registry/src/-*/leasehold-* "$${CARGO_TARGET_DIR:-target}"/debug/.fingerprint/leasehold-*
 	$(CARGO) package --locked --workspace
 
 test-alerts: ## check and test the alert rules, and parse the dashboard's queries
