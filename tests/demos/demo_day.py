@@ -136,7 +136,7 @@ class Day:
             if not self.short:
                 self.event("scale to eight", lambda: self.join(*self.names(6, 8)), unnoticed=True)
                 self.event("scale back", lambda: self.stop(*self.names(6, 8)), unnoticed=True)
-            self.event("join, acquisitions refused", self.join_while_acquisitions_are_refused, unnoticed=False)
+            self.event("join, loads refused", self.join_while_acquisitions_are_refused, unnoticed=False)
             self.event("crash loop", self.crash_loop, unnoticed=False)
             if not self.short:
                 self.event("hot spot", self.hot_spot, unnoticed=True)
