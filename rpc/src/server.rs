@@ -17,6 +17,7 @@ mod quota;
 mod reflection;
 mod relay;
 mod run;
+mod services;
 mod undecodable;
 
 pub use access::{Accepted, Access, Peer, Requester};

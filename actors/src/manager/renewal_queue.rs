@@ -47,7 +47,11 @@ pub(super) struct Renewals(Option<RenewalQueue>);
 impl Renewals {
     /// Empties the queue.
     pub fn take(&mut self) -> Queued {
-        self.0.take().map(|queue| std::mem::take(&mut *queue.lock())).unwrap_or_default()
+        let Some(queue) = self.0.take() else { return Queued::new() };
+        let mut queued = queue.lock();
+        // The next batch is likely as large, and need not grow in steps.
+        let next = Queued::with_capacity(queued.len());
+        std::mem::replace(&mut *queued, next)
     }
 }
 

@@ -40,8 +40,11 @@ impl Leader {
         progress: Option<Progress>,
         out: &mut Vec<Effect>,
     ) -> bool {
+        let Some(progress) = progress else { return false };
         let (known, number) = self.records.get(id).map_or((None, 0), |it| (it.progress.as_deref(), it.progress_number));
-        let Some(progress) = progress.filter(|it| known.is_none() || number < it.number) else { return false };
+        if known.is_some() && number >= progress.number {
+            return false;
+        }
         let is_first = known.is_none();
         let differs =
             known.is_none_or(|it| (it.stopping, &it.preparations) != (progress.stopping, &progress.preparations));

@@ -153,6 +153,11 @@ impl Shares {
         self.takers.get(&id).map_or(0, |taker| taker.incoming as usize)
     }
 
+    /// Asked for each renewal. Usually nobody waits, which is quicker to see.
+    pub fn is_waiting(&self, id: ExecutorId) -> bool {
+        self.waiting().next().is_some() && self.availability(id) == Some(Availability::Waiting)
+    }
+
     pub fn waiting(&self) -> impl Iterator<Item = ExecutorId> {
         self.classes.range((Availability::Waiting, 0)..).flat_map(|(_, class)| class).map(|(_, id)| *id)
     }

@@ -3,10 +3,11 @@
 use super::Limits;
 use super::admission::Bound;
 use super::run::{Common, answered, common, sized};
+use super::services::{GrpcService, Services};
 use crate::api::Invoker;
 use crate::bounds::{MAX_BATCH, MEANT};
 use crate::status::{invalid, refused};
-use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
+use crate::wire::agent_service_server::{AgentService, AgentServiceServer, SERVICE_NAME};
 use crate::{decode, encode, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
@@ -33,8 +34,8 @@ impl AgentServer {
         Self { common: Common::new(&["leasehold.v1.AgentService"]), api }
     }
 
-    fn routes(self) -> Routes {
-        Routes::new(service(self.api, &self.common.limits))
+    fn services(self) -> Services<impl GrpcService> {
+        Services { main_name: SERVICE_NAME, main: service(self.api, &self.common.limits), others: Routes::default() }
     }
 }
 

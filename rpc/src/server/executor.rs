@@ -3,11 +3,12 @@
 use super::admission::Bound;
 use super::agent;
 use super::run::{Common, answered, common, sized};
+use super::services::{GrpcService, Services};
 use super::undecodable::Undecodable;
 use crate::api::{ExecutorApi, Invoker};
 use crate::status::{invalid, refused};
 use crate::tunnel::TunnelService;
-use crate::wire::executor_service_server::{ExecutorService, ExecutorServiceServer};
+use crate::wire::executor_service_server::{ExecutorService, ExecutorServiceServer, SERVICE_NAME};
 use crate::{decode, encode, wire};
 use std::sync::Arc;
 use tonic::service::Routes;
@@ -38,14 +39,17 @@ impl ExecutorServer {
     /// The same services for a tunnel. The executor chose and verified the gateway, so no token is checked.
     #[must_use]
     pub fn tunnel_service(self) -> TunnelService {
-        TunnelService::http(Undecodable(Self { takes_sets: false, ..self }.routes().prepare())).of_agents()
+        TunnelService::http(Undecodable(Self { takes_sets: false, ..self }.services().prepare())).of_agents()
     }
 
-    fn routes(self) -> Routes {
+    fn services(self) -> Services<impl GrpcService> {
         // Pushes have a bound of their own, so that invocations cannot keep them out (R45).
         let calls = Bound::new("calls at once", self.common.limits.calls);
-        Routes::new(sized!(ExecutorServiceServer::new(Handlers { api: self.api, calls, takes_sets: self.takes_sets })))
-            .add_service(agent::service(self.agents, &self.common.limits))
+        Services {
+            main_name: SERVICE_NAME,
+            main: sized!(ExecutorServiceServer::new(Handlers { api: self.api, calls, takes_sets: self.takes_sets })),
+            others: Routes::new(agent::service(self.agents, &self.common.limits)),
+        }
     }
 }
 

@@ -4,11 +4,12 @@ use super::access::Requester;
 use super::admission::{Bound, Slot};
 use super::large_answer::{self, Lists};
 use super::run::{Common, answered, common, sized};
+use super::services::{GrpcService, Services};
 use crate::bounds::MAX_TABLE;
 use crate::compat::whole_tables;
 use crate::manager::Manager;
 use crate::status::{invalid, refused, status};
-use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
+use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer, SERVICE_NAME};
 use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::wire::quota_service_server::QuotaServiceServer;
 use crate::{blocking, decode, encode, wire};
@@ -46,7 +47,7 @@ impl ManagerServer {
         }
     }
 
-    fn routes(self) -> Routes {
+    fn services(self) -> Services<impl GrpcService> {
         let limits = self.common.limits;
         let handlers = Handlers {
             api: self.api,
@@ -64,11 +65,12 @@ impl ManagerServer {
         let members =
             super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };
         let manager = sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE);
-        let status = AndThen::new(manager.clone(), |response| large_answer::encoded(response).map(Ok::<_, Infallible>));
-        let routes = Routes::new(manager)
-            .add_service(sized!(MembershipServiceServer::new(members)))
-            .add_service(sized!(QuotaServiceServer::new(quotas)));
-        routes.into_axum_router().route_service("/leasehold.v1.ManagerService/GetClusterStatus", status).into()
+        Services {
+            main_name: SERVICE_NAME,
+            main: AndThen::new(manager, |response| large_answer::encoded(response).map(Ok::<_, Infallible>)),
+            others: Routes::new(sized!(MembershipServiceServer::new(members)))
+                .add_service(sized!(QuotaServiceServer::new(quotas))),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::access::{Access, Checked};
 use super::connections::{Connections, CutOnDrop};
+use super::services::{GrpcService, Services};
 use super::undecodable::Undecodable;
 use super::{Error, Health, Limits, reflection};
 use crate::bounds::MAX_MESSAGE;
@@ -20,7 +21,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio_stream::Stream;
-use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Response, Status};
@@ -58,17 +58,19 @@ impl Common {
         }
     }
 
-    /// Serves `routes` until `shutdown` and the grace after it.
+    /// Serves `services` until `shutdown` and the grace after it.
     pub(super) async fn serve<T>(
         self,
-        routes: Routes,
+        services: Services<impl GrpcService>,
         incoming: impl Stream<Item = io::Result<T>> + Send,
         shutdown: impl Future<Output = ()> + Send,
     ) -> Result<(), Error>
     where
         T: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     {
-        let routes = reflection::add(routes.add_service(self.health.service()), self.health.services)?;
+        let security = sized!(SecurityServiceServer::new(self.access.clone()));
+        let others = services.others.add_service(self.health.service()).add_service(security);
+        let services = Services { others: reflection::add(others, self.health.services)?, ..services }.prepare();
         let limits = self.limits;
         let connections = Connections::new(limits.connections, limits.keepalive_interval + limits.keepalive_timeout);
         let _cut = CutOnDrop(std::sync::Arc::clone(&connections));
@@ -86,9 +88,7 @@ impl Common {
                 .max_concurrent_streams(limits.streams_per_connection)
                 .http2_keepalive_interval(Some(limits.keepalive_interval))
                 .http2_keepalive_timeout(Some(limits.keepalive_timeout))
-                .layer(tower::layer::layer_fn(|routes| Checked(self.access.clone(), Undecodable(routes))))
-                .add_routes(routes.add_service(sized!(SecurityServiceServer::new(self.access.clone()))))
-                .serve_with_incoming_shutdown(incoming, async {
+                .serve_with_incoming_shutdown(Checked(self.access.clone(), Undecodable(services)), incoming, async {
                     let _ = stopped.await;
                 })
         );
@@ -222,7 +222,7 @@ macro_rules! common {
             {
                 self.common.health.set_serving(true).await;
                 let common = self.common.clone();
-                common.serve(self.routes(), incoming, shutdown).await
+                common.serve(self.services(), incoming, shutdown).await
             }
         }
     };

@@ -4,7 +4,6 @@ use super::{Departure, Input, Planner};
 use crate::command::{Cause, Changes, Move};
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
 use crate::plan::queue::{Intent, Stage};
-use crate::plan::shares::Availability;
 use crate::plan::{Arrival, Reason};
 use crate::progress::{Preparation, Progress};
 use crate::set::Claim;
@@ -26,7 +25,7 @@ impl Planner {
 
     /// `id` may be able to gain shards again. Returns whether a plan has passed it over, so that another is due.
     pub fn wake(&mut self, id: ExecutorId) -> bool {
-        let waits = self.shares.availability(id) == Some(Availability::Waiting);
+        let waits = self.shares.is_waiting(id);
         self.changed_executors.extend(waits.then_some(id));
         waits
     }

@@ -1,13 +1,15 @@
 //! Applies [`Access`] to every gRPC call, before its message is read.
 
 use super::{Access, Peer};
+use crate::security::HeldTokens;
 use crate::wire::security_service_server::SecurityService;
 use crate::{status, wire};
-use futures::FutureExt;
-use futures::future::{BoxFuture, ready};
-use std::task::{Context, Poll};
+use futures::future::{self, Either, Ready};
+use pin_project_lite::pin_project;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{Request, Response, Uri};
 use tonic::{Code, Status};
 use tower::Service;
 
@@ -19,13 +21,10 @@ const STREAMS: [&str; 2] =
 #[derive(Debug, Clone)]
 pub(crate) struct Checked<S>(pub(crate) Access, pub(crate) S);
 
-impl<S> Service<Request<Body>> for Checked<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>, Future: Send + 'static, Error: Send + 'static>,
-{
+impl<S: Service<Request<Body>, Response = Response<Body>>> Service<Request<Body>> for Checked<S> {
     type Response = Response<Body>;
     type Error = S::Error;
-    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+    type Future = Either<Admitted<S::Future>, Ready<Result<Response<Body>, S::Error>>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.1.poll_ready(cx)
@@ -33,26 +32,43 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (access, peer, uri) = (self.0.clone(), Peer::of(request.extensions()), request.uri().clone());
-        let Some(rule) = access.rule(uri.path()) else {
-            return ready(Ok(Status::unimplemented("no such method").into_http())).boxed();
-        };
+        let refuse = |status: Status| Either::Right(future::ready(Ok(status.into_http())));
+        let Some(rule) = access.rule(uri.path()) else { return refuse(Status::unimplemented("no such method")) };
         if let Err(denied) = access.check(uri.path(), rule, &peer, request.headers()) {
-            return ready(Ok(status::denied(denied).into_http())).boxed();
+            return refuse(status::denied(denied));
         }
         let held = STREAMS.contains(&uri.path()).then(|| access.held_tokens(rule, request.headers()));
-        let response = self.1.call(request);
-        Box::pin(async move {
-            let response = response.await?;
-            // A refusal has its status in the headers.
-            let code = response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
-            if code == Some(Code::PermissionDenied) {
-                access.0.refusals.log(&peer, uri.path(), "BAD_LEASE_KEY");
-            }
-            Ok(match held.filter(|_| code.is_none()) {
-                Some(held) => response.map(|body| held.guard_grpc(body)),
-                None => response,
-            })
-        })
+        Either::Left(Admitted { response: self.1.call(request), access, peer, uri, held })
+    }
+}
+
+pin_project! {
+    /// The answer to an admitted call. It is a named future so that a call needs no box.
+    pub(crate) struct Admitted<F> {
+        #[pin]
+        response: F,
+        access: Access,
+        peer: Peer,
+        uri: Uri,
+        held: Option<HeldTokens>,
+    }
+}
+
+impl<F: Future<Output = Result<Response<Body>, E>>, E> Future for Admitted<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let call = self.project();
+        let response = ready!(call.response.poll(cx))?;
+        // A refusal has its status in the headers.
+        let code = response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
+        if code == Some(Code::PermissionDenied) {
+            call.access.0.refusals.log(call.peer, call.uri.path(), "BAD_LEASE_KEY");
+        }
+        Poll::Ready(Ok(match call.held.take().filter(|_| code.is_none()) {
+            Some(held) => response.map(|body| held.guard_grpc(body)),
+            None => response,
+        }))
     }
 }
 
