@@ -7,7 +7,7 @@
 use super::writes::Done;
 use crate::oplog::call::Call;
 use crate::oplog::{Append, EntryIndex, Writer};
-use leasehold_model::AgentId;
+use leasehold_model::{AgentId, ExecutorId};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -22,6 +22,12 @@ struct End {
     writer: Writer,
     /// Which server said so, see [`super::server::Backend::started`].
     server: i64,
+}
+
+/// Appends of one executor, each with the number of its oplog.
+pub(super) struct Continued<'a> {
+    pub executor: ExecutorId,
+    pub appends: Vec<(i64, &'a Append)>,
 }
 
 /// See the module's documentation.
@@ -61,8 +67,8 @@ impl Ends {
         }
     }
 
-    /// The calls with their oplogs' numbers, if all are appends that go on where `server` said that their oplogs end.
-    pub fn continued_by<'a>(&self, calls: &[&'a Call], server: i64) -> Option<Vec<(i64, &'a Append)>> {
+    /// The calls, if all are appends of one executor that go on where `server` said that their oplogs end.
+    pub fn continued_by<'a>(&self, calls: &[&'a Call], server: i64) -> Option<Continued<'a>> {
         let known = self.known();
         let continued = |call: &&'a Call| {
             let Call::Append(append) = *call else { return None };
@@ -70,7 +76,9 @@ impl Ends {
             let here = (end.next, end.writer, end.server) == (append.expected, append.writer, server);
             here.then_some((end.oplog, append))
         };
-        calls.iter().map(continued).collect()
+        let appends: Vec<_> = calls.iter().map(continued).collect::<Option<_>>()?;
+        let executor = appends.first()?.1.writer.executor;
+        appends.iter().all(|(_, append)| append.writer.executor == executor).then_some(Continued { executor, appends })
     }
 }
 
@@ -78,7 +86,7 @@ impl Ends {
 mod tests {
     use super::*;
     use crate::oplog::{Claimed, EntryKind, NewEntry};
-    use leasehold_model::{ExecutorId, ShardEpoch, ShardId};
+    use leasehold_model::{ShardEpoch, ShardId};
 
     fn agent(name: &str) -> AgentId {
         AgentId::new(format!("counter/{name}")).unwrap()
@@ -115,12 +123,22 @@ mod tests {
         }
         ends.learn(&append("a", 5, 4), &went_on_at(5), 1);
         let (past, next) = (append("a", 5, 4), append("a", 5, 5));
-        assert_eq!(ends.continued_by(&[&next], 1).unwrap()[0].0, 7);
+        assert_eq!(ends.continued_by(&[&next], 1).unwrap().appends[0].0, 7);
         assert!(!known(&[&past], 1) && !known(&[&next, &past], 1), "all or none");
         ends.learn(&Call::Suspend { agent: agent("a"), writer: writer(5) }, &went_on_at(1), 1);
         assert!(known(&[&next], 1), "a suspension says nothing of it");
         ends.forget([&next].into_iter());
         assert!(!known(&[&next], 1), "its outcome was unknown");
+    }
+
+    #[test]
+    fn appends_of_two_executors_do_not_go_on_together() {
+        let ends = Ends::default();
+        ends.learn(&append("a", 5, 1), &went_on_at(2), 1);
+        ends.learn(&append("b", 6, 1), &went_on_at(2), 1);
+        let (one, other) = (append("a", 5, 2), append("b", 6, 2));
+        assert_eq!(ends.continued_by(&[&other], 1).unwrap().executor, writer(6).executor);
+        assert!(ends.continued_by(&[&one, &other], 1).is_none());
     }
 
     #[test]

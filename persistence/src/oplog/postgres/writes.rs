@@ -6,6 +6,7 @@
 //! little: those of a transaction that ended a moment ago. So an append trusts what it sees only where that is safe (see [`APPEND`]), and
 //! what must know the end of an oplog asks the function `stands`, which looks anew.
 
+use super::ends::Continued;
 use crate::oplog::call::Call;
 use crate::oplog::layers::{Chunk, Content};
 use crate::oplog::{Append, Claimed, EntryIndex, EntryKind, Fencing, NewEntry, signed};
@@ -144,36 +145,35 @@ const APPEND: &str = append!(
 #[cfg(feature = "unfenced")]
 const UNFENCED: &str = append!("", "");
 
-/// Entries, each with all of its columns and the first index of its append, into oplogs whose numbers are known. The
-/// oplogs written come back in one row, which costs both sides less than a row for each.
+/// Entries of one executor, each with its columns and the first index of its append, into oplogs whose numbers are known. The
+/// oplogs written come back in one row, which costs both sides less than a row for each. Sessions that write use no nested loops,
+/// so `$held` is read once.
 macro_rules! go_on {
-    ($held:literal, $among:literal) => {
+    ($held:literal, $condition:literal) => {
         concat!(
+            "WITH written AS (INSERT INTO entries (oplog, idx, epoch, executor, kind, key, body) \
+             SELECT e.oplog, e.idx, e.epoch, $4, e.kind, e.key, e.body \
+             FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $5::smallint[], $6::text[], $7::bytea[], $8::bigint[]) \
+             AS e (oplog, idx, epoch, kind, key, body, first) JOIN (",
             $held,
-            ", written AS (INSERT INTO entries (oplog, idx, epoch, executor, kind, key, body) \
-             SELECT e.oplog, e.idx, e.epoch, e.executor, e.kind, e.key, e.body \
-             FROM UNNEST($1::bigint[], $2::bigint[], $3::bigint[], $4::bytea[], $5::smallint[], $6::text[], $7::bytea[], $8::bigint[]) \
-             AS e (oplog, idx, epoch, executor, kind, key, body, first)",
-            $among,
+            ") h ON h.id = e.oplog",
+            $condition,
             " RETURNING oplog) SELECT ARRAY (SELECT oplog FROM written)"
         )
     };
 }
 
 /// F3, of appends that are known to leave no gap ([`super::ends`]). It is the append's first index that must not be in the archive layer: if it were
-/// each entry's own, the rest of an append would be written without its beginning.
+/// each entry's own, the rest of an append would be written without its beginning. With `=`, the join would hash the epochs too.
 const GO_ON: &str = go_on!(
-    "WITH held AS MATERIALIZED (SELECT id, epoch, executor, greatest(base, primary_from) AS floor FROM records \
-     WHERE id = ANY ($1) AND state <> 2 FOR NO KEY UPDATE SKIP LOCKED) ",
-    " JOIN held h ON h.id = e.oplog AND h.epoch = e.epoch AND h.executor = e.executor AND h.floor <= e.first"
+    "SELECT id, epoch, greatest(base, primary_from) AS floor FROM records \
+     WHERE id = ANY ($1) AND state <> 2 AND executor = $4 FOR NO KEY UPDATE SKIP LOCKED",
+    " AND h.epoch IS NOT DISTINCT FROM e.epoch AND h.floor <= e.first"
 );
 
 /// As [`UNFENCED`]: into oplogs that are there, whoever writes.
 #[cfg(feature = "unfenced")]
-const GO_ON_UNFENCED: &str = go_on!(
-    "WITH held AS MATERIALIZED (SELECT id FROM records WHERE id = ANY ($1) AND state <> 2) ",
-    " JOIN held h ON h.id = e.oplog"
-);
+const GO_ON_UNFENCED: &str = go_on!("SELECT id FROM records WHERE id = ANY ($1) AND state <> 2", "");
 
 /// F5: the base moves past the last entry; that alone deletes them for every reader.
 const DELETE: &str = concat!(
@@ -343,11 +343,11 @@ pub(super) async fn write(
     Ok(done)
 }
 
-/// The same for appends, each to the oplog of that number, which is known to go on there.
+/// The same for appends that go on where their oplogs are known to end.
 pub(super) async fn go_on(
     connection: &mut PgConnection,
     fencing: Fencing,
-    appends: &[(i64, &Append)],
+    Continued { executor, appends }: &Continued<'_>,
 ) -> Result<Vec<Option<Done>>, sqlx::Error> {
     let entries =
         || appends.iter().flat_map(|(oplog, append)| append.entries.iter().map(move |entry| (*oplog, append, entry)));
@@ -361,7 +361,7 @@ pub(super) async fn go_on(
         .bind(entries().map(|(oplog, ..)| oplog).collect::<Vec<_>>())
         .bind(indexes.collect::<Vec<_>>())
         .bind(entries().map(|(_, append, _)| signed(append.writer.epoch.get())).collect::<Vec<_>>())
-        .bind(entries().map(|(_, append, _)| append.writer.executor.as_bytes().as_slice()).collect::<Vec<_>>())
+        .bind(executor.as_bytes().as_slice())
         .bind(entries().map(|(.., entry)| number_of(entry.kind)).collect::<Vec<_>>())
         .bind(entries().map(|(.., entry)| entry.key.as_deref()).collect::<Vec<_>>())
         .bind(entries().map(|(.., entry)| entry.body.as_slice()).collect::<Vec<_>>())
