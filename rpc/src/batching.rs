@@ -77,6 +77,11 @@ impl BatchingClient {
         Self { shared: Arc::new(Shared { client: AgentClient::new(channel), state: Mutex::default() }), executor: None }
     }
 
+    /// The same client for one executor life.
+    pub(crate) fn of(self, executor: ExecutorId) -> Self {
+        Self { executor: Some(executor), ..self }
+    }
+
     fn alone(&self) -> AgentClient {
         self.executor.into_iter().fold(self.shared.client.clone(), AgentClient::of)
     }
@@ -161,7 +166,7 @@ async fn pass_on(mut answers: Streaming<wire::InvokeBatchResponse>, replies: &mu
 #[async_trait]
 impl Invoker for BatchingClient {
     fn only(&self, executor: ExecutorId) -> Option<Arc<dyn Invoker>> {
-        Some(Arc::new(Self { shared: Arc::clone(&self.shared), executor: Some(executor) }))
+        Some(Arc::new(self.clone().of(executor)))
     }
 
     fn relayed(&self, executor: ExecutorId, peer: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {

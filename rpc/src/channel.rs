@@ -346,7 +346,7 @@ impl Service<http::Request<Body>> for Tracked {
             }
             Self::Tunnel(tunnel) => {
                 let (tunnel, failed) = (tunnel.clone(), |error| status::status(&error).into_http());
-                Either::Right(async move { Ok(tunnel.send(request).await.unwrap_or_else(failed)) }.boxed())
+                Either::Right(async move { Ok(tunnel.open(request, None).await.unwrap_or_else(failed)) }.boxed())
             }
         };
         response.map_ok(guarded)

@@ -7,7 +7,6 @@ use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{InvocationAnswer, Owner};
 use leasehold_rpc::api::Invoker;
-use leasehold_rpc::client::AgentClient;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -82,7 +81,7 @@ impl Connections {
         let tunnels = self.tunnels.get();
         if let Some(tunnels) = tunnels {
             if let Some(link) = tunnels.get(owner.executor) {
-                return request.send(&AgentClient::new(link.grpc()?.channel()).of(owner.executor), within).await;
+                return request.send(link.agents()?, within).await;
             }
             if tunnels.address == owner.address {
                 return Err(tunnels.not_here());

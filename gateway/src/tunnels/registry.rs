@@ -4,7 +4,7 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::TunnelNumber;
 use leasehold_model::{Address, ExecutorId};
 use leasehold_rpc::security::peer::PeerCredential;
-use leasehold_rpc::tunnel::{Serves, Tunnel};
+use leasehold_rpc::tunnel::{Serves, Tunnel, TunnelledAgents};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Notify, oneshot};
@@ -14,6 +14,7 @@ type Links = BTreeMap<ExecutorId, Arc<Link>>;
 /// A registered tunnel. It is not closed while somebody holds this, so hold it for one call only.
 pub(crate) struct Link {
     pub(crate) tunnel: Tunnel,
+    agents: TunnelledAgents,
     number: TunnelNumber,
     _in_use: oneshot::Sender<()>,
 }
@@ -27,6 +28,11 @@ impl Link {
                 Err(Refusal::UnknownMethod { what: "the owner is an HTTP service without agents".to_owned() })
             }
         }
+    }
+
+    /// The agents behind it, if its executor has any.
+    pub(crate) fn agents(&self) -> Result<&TunnelledAgents, Refusal> {
+        self.grpc().map(|_| &self.agents)
     }
 }
 
@@ -60,7 +66,8 @@ impl Registry {
         let (_in_use, unused) = oneshot::channel();
         let mut links = self.write();
         if links.get(&executor).is_none_or(|link| link.number < number) {
-            links.insert(executor, Arc::new(Link { tunnel, number, _in_use }));
+            let agents = TunnelledAgents::new(tunnel.clone(), executor);
+            links.insert(executor, Arc::new(Link { tunnel, agents, number, _in_use }));
         }
         unused
     }

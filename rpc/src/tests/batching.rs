@@ -6,6 +6,7 @@ use crate::batching::BatchingClient;
 use crate::bounds::MAX_BATCH;
 use crate::channel::Dialer;
 use crate::server::{AgentServer, Limits};
+use crate::tunnel::{MAX_CALLS, Serves, Timing, Tunnel, TunnelledAgents};
 use crate::wire::agent_service_client::AgentServiceClient;
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{encode, status, wire};
@@ -16,7 +17,7 @@ use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, ExecutorId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::transport::server::TcpIncoming;
@@ -86,6 +87,7 @@ impl AgentService for Relay {
 }
 
 struct Stand {
+    address: Address,
     client: Arc<dyn Invoker>,
     server: AgentServiceClient<Channel>,
     batches: Arc<Mutex<Vec<usize>>>,
@@ -109,7 +111,7 @@ impl Stand {
         let relay = AgentServiceServer::new(Relay(server.clone(), mode, Arc::clone(&batches)));
         tokio::spawn(Server::builder().add_service(relay).serve_with_incoming(TcpIncoming::from(front)));
         let client = BatchingClient::new(Dialer::tcp().dial(&address)).only(EXECUTOR).unwrap();
-        let stand = Self { client, server, batches, hanging };
+        let stand = Self { address, client, server, batches, hanging };
         stand.call("echo", 0).await.unwrap();
         stand
     }
@@ -200,4 +202,18 @@ async fn each_call_of_a_batch_is_checked_and_counted_and_too_many_are_refused_by
     assert_eq!((&*invalid.field, full.reason()), ("timeout_ms", "OVERLOADED"));
     let refused = stand.server.invoke_batch(wire::InvokeBatchRequest { calls: vec![call; MAX_BATCH + 1] }).await;
     assert!(refused.unwrap_err().message().contains("calls"));
+}
+
+#[tokio::test]
+async fn g14_calls_through_a_tunnel_share_a_batch_and_each_takes_a_place() {
+    let mut stand = Stand::start(Batches::Pass, Limits::default()).await;
+    let io = TcpStream::connect(stand.address.as_str()).await.unwrap();
+    let tunnel = Tunnel::start(io, Serves::Agents, Timing::default()).await.unwrap();
+    stand.client = Arc::new(TunnelledAgents::new(tunnel.clone(), EXECUTOR));
+    stand.call("echo", 0).await.unwrap();
+
+    let mut outcomes = stand.echoes(MAX_CALLS as usize + 1).await;
+    assert!(matches!(outcomes.pop(), Some(Err(CallError::Refused(Refusal::Overloaded { .. })))));
+    assert_eq!(outcomes, (0..MAX_CALLS as usize).map(Ok).collect::<Vec<_>>());
+    assert_eq!((stand.batches(), tunnel.open_calls()), (vec![MAX_CALLS as usize - 1], 0));
 }

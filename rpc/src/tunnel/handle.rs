@@ -78,7 +78,16 @@ impl Tunnel {
     /// `Unreachable` if the executor provably did not get the request; else `Unknown`.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, CallError> {
         headers::check_request(&request, headers::MAX)?;
-        let call = self.admit()?;
+        self.open(request, Some(self.admit()?)).await
+    }
+
+    /// Opens a stream for `request`. `place` is held until the answer is dropped.
+    pub(crate) async fn open(
+        &self,
+        request: Request<Body>,
+        place: Option<OpenCall>,
+    ) -> Result<Response<Body>, CallError> {
+        self.check_open()?;
         let (mut head, body) = request.into_parts();
         head.headers.remove(MOVE);
         remove_connection_headers(&mut head.headers);
@@ -114,10 +123,11 @@ impl Tunnel {
                 }
             }
         };
-        Ok(response.map_err(|error| self.failed(&error))?.map(|stream| receive_body(stream, (call, upload))))
+        Ok(response.map_err(|error| self.failed(&error))?.map(|stream| receive_body(stream, (place, upload))))
     }
 
-    /// A channel for gRPC clients whose calls go down this tunnel.
+    /// A channel for gRPC clients whose calls go down this tunnel. They take no places, because a batch needs one for each of
+    /// its calls: see [`super::TunnelledAgents`].
     #[must_use]
     pub fn channel(&self) -> Channel {
         Channel::through(self.clone())
@@ -170,10 +180,13 @@ impl Tunnel {
         self.0.ended.set("the gateway closed it".to_owned()).ok();
     }
 
-    fn admit(&self) -> Result<OpenCall, CallError> {
-        if let Some(why) = self.0.ended.get() {
-            return Err(CallError::Unreachable(format!("the tunnel has ended: {why}")));
-        }
+    fn check_open(&self) -> Result<(), CallError> {
+        self.0.ended.get().map_or(Ok(()), |why| Err(CallError::Unreachable(format!("the tunnel has ended: {why}"))))
+    }
+
+    /// Takes a place for one call.
+    pub(super) fn admit(&self) -> Result<OpenCall, CallError> {
+        self.check_open()?;
         let one_more = |calls| (calls < MAX_CALLS).then_some(calls + 1);
         self.0.calls.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).map_err(|used| {
             Refusal::Overloaded {
@@ -203,7 +216,7 @@ impl Tunnel {
 }
 
 /// One of a tunnel's [`MAX_CALLS`] places.
-struct OpenCall(Arc<Shared>);
+pub(crate) struct OpenCall(Arc<Shared>);
 
 impl Drop for OpenCall {
     fn drop(&mut self) {

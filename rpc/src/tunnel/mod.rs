@@ -9,8 +9,10 @@
 //! | executor | [`Dialer::via`](crate::channel::Dialer::via) | reaches the managers through a gateway |
 //! | gateway | [`Hello`], [`accepted`], [`Rejection`] | reads and answers the executor's request |
 //! | gateway | [`Tunnel`] | sends requests down one tunnel |
+//! | gateway | [`TunnelledAgents`] | invokes the agents behind one tunnel |
 //! | gateway | [`Carrier`] | carries an executor's own connection to a manager |
 
+mod agents;
 mod answering;
 mod carrier;
 mod client;
@@ -24,6 +26,7 @@ mod proxy;
 mod service;
 mod via;
 
+pub use agents::TunnelledAgents;
 pub use carrier::{Carried, Carrier};
 pub use client::{TunnelClient, TunnelLife, TunnelStatus};
 pub use frames::remove_connection_headers;
