@@ -12,7 +12,7 @@ pub const UNREACHABLE: &str = "UNREACHABLE";
 
 /// A quota has too little left (Q12). Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("quota {resource} is exhausted: {used} of {limit} used; {}", advice(*limit, *retry_after_ms))]
+#[error("quota {resource} is exhausted: {}; {}", shortage(*used, *limit), advice(*limit, *retry_after_ms))]
 pub struct QuotaExhausted {
     /// The quota's name.
     pub resource: String,
@@ -24,6 +24,12 @@ pub struct QuotaExhausted {
     pub retry_after_ms: u64,
     /// The call waited until its deadline. A caller with more time keeps its place by repeating the call at once.
     pub waited: bool,
+}
+
+/// Says why a quota refuses, also when some of it is left.
+pub(crate) fn shortage(used: u64, limit: u64) -> String {
+    let reason = if used < limit { ", and the request needs more than is free" } else { "" };
+    format!("{used} of {limit} used{reason}")
 }
 
 fn advice(limit: u64, retry_after_ms: u64) -> String {

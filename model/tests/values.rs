@@ -2,7 +2,7 @@
 
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{LeaseKey, Owner, Route, RoutingTable, Weight};
-use leasehold_model::refusal::{Credential, Mismatch};
+use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
 use leasehold_model::routing::{HASH_SCHEME, shard_of};
 use leasehold_model::set::Holdings;
 use leasehold_model::{
@@ -352,4 +352,11 @@ fn the_published_vectors_are_what_is_computed() {
             );
         }
     }
+}
+
+#[test]
+fn a_quota_that_refuses_below_its_limit_says_that_the_request_is_too_large_for_the_rest() {
+    let text = |used| QuotaExhausted::new("api".into(), (used, 10), Some(Duration::from_secs(2)), false).to_string();
+    assert_eq!(text(10), "quota api is exhausted: 10 of 10 used; try again in 2 s");
+    assert!(text(7).contains("7 of 10 used, and the request needs more than is free; try again"), "{}", text(7));
 }
