@@ -169,12 +169,13 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
     let at = format!("--manager {}", manager.grpc);
     let url = format!("{scheme}://{}", gateway.http);
     let (running, to_try) = if *executors == 0 {
+        // The manager is asked for the owner, because `--key` may forward every path of the gateway.
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),
             format!(
                 "cargo run --example visits -- {} 127.0.0.1:8081    # or your service, in any language\
-                 \n  curl -H 'Leasehold-Key: alice' {url}/alice\n  curl {url}/v1/where/alice",
-                manager.grpc
+                 \n  curl -H 'Leasehold-Key: alice' {url}/alice\n  curl {scheme}://{}/v1/where/alice",
+                manager.grpc, manager.http
             ),
         )
     } else {

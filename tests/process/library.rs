@@ -88,6 +88,16 @@ fn a_key_keeps_its_shard_whoever_is_there_and_shards_without_an_owner_are_report
     assert!(get(&format!("{http}/metrics")).contains("leasehold_shards{state=\"unassigned\"} 8"));
 }
 
+#[test]
+fn the_lookup_that_dev_suggests_works_when_every_path_is_a_key() {
+    let (place, runtime) = (Place::new(), Runtime::new().unwrap());
+    let dev = Dev::start(place.path(), place.path(), &["--bare", "--shards", "8", "--key", "path:/{key}"]);
+    let _hosts = hosts(&runtime, &dev.manager(), None);
+    let command = dev.to_try("/v1/where/");
+    let url = command.rsplit(' ').next().unwrap();
+    wait_for("an owner", || serde_json::from_str::<serde_json::Value>(&get(url)).ok()?["owner"].get("name").cloned());
+}
+
 /// Case 74.
 #[test]
 fn keys_of_a_shard_that_all_refuse_are_answered_by_nobody_else() {
