@@ -177,7 +177,7 @@ pub async fn against_bare_tonic() -> Result<Measured> {
     subject.fleet.report_catalog(catalog);
     baseline.report_catalog(catalog);
     let measured =
-        in_turns(3 * ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
+        in_turns(5 * ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
     drop(baseline);
     server.stop().await?;
     subject.stop().await?;

@@ -15,6 +15,8 @@ use std::time::Duration;
 const CLIENTS: usize = 32;
 const EXECUTORS: usize = 200;
 const SHARDS: u32 = 1024;
+/// A round takes some 30 ms, so single rounds differ by a factor of two.
+const REGISTRATION_ROUNDS: usize = 201;
 /// As configured by default, so that a cold cluster assigns its shards once rather than with each registration.
 const SETTLE: Duration = Duration::from_secs(3);
 
@@ -55,7 +57,7 @@ pub async fn registrations() -> Result<Measured> {
         manager.stop().await?;
         Ok(rate)
     };
-    let measured = in_turns(21, subject, async || register_all(&address).await).await?;
+    let measured = in_turns(REGISTRATION_ROUNDS, subject, async || register_all(&address).await).await?;
     eprintln!("  {EXECUTORS} registrations in {writes} durable writes");
     server.stop().await?;
     Ok(measured)

@@ -35,7 +35,20 @@ where
     Ok(Measured { value, baseline: value / ratio })
 }
 
-/// The same for what neither waits nor fails.
+/// The mean of so many measurements, each with a set-up of its own. It is for a ratio near its bound, where more rounds on one
+/// set-up would measure a larger store.
+pub async fn mean_of(runs: u32, mut measure: impl AsyncFnMut() -> Result<Measured>) -> Result<Measured> {
+    let (mut values, mut ratios) = (0.0, 0.0);
+    for run in 1..=runs {
+        let measured = measure().await?;
+        eprintln!("  run {run} of {runs}: a ratio of {:.3}", measured.ratio());
+        values += measured.value;
+        ratios += measured.ratio();
+    }
+    Ok(Measured { value: values / f64::from(runs), baseline: values / ratios })
+}
+
+/// [`in_turns`] for what neither waits nor fails.
 pub async fn in_turns_sync(
     rounds: usize,
     subject: impl FnMut() -> f64,

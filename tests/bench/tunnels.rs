@@ -114,7 +114,7 @@ impl Edge {
 pub async fn against_direct() -> Result<Measured> {
     let edges = [Edge::start(folder()?, &[]).await?, Edge::start(folder()?, &[]).await?];
     let (tunnelled, direct) = (edges[0].executor(edges[0].tunnels.as_str()).await?, edges[1].executor("").await?);
-    let measured = in_turns(11, async || invoke(&tunnelled.1).await, async || invoke(&direct.1).await).await?;
+    let measured = in_turns(61, async || invoke(&tunnelled.1).await, async || invoke(&direct.1).await).await?;
     drop((tunnelled, direct));
     join_all(edges.map(Edge::stop)).await;
     Ok(measured)

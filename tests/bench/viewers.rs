@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const EXECUTORS: usize = 1000;
 const CONNECTIONS: usize = 64;
 const VIEWERS: usize = 200;
-const ROUNDS: usize = 11;
+const ROUNDS: usize = 21;
 /// Long enough for everything that the event stream does periodically.
 const SPAN: Duration = Duration::from_secs(2);
 
