@@ -71,6 +71,21 @@ async fn sixteen_appenders_of_one_owner_on_two_handles_leave_no_gap() {
     sixteen_appenders(&stores).await;
 }
 
+/// F3, for the short statement of appends that go on at a known end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_append_at_a_known_end_is_fenced_by_the_epoch_alone_and_by_the_executor_alone() {
+    let server = Postgres::start();
+    let store = open(&server).await.unwrap();
+    for (name, change) in [("a", "epoch = 6"), ("b", "executor = decode(repeat('ab', 16), 'hex')")] {
+        let agent = agent(name);
+        fill(&store, &agent, writer(5), 2).await;
+        server.sql(&format!("UPDATE leasehold_oplogs.records SET {change} WHERE agent = '{agent}'"));
+        let told = store.append(one(&agent, writer(5), 3, "stale")).await;
+        assert!(matches!(told, Err(Error::Fenced { recorded: Some(_), .. })), "{change}: {told:?}");
+    }
+    assert_eq!(server.sql("SELECT count(*) FROM leasehold_oplogs.entries"), "4");
+}
+
 /// Case 31: the server holds the old owner's commit, and the next one waits for what becomes of it. It comes through: then it is the
 /// next owner's too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
