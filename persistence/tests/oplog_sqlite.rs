@@ -6,6 +6,7 @@ use futures::future::join_all;
 use leasehold_model::{AgentId, ClusterName, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::StoreUrl;
 use leasehold_persistence::oplog::audit::{Layers, Options, Report, check};
+use leasehold_persistence::oplog::layers::{Archive, Layered, Upto};
 use leasehold_persistence::oplog::sqlite::{Point, Settings, SqliteAudit};
 use leasehold_persistence::oplog::{
     Append, EntryIndex, EntryKind, Error, Gate, NewEntry, OplogStore, SqliteOplogStore, Writer,
@@ -518,4 +519,28 @@ async fn the_wal_gives_its_room_back_after_a_reader_held_it_up() {
         store.append(append(&agent("a"), index, 1)).await.unwrap();
     }
     assert!(wal_mib() < 16, "{} MiB", wal_mib());
+}
+
+/// F3, for an end that this handle remembers and another one has passed.
+#[tokio::test]
+async fn an_append_at_an_outdated_end_writes_nothing_whether_the_newer_entries_are_archived_or_not() {
+    for (archived, length) in [(false, 3), (true, 1)] {
+        let (folder, agent) = (TempDir::new().unwrap(), agent("a"));
+        let stale = store(folder.path(), Settings::default()).await;
+        let other = Arc::new(SqliteOplogStore::open(folder.path(), Settings::default()).await.unwrap());
+        let other = Layered::in_list(other);
+        for index in [4, 5] {
+            other.append(append(&agent, index, 20)).await.unwrap();
+        }
+        if archived {
+            let all = Upto { index: EntryIndex(6), least: 1 };
+            assert_eq!(other.archive(&agent, SHARD, writer(5), all).await.unwrap().entries, 5);
+        }
+        let one = append(&agent, 4, 30);
+        let late = Append { entries: vec![one.entries[0].clone(); length], ..one };
+        let conflict = Error::IndexConflict { expected: EntryIndex(4), found: EntryIndex(6) };
+        assert_eq!(stale.append(late).await, Err(conflict), "archived: {archived}");
+        let stored = other.read(&agent, writer(5), EntryIndex(4), 9).await.unwrap();
+        assert_eq!(stored.iter().map(|it| it.entry.body.len()).collect::<Vec<_>>(), [20, 20]);
+    }
 }

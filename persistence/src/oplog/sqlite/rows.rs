@@ -27,17 +27,24 @@ const ONE: usize = 3;
 /// is there and continues its oplog: then nothing behind it is carried out. (The least integer has no absolute value. A
 /// fence inside the insert would check each entry by a statement of its own.)
 static FENCED: LazyLock<[String; 4]> = LazyLock::new(|| {
-    BATCHES.map(|length| {
-        let wanted = vec!["(?, ?, ?, ?)"; length].join(", ");
-        let insert = insert(length);
-        format!(
-            "WITH wanted (oplog, epoch, writer, next) AS (VALUES {wanted}) \
-            SELECT abs(iif(count(*) = {length}, 1, -9223372036854775807 - 1)) FROM wanted w CROSS JOIN records r ON r.id = w.oplog \
-            WHERE r.epoch = w.epoch AND r.writer = w.writer AND r.state < 2 \
-            AND w.next = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base); {insert}"
-        )
-    })
+    BATCHES
+        .map(|length| fenced(length, "w.next = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base)"))
 });
+
+/// The same at an index that an oplog has once reached, so that there is no gap. If the oplog has grown since, the entry
+/// there is in the way, or it was archived or deleted.
+static FENCED_AT_KNOWN_END: LazyLock<[String; 4]> =
+    LazyLock::new(|| BATCHES.map(|length| fenced(length, "w.next >= r.base AND w.next >= r.primary_from")));
+
+fn fenced(length: usize, index_fits: &str) -> String {
+    let wanted = vec!["(?, ?, ?, ?)"; length].join(", ");
+    let insert = insert(length);
+    format!(
+        "WITH wanted (oplog, epoch, writer, next) AS (VALUES {wanted}) \
+        SELECT abs(iif(count(*) = {length}, 1, -9223372036854775807 - 1)) FROM wanted w CROSS JOIN records r ON r.id = w.oplog \
+        WHERE r.epoch = w.epoch AND r.writer = w.writer AND r.state < 2 AND {index_fits}; {insert}"
+    )
+}
 
 /// The other side of a benchmark's comparison: the same rows, unconditionally.
 #[cfg(feature = "unfenced")]
@@ -142,6 +149,23 @@ struct Placed<'a> {
     addressed: &'a Addressed<'a>,
     entry: &'a NewEntry,
     at: u64,
+}
+
+fn placed<'a>(appends: &'a [Addressed<'a>]) -> Vec<Placed<'a>> {
+    let mut entries = Vec::with_capacity(appends.len());
+    for addressed in appends {
+        let placed = addressed.append.entries.iter().zip(addressed.append.expected.0..);
+        entries.extend(placed.map(|(entry, at)| Placed { addressed, entry, at }));
+    }
+    entries
+}
+
+/// Cuts `rest` into [`BATCHES`], each with its place among them.
+fn batches<T>(mut rest: &[T]) -> impl Iterator<Item = (usize, &[T])> {
+    std::iter::from_fn(move || {
+        let which = BATCHES.iter().position(|length| *length <= rest.len())?;
+        Some((which, rest.split_off(..BATCHES[which])?))
+    })
 }
 
 /// A connection inside a transaction, and where its file is.
@@ -263,16 +287,9 @@ impl Rows<'_> {
         appends: &[Addressed<'_>],
         fencing: Fencing,
     ) -> Result<Vec<Result<EntryIndex, Error>>, Error> {
-        let mut entries = Vec::with_capacity(appends.len());
-        for addressed in appends {
-            let placed = addressed.append.entries.iter().zip(addressed.append.expected.0..);
-            entries.extend(placed.map(|(entry, at)| Placed { addressed, entry, at }));
-        }
+        let entries = placed(appends);
         let mut written = Vec::with_capacity(entries.len());
-        let mut rest = entries.as_slice();
-        while let Some(which) = BATCHES.iter().position(|length| *length <= rest.len()) {
-            let (batch, others) = rest.split_at(BATCHES[which]);
-            rest = others;
+        for (which, batch) in batches(&entries) {
             self.insert(which, batch, fencing, &mut written).await?;
         }
         let mut outcomes = Vec::with_capacity(appends.len());
@@ -287,6 +304,21 @@ impl Rows<'_> {
         Ok(outcomes)
     }
 
+    /// F3, for appends at indexes that their oplogs are known to have reached. Returns whether all were written. If not,
+    /// the transaction must be rolled back.
+    pub(super) async fn append_at_known_ends(
+        &mut self,
+        appends: &[Addressed<'_>],
+        fencing: Fencing,
+    ) -> Result<bool, Error> {
+        for (which, batch) in batches(&placed(appends)) {
+            if self.insert_all(&FENCED_AT_KNOWN_END, which, batch, fencing).await? != batch.len() as u64 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Adds to `written`, for each entry of the batch, whether it was.
     async fn insert(
         &mut self,
@@ -295,7 +327,7 @@ impl Rows<'_> {
         fencing: Fencing,
         written: &mut Vec<bool>,
     ) -> Result<(), Error> {
-        let inserted = self.insert_all(which, batch, fencing).await?;
+        let inserted = self.insert_all(&FENCED, which, batch, fencing).await?;
         if inserted == batch.len() as u64 {
             written.resize(written.len() + batch.len(), true);
             return Ok(());
@@ -317,11 +349,17 @@ impl Rows<'_> {
     }
 
     /// How many of the batch were inserted: none if any of them is fenced, not all if a key is taken.
-    async fn insert_all(&mut self, which: usize, batch: &[Placed<'_>], fencing: Fencing) -> Result<u64, Error> {
+    async fn insert_all(
+        &mut self,
+        statements: &'static [String; 4],
+        which: usize,
+        batch: &[Placed<'_>],
+        fencing: Fencing,
+    ) -> Result<u64, Error> {
         let mut values = SqliteArguments::default();
         values.reserve(batch.len() * 11, 0);
         let (sql, fenced) = match fencing {
-            Fencing::On => (FENCED[which].as_str(), true),
+            Fencing::On => (statements[which].as_str(), true),
             #[cfg(feature = "unfenced")]
             Fencing::Off => (UNFENCED[which].as_str(), false),
         };

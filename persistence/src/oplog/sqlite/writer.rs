@@ -61,14 +61,17 @@ struct Link {
     connection: SqliteConnection,
     writers: HashMap<ExecutorId, i64>,
     oplogs: HashMap<AgentId, i64>,
+    /// Where this process last saw oplogs end, by their numbers. Others may have made them longer, but never shorter.
+    ends: HashMap<i64, EntryIndex>,
     /// Seen or made by the running transaction: kept only if it commits.
     fresh_writers: HashMap<ExecutorId, i64>,
     fresh_oplogs: Vec<(AgentId, i64)>,
+    fresh_ends: Vec<(i64, EntryIndex)>,
 }
 
 enum Round {
     Committed(Vec<i64>),
-    /// The generation changed, or has to: from the beginning.
+    /// From the beginning: the generation changed or has to, or an append at a known end was refused.
     Again,
     /// The store could not be had: nothing of this round was written.
     Refused(Error),
@@ -188,7 +191,11 @@ impl WriterTask {
             }
         }
         let deleted = match self.apply(batch).await {
-            Ok(deleted) => deleted,
+            Ok(Some(deleted)) => deleted,
+            Ok(None) => {
+                self.roll_back().await;
+                return Round::Again;
+            }
             Err(error) => {
                 self.roll_back().await;
                 return Round::Failed(error);
@@ -241,8 +248,10 @@ impl WriterTask {
             connection,
             writers: HashMap::new(),
             oplogs: HashMap::new(),
+            ends: HashMap::new(),
             fresh_writers: HashMap::new(),
             fresh_oplogs: Vec::new(),
+            fresh_ends: Vec::new(),
         });
         self.directory.clean(number);
         Ok(())
@@ -259,6 +268,7 @@ impl WriterTask {
         let Some(link) = self.link.as_mut() else { return };
         link.fresh_writers.clear();
         link.fresh_oplogs.clear();
+        link.fresh_ends.clear();
         // SQLite may have rolled back by itself (disk full); then the connection is not worth trusting.
         if sqlx::query("ROLLBACK").execute(&mut link.connection).await.is_err() {
             self.leave().await;
@@ -303,10 +313,11 @@ impl WriterTask {
         }
     }
 
-    /// Every call's outcome under the running transaction; returns the oplogs that were deleted.
-    async fn apply(&mut self, batch: &mut [Pending]) -> Result<Vec<i64>, Error> {
+    /// Every call's outcome under the running transaction; returns the oplogs that were deleted. `None`: it must be
+    /// rolled back and repeated.
+    async fn apply(&mut self, batch: &mut [Pending]) -> Result<Option<Vec<i64>>, Error> {
         let fencing = self.directory.settings.fencing;
-        let Some(link) = self.link.as_mut() else { return Ok(Vec::new()) };
+        let Some(link) = self.link.as_mut() else { return Ok(None) };
         let mut deleted = Vec::new();
         let (mut claims, mut appends) = (Vec::new(), Vec::new());
         for (at, pending) in batch.iter_mut().enumerate() {
@@ -348,8 +359,7 @@ impl WriterTask {
             pending.outcome = Some(individual(outcome)?);
         }
         link.claim_all(batch, claims).await?;
-        link.append_all(batch, appends, fencing).await?;
-        Ok(deleted)
+        Ok(link.append_all(batch, appends, fencing).await?.then_some(deleted))
     }
 
     /// Best effort, after the deletion is durable: what stays is invisible, and removed by the next claim or deletion.
@@ -424,7 +434,9 @@ impl Link {
     fn keep(&mut self) {
         if self.oplogs.len() >= MAX_KNOWN {
             self.oplogs.clear();
+            self.ends.clear();
         }
+        self.ends.extend(self.fresh_ends.drain(..));
         self.writers.extend(self.fresh_writers.drain());
         self.oplogs.extend(self.fresh_oplogs.drain(..));
     }
@@ -475,24 +487,34 @@ impl Link {
         Ok(())
     }
 
-    /// The same for its appends; each is its place in the batch, and the numbers of its oplog and its writer.
+    /// The same for its appends; each is its place in the batch, and the numbers of its oplog and its writer. `false`: the
+    /// transaction must be rolled back. Its repetition looks up the ends, and so tells which append is refused.
     async fn append_all(
         &mut self,
         batch: &mut [Pending],
         appends: Vec<(usize, i64, i64)>,
         fencing: Fencing,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let addressed = appends.iter().filter_map(|(at, oplog, writer)| {
             let append = batch.get(*at)?.job.call.as_append()?;
             Some(Addressed { append, oplog: *oplog, writer: *writer })
         });
-        let outcomes = self.rows().append(&addressed.collect::<Vec<_>>(), fencing).await?;
-        for ((at, ..), outcome) in appends.into_iter().zip(outcomes) {
+        let addressed: Vec<_> = addressed.collect();
+        let outcomes = if !addressed.iter().all(|it| self.ends.get(&it.oplog) == Some(&it.append.expected)) {
+            self.rows().append(&addressed, fencing).await?
+        } else if self.rows().append_at_known_ends(&addressed, fencing).await? {
+            addressed.iter().map(|it| Ok(it.append.end())).collect()
+        } else {
+            addressed.iter().for_each(|it| _ = self.ends.remove(&it.oplog));
+            return Ok(false);
+        };
+        for ((at, oplog, _), outcome) in appends.into_iter().zip(outcomes) {
+            self.fresh_ends.extend(outcome.as_ref().ok().map(|next| (oplog, *next)));
             if let Some(pending) = batch.get_mut(at) {
                 pending.outcome = Some(outcome.map(|next| Claimed { next, snapshot: None }));
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn claim(&mut self, claims: &[Claim<'_>]) -> Result<Vec<Result<Claimed, Error>>, Error> {
@@ -500,6 +522,7 @@ impl Link {
         let kept = outcomes.into_iter().zip(claims).map(|(outcome, claim)| {
             outcome.map(|(claimed, oplog)| {
                 self.fresh_oplogs.push((claim.agent.clone(), oplog));
+                self.fresh_ends.push((oplog, claimed.next));
                 claimed
             })
         });
