@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The ratio of one run with the fence varies by 0.01, which is as much as its margin.
+/// The ratio of one run with the fence varies by about as much as its margin.
 const FENCE_RUNS: u32 = 5;
 
 /// Agents with the index that each appends at next.

@@ -1,4 +1,4 @@
-//! The services of one server, and the way of a call to them.
+//! Dispatches each call to one of the services of a server.
 
 use futures::future::Either;
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ impl<S> GrpcService for S where
 {
 }
 
-/// The main service is called directly, because the router allocates a dozen times for each call.
+/// The main service is called directly, because the router allocates several times for each call.
 #[derive(Clone)]
 pub(super) struct Services<S> {
     pub main_name: &'static str,

@@ -31,8 +31,8 @@ static FENCED: LazyLock<[String; 4]> = LazyLock::new(|| {
         .map(|length| fenced(length, "w.next = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base)"))
 });
 
-/// The same at an index that an oplog has once reached, so that there is no gap. If the oplog has grown since, the entry
-/// there is in the way, or it was archived or deleted.
+/// The same for an append at an end that this process has seen, which leaves no gap. If the oplog has grown since, the
+/// primary key refuses the entry. If that entry was archived or deleted, this condition does.
 static FENCED_AT_KNOWN_END: LazyLock<[String; 4]> =
     LazyLock::new(|| BATCHES.map(|length| fenced(length, "w.next >= r.base AND w.next >= r.primary_from")));
 
