@@ -126,7 +126,8 @@ fn case_41_everything_killed_and_started_at_once_comes_up_unaided() {
 /// Case 22: the key is deleted under the leader, and then the next leader's lease is revoked.
 #[test]
 fn case_22_a_leader_whose_key_is_gone_steps_down_and_shards_stay_put() {
-    let mut world = World::start(Plan::default());
+    // Long enough for no leader to lose its lease by itself, on a busy machine too.
+    let mut world = World::start(Plan { leader_ttl: Duration::from_secs(10), ..Plan::default() });
     let before = world.owners();
     world.start_load();
     for revoked in [false, true] {
@@ -134,8 +135,9 @@ fn case_22_a_leader_whose_key_is_gone_steps_down_and_shards_stay_put() {
         let pid = world.manager(old).pid();
         let lost = || world.metric_of(old, r#"leasehold_leadership_changes_total{change="lost"}"#);
         let losses = lost();
-        let place = world.etcdctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", "--limit=1", ELECTION]);
-        let place = place.trim();
+        // No `--limit`: without `--order`, etcd applies it before it sorts, and may leave out the leader.
+        let queue = world.etcdctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", ELECTION]);
+        let place = queue.lines().next().unwrap();
         if revoked {
             world.etcdctl(&["lease", "revoke", place.rsplit('/').next().unwrap()]);
         } else {

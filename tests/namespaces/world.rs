@@ -146,12 +146,14 @@ impl World {
         }
     }
 
-    /// What etcdctl prints, asked from the gateway's host of the members that are not cut off from it.
+    /// What etcdctl prints when run on the gateway's host. Fails if etcdctl does.
     pub fn etcdctl(&self, args: &[&str]) -> String {
         let endpoints: Vec<_> = self.etcd_hosts().iter().map(|host| at(host, 2379)).collect();
         let mut command = self.gateway_host().command("timeout");
         command.env("ETCDCTL_API", "3").args(["20", "etcdctl", "--endpoints", &endpoints.join(",")]).args(args);
-        String::from_utf8(command.output().unwrap().stdout).unwrap()
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "etcdctl {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
     }
 
     pub fn start_manager(&mut self, manager: usize) {
