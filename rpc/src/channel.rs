@@ -276,6 +276,7 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Its gRPC calls do not count against the tunnel's limit. The caller counts them, because a batch holds many calls.
     pub(crate) fn through(tunnel: Tunnel) -> Self {
         Self { inner: Tracked::Tunnel(tunnel), deadline: ChannelSettings::default().deadline }
     }

@@ -3,6 +3,7 @@
 use super::Tunnel;
 use crate::api::Invoker;
 use crate::batching::BatchingClient;
+use crate::channel::Channel;
 use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::CallError;
@@ -21,7 +22,7 @@ impl TunnelledAgents {
     /// Calls `executor`, which opened `tunnel`.
     #[must_use]
     pub fn new(tunnel: Tunnel, executor: ExecutorId) -> Self {
-        Self { client: BatchingClient::new(tunnel.channel()).of(executor), tunnel }
+        Self { client: BatchingClient::new(Channel::through(tunnel.clone())).of(executor), tunnel }
     }
 }
 

@@ -3,7 +3,6 @@
 use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
 use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
-use crate::channel::Channel;
 use crate::http1::Continue;
 use futures::FutureExt;
 use futures::future::{Either, select};
@@ -124,13 +123,6 @@ impl Tunnel {
             }
         };
         Ok(response.map_err(|error| self.failed(&error))?.map(|stream| receive_body(stream, (place, upload))))
-    }
-
-    /// A channel for gRPC clients whose calls go down this tunnel. They take no places, because a batch needs one for each of
-    /// its calls: see [`super::TunnelledAgents`].
-    #[must_use]
-    pub fn channel(&self) -> Channel {
-        Channel::through(self.clone())
     }
 
     /// Tells the executor that this gateway is leaving, and waits until another gateway has accepted its next tunnel.

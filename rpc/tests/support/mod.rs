@@ -287,6 +287,10 @@ impl ExecutorApi for Fake {
 
 #[async_trait]
 impl Invoker for Fake {
+    fn is(&self, executor: ExecutorId) -> bool {
+        executor == ExecutorId::from_u128(1)
+    }
+
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {
         self.answer(Some(Asked::Invoke(invocation, within)), answer()).await
     }

@@ -1,18 +1,19 @@
 //! G12: what a gateway has to do with an executor's lease.
 
-use super::network::{Network, SECOND, addresses, within};
-use crate::support::{Fake, answer, grant, invocation, push, renewal};
+use super::network::{Network, SECOND, addresses, life, within};
+use crate::support::{Fake, answer, grant, invocation, renewal};
 use futures::StreamExt;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_rpc::api::{ExecutorApi, Invoker};
-use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::api::Invoker;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::{Denied, TokenKind};
 use leasehold_rpc::server::{ExecutorServer, ManagerServer};
-use leasehold_rpc::tunnel::{Carrier, Rejection};
+use leasehold_rpc::tunnel::{Body, Carrier, Rejection, TunnelledAgents};
 use std::sync::Arc;
 use tokio::time::sleep;
+use tonic::Status;
+use tonic::codegen::http::Request;
 
 const GATEWAYS: [&str; 2] = ["g:1", "g:2"];
 const MANAGERS: [&str; 3] = ["m:1", "m:2", "m:3"];
@@ -101,9 +102,12 @@ async fn g12_calls_of_agents_pass_a_tunnel_and_sets_do_not() {
     let (network, fake) = (Network::with_gateways(&GATEWAYS), Fake::open());
     let _executor = network.serve(&GATEWAYS, ExecutorServer::new(fake.clone(), fake.clone()).tunnel_service());
     let tunnel = within(1, network.next_tunnel()).await.tunnel;
-    let executor = ExecutorClient::new(tunnel.channel());
-    executor.assign(push()).await.unwrap_err();
+    // Five zero bytes are an empty gRPC message.
+    let set = Request::post("/leasehold.v1.ExecutorService/AssignShards").body(Body::new("\0".repeat(5))).unwrap();
+    let refusal = Status::from_header_map(tunnel.send(set).await.unwrap().headers()).unwrap();
+    assert_eq!(refusal.message(), "shard sets are not accepted through a tunnel");
     assert_eq!(fake.last(), None);
+    let executor = TunnelledAgents::new(tunnel.clone(), life(1).executor);
     assert_eq!(executor.invoke(invocation(), SECOND).await, Ok(answer()));
     tunnel.close();
     assert!(matches!(executor.invoke(invocation(), SECOND).await, Err(CallError::Unreachable(_))));
