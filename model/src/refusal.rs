@@ -12,7 +12,7 @@ pub const UNREACHABLE: &str = "UNREACHABLE";
 
 /// A quota has too little left (Q12). Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("quota {resource} is exhausted: {}; {}", shortage(*used, *limit), advice(*limit, *retry_after_ms))]
+#[error("quota {resource} is exhausted: {}; {}", usage(*used, *limit), advice(*limit, *retry_after_ms))]
 pub struct QuotaExhausted {
     /// The quota's name.
     pub resource: String,
@@ -26,8 +26,8 @@ pub struct QuotaExhausted {
     pub waited: bool,
 }
 
-/// Says why a quota refuses, also when some of it is left.
-pub(crate) fn shortage(used: u64, limit: u64) -> String {
+/// Says how much of a quota is used, and why it refuses if some is left.
+pub(crate) fn usage(used: u64, limit: u64) -> String {
     let reason = if used < limit { ", and the request needs more than is free" } else { "" };
     format!("{used} of {limit} used{reason}")
 }

@@ -3,7 +3,7 @@
 use crate::ids::InvalidValue;
 use crate::quota::Kind;
 use crate::quota::shortage::DEFAULT_RETRY;
-use crate::refusal::shortage;
+use crate::refusal::usage;
 use std::time::Duration;
 
 /// Why a reservation was refused.
@@ -11,7 +11,7 @@ use std::time::Duration;
 #[non_exhaustive]
 pub enum QuotaError {
     /// Too little is left.
-    #[error("quota {resource} is exhausted: {}; try again in {retry_after:.1?}", shortage(*used, *limit))]
+    #[error("quota {resource} is exhausted: {}; try again in {retry_after:.1?}", usage(*used, *limit))]
     Exhausted {
         /// The name that was asked for.
         resource: String,
