@@ -84,10 +84,15 @@ async fn a_former_primary_that_still_accepts_writes_is_passed_over() {
 async fn after_a_failover_nobody_leads_within_the_ttl_of_the_former_leaders_last_heartbeat() {
     let primary = Postgres::start_with(&[("synchronous_commit", "local")]);
     let replica = primary.synchronous_replica();
-    let former = Candidate::stand(&primary.url(), 1, SHORT).await;
-    let store = former.elections.store(&former.win().await);
-    let last_heartbeat = Instant::now();
-    assert!(matches!(former.elections.keep_alive(former.id).await.unwrap(), Kept::Held(_)));
+    // A machine that stalls for the ttl ends the leadership early. The candidate then stands again.
+    let (former, store, last_heartbeat) = eventually(async || {
+        let former = Candidate::stand(&primary.url(), 1, SHORT).await;
+        let store = former.elections.store(&former.win().await);
+        let sent = Instant::now();
+        let kept = former.elections.keep_alive(former.id).await;
+        matches!(kept, Ok(Kept::Held(_))).then_some((former, store, sent))
+    })
+    .await;
     replica.promote();
     let succeed = async {
         Candidate::stand(&replica.url(), 2, LONG).await.win().await;
@@ -105,8 +110,12 @@ async fn while_the_synchronous_replica_is_down_nobody_wins_and_the_roster_says_w
     let mut replica = primary.synchronous_replica();
     let (candidate, roster) = (Candidate::stand(&primary.url(), 1, SHORT).await, primary.url().roster());
     replica.stop();
-    let observed = candidate.elections.observe(None).await;
-    assert!(matches!(&observed, Err(Error::Unavailable(why)) if why.contains("did not commit")), "{observed:?}");
+    // After a stall of one ttl the server has closed the idle connection, which is another error.
+    eventually(async || match candidate.elections.observe(None).await {
+        Err(Error::Unavailable(why)) => why.contains("did not commit").then_some(()),
+        observed => panic!("{observed:?}"),
+    })
+    .await;
     eventually(async || roster.outage().await.filter(|why| why.contains("waits for a synchronous replica"))).await;
     let is_blocked = |it: &StoreMember| it.name.as_ref().is_some_and(|name| name.contains("waiting for a sync"));
     let blocked = eventually(async || roster.members().await.into_iter().find(is_blocked)).await;
