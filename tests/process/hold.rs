@@ -2,8 +2,10 @@
 
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process, free_address, refused, text, wait_for};
+use leasehold_hold::Mode;
 use leasehold_shards::{Shards, join};
 use serde_json::{Value, json};
+use std::future::pending;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
@@ -269,7 +271,7 @@ fn an_epoch_that_the_application_dropped_is_never_offered_again() {
 }
 
 #[test]
-fn a_holder_that_is_stopped_at_once_releases_nothing() {
+fn a_later_ctrl_c_ends_a_draining_holder_and_its_shard_waits_for_the_lease() {
     let (mut sidecar, runtime) = (Sidecar::start(), Runtime::new().unwrap());
     let (mut client, have) = sidecar.owner(json!({"stall_timeout_ms": 60_000, "grace_ms": 600_000}));
     let other = sidecar.other(&runtime);
@@ -282,6 +284,25 @@ fn a_holder_that_is_stopped_at_once_releases_nothing() {
         }
         (!is_running).then_some(())
     });
+    let status = sidecar.place.status(&sidecar.manager.1).unwrap();
+    assert!(status["totals"]["releasing"] == 1 && other.enter("key").is_err(), "{status}");
+}
+
+/// The holder runs in this process, so that a wrong release has time to reach the manager. A real holder exits first.
+#[test]
+fn a_holder_that_is_stopped_at_once_releases_nothing() {
+    let (mut sidecar, runtime) = (Sidecar::start(), Runtime::new().unwrap());
+    sidecar.holder.kill();
+    let socket = sidecar.place.path().join("holder.sock");
+    let holder = runtime.spawn(async move { leasehold_hold::run(&socket, Mode::Sidecar, pending()).await });
+    let (mut client, have) = sidecar.owner(json!({"stall_timeout_ms": 60_000, "grace_ms": 600_000}));
+    let other = sidecar.other(&runtime);
+    sidecar.drain();
+    client.until(&have, |answer| answer["leaving"].is_object());
+    holder.abort();
+    assert!(runtime.block_on(holder).unwrap_err().is_cancelled());
+    // A release takes milliseconds. A busy machine can only make this test pass.
+    std::thread::sleep(Duration::from_secs(1));
     let status = sidecar.place.status(&sidecar.manager.1).unwrap();
     assert!(status["totals"]["releasing"] == 1 && other.enter("key").is_err(), "{status}");
 }
