@@ -86,6 +86,19 @@ async fn an_append_at_a_known_end_is_fenced_by_the_epoch_alone_and_by_the_execut
     assert_eq!(server.sql("SELECT count(*) FROM leasehold_oplogs.entries"), "4");
 }
 
+/// F3: a nested loop would lock an oplog once for each entry, and could write an append without its first entry.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn appends_use_hash_joins_although_the_role_has_switched_them_off() {
+    let server = Postgres::start();
+    server.sql("ALTER ROLE leasehold SET enable_hashjoin = off");
+    let store = open(&server).await.unwrap();
+    server.sql(
+        "ALTER TABLE leasehold_oplogs.entries ADD CONSTRAINT by_hash_join \
+         CHECK (current_setting('enable_hashjoin') = 'on' AND current_setting('enable_nestloop') = 'off')",
+    );
+    fill(&store, &agent("a"), writer(5), 2).await;
+}
+
 /// Case 31: the server holds the old owner's commit, and the next one waits for what becomes of it. It comes through: then it is the
 /// next owner's too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -105,7 +105,8 @@ impl Server {
         let sql = format!(
             "SET search_path TO leasehold_oplogs; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {statement}; SET default_transaction_isolation = 'read committed'; \
-             SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_nestloop = {nested}; SET jit = off; \
+             SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_nestloop = {nested}; \
+             SET enable_hashjoin = on; SET jit = off; \
              SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 4; \
              SET tcp_user_timeout = 13000; {SESSION_OVERRIDES}; \
              SELECT pid, (extract(epoch FROM backend_start) * 1000000)::bigint, \
