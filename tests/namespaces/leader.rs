@@ -1,10 +1,9 @@
 //! The leader, cut off from its store or from its executors.
 
-use crate::world::{LEADER_TTL, PATIENCE, Plan, SLACK, World, within};
+use crate::world::{LEADER_TTL, PATIENCE, Plan, SLACK, STEADY_TTL, World, within};
 use leasehold_harness::wait_until;
 use rustix::process::Signal;
 use std::thread::sleep;
-use std::time::Duration;
 
 /// After `cut` the leader's successor leads in time, the leader knows that it does not, nothing moves, callers notice nothing;
 /// after healing it stands by, as the same process.
@@ -109,8 +108,7 @@ fn case_21_of_three_frozen_managers_two_wake_and_one_leads() {
 /// Cases 1 and 48, on a real network: an executor cut from every manager serves until its lease ends and not longer; its
 /// shards are served elsewhere; healed, it takes its share again.
 fn an_executor_is_cut_off(cut: impl Fn(&World)) {
-    // Long enough for the same manager to lead throughout, on a busy machine too.
-    let mut world = World::start(Plan { profile: "fast", leader_ttl: Duration::from_secs(10), ..Plan::default() });
+    let mut world = World::start(Plan { profile: "fast", leader_ttl: STEADY_TTL, ..Plan::default() });
     world.start_load();
     cut(&world);
     wait_until("its shards to be elsewhere", PATIENCE, || {

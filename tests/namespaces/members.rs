@@ -1,6 +1,6 @@
 //! etcd's members under a cluster: killed, stopped, wiped.
 
-use crate::world::{LEADER_TTL, PATIENCE, Plan, SLACK, World, within};
+use crate::world::{LEADER_TTL, PATIENCE, Plan, SLACK, STEADY_TTL, World, within};
 use leasehold_harness::wait_until;
 use rustix::process::Signal;
 use std::thread::sleep;
@@ -79,13 +79,13 @@ fn cpu(pid: u32) -> Duration {
 /// Case 24: a standby that is asked to stop ends within seconds, also while it waits in the queue and while etcd is away.
 #[test]
 fn case_24_a_standby_stops_within_seconds_with_and_without_etcd() {
-    let mut world = World::start(Plan::default());
+    let mut world = World::start(Plan { leader_ttl: STEADY_TTL, ..Plan::default() });
     let leader = world.leader_but(None);
     let standbys: Vec<usize> = (0..3).filter(|manager| *manager != leader).collect();
     world.manager(standbys[0]).signal(Signal::TERM);
     within("a standby in the queue to end", SLACK, || world.manager(standbys[0]).ended().unwrap().is_some());
     world.manager_host(standbys[1]).cut_off_from(world.etcd_hosts());
-    sleep(LEADER_TTL);
+    sleep(STEADY_TTL);
     world.manager(standbys[1]).signal(Signal::TERM);
     within("a standby without etcd to end", 2 * SLACK, || world.manager(standbys[1]).ended().unwrap().is_some());
     for standby in standbys {
@@ -126,8 +126,7 @@ fn case_41_everything_killed_and_started_at_once_comes_up_unaided() {
 /// Case 22: the key is deleted under the leader, and then the next leader's lease is revoked.
 #[test]
 fn case_22_a_leader_whose_key_is_gone_steps_down_and_shards_stay_put() {
-    // Long enough for no leader to lose its lease by itself, on a busy machine too.
-    let mut world = World::start(Plan { leader_ttl: Duration::from_secs(10), ..Plan::default() });
+    let mut world = World::start(Plan { leader_ttl: STEADY_TTL, ..Plan::default() });
     let before = world.owners();
     world.start_load();
     for revoked in [false, true] {

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// `leadership.leader_lease_ttl`, unless a test has its own.
 pub const LEADER_TTL: Duration = Duration::from_secs(3);
+/// A ttl for tests in which no leader may lose its lease by itself, on a busy machine too.
+pub const STEADY_TTL: Duration = Duration::from_secs(10);
 /// What L1 gives to noticing, planning, committing, recovering and routing, and once more for a busy machine.
 pub const SLACK: Duration = Duration::from_secs(3);
 /// The text whose words are counted.
@@ -307,12 +309,17 @@ impl World {
         let out = File::create(self.folder.path().join("load.json")).unwrap();
         command.current_dir(self.folder.path()).stdin(Stdio::null()).stdout(out).stderr(self.log("load"));
         self.load = Some(Process::start("load", &mut command));
-        wait_until("the first words", PATIENCE, || self.folder.path().join("progress.json").exists());
+        wait_until("the load to begin", PATIENCE, || self.folder.path().join("progress.json").exists());
     }
 
     /// Stops counting: no caller may have seen an error. The longest that one call took.
     pub fn stop_load(&mut self) -> Duration {
         let mut load = self.load.take().unwrap();
+        // The file appears before the load catches signals.
+        wait_until("the first words", PATIENCE, || {
+            let progress = fs::read(self.folder.path().join("progress.json")).unwrap();
+            serde_json::from_slice::<Value>(&progress).unwrap()["completed"].as_u64().unwrap() > 0
+        });
         load.signal(rustix::process::Signal::INT);
         wait_until("the load's end", PATIENCE, || load.ended().unwrap().is_some());
         let said = fs::read_to_string(self.folder.path().join("load.json")).unwrap();

@@ -1,6 +1,7 @@
 //! Deleting and listing agents of real processes, and agents whose behaviour is a real Python program.
 
 use crate::processes::{Place, Process, executor_binary, text, wait_for};
+use leasehold_harness::free_port;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -111,10 +112,6 @@ impl App {
         Self { child, url: url.trim().to_owned() }
     }
 
-    fn port(&self) -> &str {
-        self.url.rsplit_once(':').unwrap().1
-    }
-
     fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -138,7 +135,8 @@ fn a_cart_in_python_survives_its_executor_and_itself_and_no_entry_is_doubled() {
     let place = Place::new();
     let mut manager = place.manager_with(&[]);
     let address = manager.address();
-    let mut app = App::start("0");
+    let port = free_port().to_string();
+    let mut app = App::start(&port);
     let mut first = bridging(&place, &address, "executor-1", &app);
     place.served(&address, 1);
     let add = ["cart/al ice", "add", r#"{"item": "tea", "count": 2}"#, "--idempotency-key", "k-1"];
@@ -149,7 +147,6 @@ fn a_cart_in_python_survives_its_executor_and_itself_and_no_entry_is_doubled() {
     assert!(text(&rejected.stderr).contains("there is no milk in the cart"), "{}", text(&rejected.stderr));
 
     first.kill();
-    let port = app.port().to_owned();
     app.kill();
     let second = bridging(&place, &address, "executor-2", &app);
     wait_for("the shards at the second executor", || {

@@ -1,6 +1,6 @@
 //! Several managers on one store, all on this host.
 
-use crate::processes::{Place, Process, wait_for};
+use crate::processes::{Place, Process, free_address, wait_for};
 use leasehold_harness::{Etcd, EtcdConfig, Postgres};
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -99,7 +99,8 @@ impl<S: Store> Replicas<S> {
     }
 
     pub fn manager(&self, more: &[&str]) -> Replica {
-        let mut process = self.begin("127.0.0.1:0", more);
+        // A standby closes its port until it leads. Meanwhile the kernel could give an ephemeral one away.
+        let mut process = self.begin(&free_address(), more);
         let (grpc, http) = (process.address(), process.logged("serving", "http"));
         Replica { process, grpc, http }
     }

@@ -61,9 +61,7 @@ fn a_call_that_is_stopped_says_that_it_has_not_run_if_nobody_took_it() {
         let mut call = place.begin(&["invoke", "counter/a", "increment", flag, &address, "--timeout", "1h"]);
         // Before that it would be ended by one.
         wait_for("it to catch signals", || call.catches_sigterm().then_some(()));
-        if says.contains("may") {
-            silent.accept().unwrap();
-        }
+        let _kept_open = says.contains("may").then(|| silent.accept().unwrap());
         call.terminate();
         assert_eq!(call.ended().code(), Some(75), "{}", call.log());
         assert!(call.log().contains(&format!("SIGTERM: stopped waiting; {says}")), "{flag} {address}: {}", call.log());
