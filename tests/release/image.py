@@ -100,8 +100,7 @@ def check_sqlite(check):
     counter("increment")
     old, _ = eventually(lambda: owner(manager("explain", "counter/hello")))
     expect(pods[old].stop() == 0, f"{old} did not stop cleanly")
-    # Podman's DNS server reloads after a stop, and may miss the first query. The first answer counts.
-    expect(old not in eventually(lambda: manager("shards")), f"{old} still has shards after its stop")
+    expect(old not in manager("shards"), f"{old} still has shards after its stop")
     podman("start", old)
     eventually(lambda: expect(old in manager("shards"), f"{old} got no shards after its restart"))
     expect(counter("get") == 1, "the counter lost its value")

@@ -8,7 +8,7 @@ import secrets
 import shutil
 
 import yaml
-from containers import DEBIAN, NETWORK, podman
+from containers import DEBIAN, NETWORK, pin_bridge_address, podman
 from support import ROOT, VERSION, eventually, expect, run
 
 IMAGE = f"localhost/leasehold:{VERSION}"
@@ -107,9 +107,12 @@ class Pod:
 
     def start(self):
         network = (f"--network={NETWORK}", f"--ip={self.address}", f"--network-alias={self.name.rpartition('-')[0]}")
+        # Podman would give a restarted container another MAC address, and its peers would call the old one for 30 s.
+        mac = f"--mac-address=02:00:00:00:00:{int(self.address.rpartition('.')[2]):02x}"
         # Podman's DNS server reloads when a container starts. A query that it misses would wait 5 s for its retry.
         dns = ("--dns-option=timeout:1", "--dns-option=attempts:5")
-        self.run(self.container["command"], "--detach", f"--name={self.name}", *network, *dns)
+        self.run(self.container["command"], "--detach", f"--name={self.name}", *network, mac, *dns)
+        pin_bridge_address()
 
     def get(self, path, port="http", scheme="HTTP"):
         """Like the kubelet, this shows no certificate and verifies none."""
