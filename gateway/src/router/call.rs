@@ -265,8 +265,7 @@ impl<'r> Call<'r> {
         self.router.tables.refresh();
         if let (Outcome::Unknown(_), Some((reason, _))) = (outcome, &mut self.attempts.last_heard) {
             *reason = TUNNEL_FAILED;
-            let waited = self.within.saturating_sub(self.remaining());
-            self.within = Duration::new(waited.as_secs(), waited.subsec_millis() * 1_000_000);
+            self.within = self.within.saturating_sub(self.remaining());
         }
         self.out_of_time()
     }

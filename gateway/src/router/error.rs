@@ -131,7 +131,7 @@ pub enum RouterError {
         attempts: Attempts,
     },
     /// The caller's deadline passed, or a tunnel broke during the call. [`RouterError::reason`] tells which.
-    #[error("no answer from {agent} within {}{}{}: {attempts}", humantime::format_duration(*within), attempts.doubt(), attempts.quoted())]
+    #[error("no answer from {agent} within {}{}{}: {attempts}", in_whole_millis(*within), attempts.doubt(), attempts.quoted())]
     DeadlineExceeded {
         /// Who was called.
         agent: AgentId,
@@ -142,6 +142,12 @@ pub enum RouterError {
         /// What was tried.
         attempts: Attempts,
     },
+}
+
+/// A deadline that crossed the network is a few microseconds short of what its caller gave.
+fn in_whole_millis(time: Duration) -> humantime::FormattedDuration {
+    let time = time.saturating_add(Duration::from_micros(500));
+    humantime::format_duration(Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000))
 }
 
 impl RouterError {
@@ -255,6 +261,13 @@ mod tests {
             "no answer from counter/a within 5s, and it may have run (last heard: DRAINING, executor e1 is draining): e1 at host:2 x3 \
              (DRAINING 1, TIMED_OUT 2); no owner x1 (NO_OWNER 1)"
         );
+    }
+
+    #[test]
+    fn a_deadline_is_named_in_whole_milliseconds() {
+        let (agent, within) = (AgentId::new("counter/a").unwrap(), Duration::from_micros(29_999_999));
+        let error = RouterError::DeadlineExceeded { agent, shard: None, within, attempts: Attempts::default() };
+        assert!(error.to_string().starts_with("no answer from counter/a within 30s"), "{error}");
     }
 
     #[test]
