@@ -3,7 +3,7 @@
 use crate::cluster::{Manager, folder, populate, registration};
 use crate::figure::{Measured, Result};
 use crate::load::{Serving, clients, listener, rate, rate_of};
-use crate::rounds::in_turns;
+use crate::rounds::{in_turns, mean_of};
 use leasehold_model::protocol::Registration;
 use leasehold_model::status::Detail;
 use leasehold_model::{Address, ManagerId, leader};
@@ -17,6 +17,8 @@ const EXECUTORS: usize = 200;
 const SHARDS: u32 = 1024;
 /// A round takes some 30 ms, so single rounds differ by a factor of two.
 const REGISTRATION_ROUNDS: usize = 201;
+/// A run takes some 20 s, and the disk can be slow for that long.
+const REGISTRATION_RUNS: u32 = 7;
 /// As configured by default, so that a cold cluster assigns its shards once rather than with each registration.
 const SETTLE: Duration = Duration::from_secs(3);
 
@@ -34,6 +36,10 @@ async fn register_all(address: &Address) -> Result<f64> {
 
 /// `register_per_s`: a whole cluster starts, on an empty store each time; each registration is on the disk before it is answered.
 pub async fn registrations() -> Result<Measured> {
+    mean_of(REGISTRATION_RUNS, registrations_once).await
+}
+
+async fn registrations_once() -> Result<Measured> {
     let folder = folder()?;
     let bare = {
         let path = folder.path().join("bare.db");
