@@ -40,7 +40,7 @@ fn a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key() {
     {
         let mut managers = cluster.managers(2, &[REDIRECT, LONG].concat());
         let mut executor = cluster.executor(&list(&managers), "executor-1");
-        // Until then, the status shows the executor of the last round.
+        // Until this executor has registered, the status shows the previous round's.
         executor.wait_for_log("lease live");
         cluster.place.served(&list(&managers), 1);
         // So that nobody renews: the leader would look at the head.

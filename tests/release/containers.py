@@ -35,7 +35,7 @@ def start_podman(check):
 
 
 def pin_bridge_address():
-    """A bridge takes the lowest MAC address of its ports. When that changes, containers lose their DNS server for 30 s."""
+    """Keeps the bridge's MAC address. By default it follows the ports, and a change cuts off DNS for 30 s."""
     [bridge] = json.loads(run("ip", "-json", "link", "show", "type", "bridge"))
     run("ip", "link", "set", bridge["ifname"], "address", bridge["address"])
 

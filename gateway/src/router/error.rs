@@ -144,7 +144,7 @@ pub enum RouterError {
     },
 }
 
-/// A deadline that crossed the network is a few microseconds short of what its caller gave.
+/// Rounds to the nearest millisecond: a deadline that crossed the network is a few microseconds short.
 fn in_whole_millis(time: Duration) -> humantime::FormattedDuration {
     let time = time.saturating_add(Duration::from_micros(500));
     humantime::format_duration(Duration::new(time.as_secs(), time.subsec_millis() * 1_000_000))
