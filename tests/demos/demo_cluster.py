@@ -1,6 +1,7 @@
 """What the demo is made of: the processes of a cluster, callers that probe each shard, and the load."""
 
 import collections
+import contextlib
 import http.client
 import json
 import random
@@ -179,10 +180,17 @@ class Cluster:
         """Which generation the oplogs are in: one more each time that a frozen writer was stepped around."""
         return max(int(file.stem[4:]) for file in (self.folder / "oplogs").glob("gen-*.db"))
 
+    def thread_states(self, name):
+        """The states of a process's threads, as the letters that `ps` shows."""
+        states = set()
+        for stat in Path(f"/proc/{self.processes[name].pid}/task").glob("*/stat"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended since
+                states.add(stat.read_text().rpartition(") ")[2][0])
+        return states
+
     def frozen(self, name):
         """Whether every thread of a process has stopped; a signal does not wait for that."""
-        threads = Path(f"/proc/{self.processes[name].pid}/task").glob("*/stat")
-        return all(stat.read_text().rpartition(") ")[2].startswith("T") for stat in threads)
+        return self.thread_states(name) == {"T"}
 
     def writes(self, name):
         """Whether a process is in the middle of a transaction: it has SQLite's write lock, byte 120 of the WAL index."""

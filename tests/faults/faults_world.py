@@ -128,6 +128,11 @@ class World(NetworkCluster):
         for name in (*MANAGERS, *EXECUTORS, *GATEWAYS):
             self.start(name)
 
+    def frozen(self, name):
+        """Whether no thread can run its own code. A thread of faults_preload.c holds each fsync, and stops with the process.
+        The caller of that fsync then stays in the kernel, in state D."""
+        return self.thread_states(name) in ({"T"}, {"T", "D"})
+
     def freeze(self, name):
         """Stops a process, and notes when every thread of it had stopped."""
         self.signal(name, signal.SIGSTOP)
