@@ -1,7 +1,7 @@
 //! The three examples of docs/quotas.md through a rolling restart of every process. The called server is the judge.
 
 use crate::processes::{PATIENCE, Process, free_address, wait_for};
-use crate::quota_kit::exchange;
+use crate::quota_kit::{exchange, wait_out_the_months_end};
 use crate::replicas::{Replicas, list};
 use axum::extract::{Path, State};
 use serde_json::{Value, json};
@@ -144,6 +144,7 @@ impl Cluster {
 
 #[test]
 fn the_manuals_three_quotas_hold_through_a_rolling_restart_of_every_process() {
+    wait_out_the_months_end();
     let (runtime, notes) = (tokio::runtime::Runtime::new().unwrap(), Arc::new(Notes::default()));
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let server = listener.local_addr().unwrap().to_string();

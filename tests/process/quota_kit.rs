@@ -1,12 +1,21 @@
 //! A cluster with one quota, `api`, and a bridged application whose requests the test answers by hand.
 
 use crate::processes::{PATIENCE, Place, Process, free_address, wait_for};
+use chrono::{Datelike, TimeDelta, Utc};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread::{JoinHandle, spawn};
 
 pub const RESERVATIONS: &str = "/v1/quotas/api/reservations";
+
+/// In the last 50 s of a month, waits for the next one. A monthly budget must not renew in the middle of a test.
+pub fn wait_out_the_months_end() {
+    wait_for("the next month", || {
+        let now = Utc::now();
+        ((now + TimeDelta::seconds(50)).month() == now.month()).then_some(())
+    });
+}
 
 /// The first line and the JSON body of an HTTP request or response. `None` if the peer has left.
 fn read_message(stream: &TcpStream) -> Option<(String, Value)> {

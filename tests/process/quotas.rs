@@ -1,7 +1,7 @@
 //! Quotas from end to end: configuration, gateway, executors, application and manager.
 
 use crate::processes::{Process, wait_for};
-use crate::quota_kit::{QuotaCluster, RESERVATIONS};
+use crate::quota_kit::{QuotaCluster, RESERVATIONS, wait_out_the_months_end};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -137,6 +137,7 @@ fn q9_calls_that_use_ten_times_what_they_reserve_stop_at_the_budget_also_over_re
 
 #[test]
 fn q12_a_call_is_told_to_try_soon_while_a_monthly_budget_is_only_reserved() {
+    wait_out_the_months_end();
     let cluster = QuotaCluster::start("30s", &format!("{BUDGET}\nrenews = 'monthly'"), 60);
     let (running, request) = (cluster.run("job/a"), cluster.request());
     assert_eq!(cluster.run("job/b").join().unwrap().1["retry_after_ms"], 1000);
