@@ -43,6 +43,7 @@ class Etcd:
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--initial-cluster", self.peers(), "--initial-cluster-state", "new",
+            "--pre-vote",  # as docs/stores.md says; etcd 3.4 has it off
         )  # fmt: skip
 
     def start_all(self):
