@@ -22,6 +22,8 @@ const SHARDS: u32 = 1024;
 const CONNECTIONS: usize = 64;
 const RESOURCES: usize = 20;
 const ROUNDS: usize = 11;
+/// Against the bare service the ratio of one round varies by 0.1, which is more than the margin.
+const BARE_ROUNDS: usize = 165;
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// Executors that renew with one server.
@@ -177,7 +179,7 @@ pub async fn against_bare_tonic() -> Result<Measured> {
     subject.fleet.report_catalog(catalog);
     baseline.report_catalog(catalog);
     let measured =
-        in_turns(5 * ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
+        in_turns(BARE_ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
     drop(baseline);
     server.stop().await?;
     subject.stop().await?;

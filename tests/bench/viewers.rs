@@ -21,7 +21,8 @@ use tokio::time::timeout;
 const EXECUTORS: usize = 1000;
 const CONNECTIONS: usize = 64;
 const VIEWERS: usize = 200;
-const ROUNDS: usize = 21;
+/// The ratio of one round varies by 0.1, which is more than the margin.
+const ROUNDS: usize = 75;
 /// Long enough for everything that the event stream does periodically.
 const SPAN: Duration = Duration::from_secs(2);
 
