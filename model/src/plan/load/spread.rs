@@ -37,8 +37,8 @@ struct Filled {
     variance: f64,
     /// No shard of it has more load.
     greatest: f64,
-    /// Whether its shards are in the order of their load.
-    sorted: bool,
+    /// The load of each shard while they are sorted by it, and empty otherwise.
+    loads: Vec<f64>,
     most_shards: usize,
     /// It is kept for this hot shard.
     reserved_for: Option<ShardId>,
@@ -55,15 +55,28 @@ impl Filled {
 
     fn add(&mut self, share: Share) {
         (self.load, self.variance) = (self.load + share.mean, self.variance + share.variance);
-        (self.greatest, self.sorted) = (self.greatest.max(share.mean), false);
+        self.greatest = self.greatest.max(share.mean);
+        self.loads.clear();
     }
 
     /// The lightest first.
     fn sort(&mut self, estimates: &Estimates) {
-        if !std::mem::replace(&mut self.sorted, true) {
+        if self.loads.is_empty() {
+            let load = |shard: &ShardId| estimates.share(*shard).mean;
             // Loads are not negative, so their bits are in the same order.
-            self.bin.shards.sort_by_cached_key(|shard| estimates.share(*shard).mean.to_bits());
+            self.bin.shards.sort_by_cached_key(|shard| load(shard).to_bits());
+            self.loads.extend(self.bin.shards.iter().map(load));
         }
+    }
+
+    fn remove(&mut self, at: usize, estimates: &Estimates) -> (ShardId, Share) {
+        let shard = self.bin.shards.remove(at);
+        if !self.loads.is_empty() {
+            self.loads.remove(at);
+        }
+        let share = estimates.share(shard);
+        (self.load, self.variance) = (self.load - share.mean, (self.variance - share.variance).max(0.0));
+        (shard, share)
     }
 }
 
@@ -93,12 +106,11 @@ impl<'a> Spread<'a> {
         let fill = |mut bin: Bin| {
             bin.weight /= mean_weight;
             let most_shards = ((MAX_CROWDING * bin.weight * shards / executors) as usize).max(1);
-            let mut filled =
-                Filled { bin, load: 0.0, variance: 0.0, greatest: 0.0, sorted: false, most_shards, reserved_for: None };
-            for at in 0..filled.bin.shards.len() {
-                filled.add(estimates.share(filled.bin.shards[at]));
+            let (mut load, mut variance, mut greatest) = (0.0, 0.0, 0.0_f64);
+            for share in bin.shards.iter().map(|shard| estimates.share(*shard)) {
+                (load, variance, greatest) = (load + share.mean, variance + share.variance, greatest.max(share.mean));
             }
-            filled
+            Filled { bin, load, variance, greatest, loads: Vec::new(), most_shards, reserved_for: None }
         };
         let mut bins: Vec<_> = bins.into_iter().map(fill).collect();
         let total: f64 = bins.iter().map(|bin| bin.load).sum();
@@ -176,11 +188,11 @@ impl<'a> Spread<'a> {
                 continue;
             }
             giver.sort(estimates);
-            let shards = &giver.bin.shards;
-            let middle = shards.partition_point(|shard| estimates.share(*shard).mean < ideal);
+            let (shards, loads) = (&giver.bin.shards, &giver.loads);
+            let middle = loads.partition_point(|load| *load < ideal);
             // The gain falls on both sides of the ideal load.
             let mut try_side = |side: &mut dyn Iterator<Item = usize>| {
-                let gains = side.map(|at| (at, gain(estimates.share(shards[at]).mean)));
+                let gains = side.map(|at| (at, gain(loads[at])));
                 let can_go =
                     |shard| giver.reserved_for != Some(shard) && is_free(&self.chosen, shard) && may_move(shard, id);
                 if let Some((at, gain)) = gains.take_while(|it| it.1 > best_gain).find(|it| can_go(shards[it.0])) {
@@ -202,7 +214,7 @@ impl<'a> Spread<'a> {
         }
         giver.sort(self.estimates);
         giver.bin.shards.reverse();
-        giver.sorted = false;
+        giver.loads.clear();
         for at in (0..giver.bin.shards.len()).rev() {
             let shard = self.bins[from].bin.shards[at];
             let (Some(to), true) = (self.lightest(), self.bins[from].bin.shards.len() > keep) else { return };
@@ -216,10 +228,7 @@ impl<'a> Spread<'a> {
     }
 
     fn take(&mut self, from: usize, at: usize, to: usize) {
-        let shard = self.bins[from].bin.shards.remove(at);
-        let share = self.estimates.share(shard);
-        self.bins[from].load -= share.mean;
-        self.bins[from].variance = (self.bins[from].variance - share.variance).max(0.0);
+        let (shard, share) = self.bins[from].remove(at, self.estimates);
         self.bins[to].add(share);
         self.bins[to].bin.shards.push(shard);
         self.chosen.push((shard, self.bins[from].bin.id, self.bins[to].bin.id));

@@ -198,8 +198,9 @@ impl Planner {
             coming.entry(to).or_default().push(shard);
         }
         let bin = |(id, weight): (ExecutorId, u32)| {
-            let mut shards = coming.remove(&id).unwrap_or_default();
-            shards.extend(input.state.held_by(id).owned.iter().filter(|shard| !moving[shard.index()]));
+            let (mut shards, owned) = (coming.remove(&id).unwrap_or_default(), &input.state.held_by(id).owned);
+            shards.reserve(owned.len());
+            shards.extend(owned.iter().filter(|shard| !moving[shard.index()]));
             let available = self.shares.availability(id) <= Some(Availability::Busy);
             Bin { id, weight: weight.into(), receives: available && input.hosts.may_gain(id), shards }
         };
