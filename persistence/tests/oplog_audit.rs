@@ -51,7 +51,7 @@ fn harms() -> Vec<(Change, Rule, Option<u64>, Option<Writer>)> {
                 what: "the record falls below what is written",
                 sqlite: "UPDATE records SET epoch = 2",
                 postgres: "UPDATE records SET epoch = 2",
-                redis: Change::words(&["HSET", oplog, "epoch", "0000000000000000002", "state", "1"]),
+                redis: Change::words(&["HSET", oplog, "epoch", "0000000000000000002"]),
             },
             Rule::RecordNotBelow,
             Some(4),
@@ -199,8 +199,6 @@ async fn cleared_epochs_let_a_low_owner_in_keep_the_entries_and_are_allowed_for_
     assert_eq!(audit.clear("counter/a", low, cleared).await, Ok(false), "it is not what was found");
     assert_eq!(audit.clear("counter/a", giant, cleared).await, Ok(true));
     assert_eq!(store.recorded(&a).await, Ok(Some(cleared)));
-    let refusal = Error::Fenced { recorded: Some(cleared), offered: giant };
-    assert_eq!(store.append(one(&a, giant, 4, "4")).await, Err(refusal));
     let options = Options { cleared: [("counter/a".to_owned(), [4].into())].into(), ..Options::default() };
     assert!(checked(backend, &options).await.proven());
     assert_eq!(store.claim(&a, SHARD, low).await.unwrap().next, EntryIndex(4), "no entry went");

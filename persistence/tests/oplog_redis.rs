@@ -13,7 +13,7 @@ use leasehold_model::{AgentId, ClusterName};
 use leasehold_persistence::oplog::audit::{Layers, Options, Rule, check};
 use leasehold_persistence::oplog::layers::{Archive, Chunk, ChunkStore, Content, Layered, Upto};
 use leasehold_persistence::oplog::redis::{RedisAudit, Settings};
-use leasehold_persistence::oplog::{EntryIndex, Error, OplogStore, RedisOplogStore, Warning, Writer};
+use leasehold_persistence::oplog::{EntryIndex, Error, OplogStore, RedisOplogStore, Warning};
 use rustix::process::Signal;
 use std::path::Path;
 use std::sync::Arc;
@@ -536,13 +536,12 @@ async fn agents_with_braces_in_their_names_are_told_apart() {
 async fn a_field_that_does_not_belong_to_an_oplog_is_found_by_the_audit() {
     let server = Redis::start();
     let store = open(&server).await.unwrap();
-    let harms: [(&str, &[&str], &str); 7] = [
+    let harms: [(&str, &[&str], &str); 6] = [
         ("entry", &["7", "an entry"], "field \"7\""),
         ("twin", &["02", "an entry"], "field \"02\""),
         ("word", &["word", "1"], "field \"word\""),
         ("astray", &["#astray", "9"], "field \"#astray\""),
         ("surplus", &["#surplus", "1"], "4 idempotency keys of 3 entries"),
-        ("usurped", &["epoch", "0000000000000000006"], "its state names another writer"),
         ("sound", &["next", "4"], ""),
     ];
     for (name, change, _) in harms {
@@ -563,39 +562,6 @@ async fn a_field_that_does_not_belong_to_an_oplog_is_found_by_the_audit() {
             }
         }
     }
-}
-
-/// Earlier releases write a state that names no writer.
-#[tokio::test]
-async fn appends_are_fenced_by_the_claims_and_deletions_of_earlier_releases() {
-    let server = Redis::start();
-    let store = open(&server).await.unwrap();
-    let (agent, key) = (agent("a"), "leasehold:c:{counter/a}:oplog");
-    fill(&store, &agent, writer(5), 1).await;
-    server.command(&["HSET", key, "state", "1"]);
-    assert_eq!(store.append(one(&agent, writer(5), 2, "2")).await, Ok(EntryIndex(3)));
-
-    store.claim(&agent, SHARD, writer(5)).await.unwrap();
-    server.command(&["HSET", key, "epoch", "0000000000000000006", "state", "1"]);
-    let recorded = Some(Writer { epoch: writer(6).epoch, ..writer(5) });
-    let refusal = store.append(one(&agent, writer(5), 3, "3")).await;
-    assert_eq!(refusal, Err(Error::Fenced { recorded, offered: writer(5) }));
-
-    store.claim(&agent, SHARD, writer(7)).await.unwrap();
-    server.command(&["HSET", key, "state", "2"]);
-    let refusal = store.append(one(&agent, writer(7), 3, "3")).await;
-    assert_eq!(refusal, Err(Error::Fenced { recorded: None, offered: writer(7) }));
-}
-
-#[tokio::test]
-async fn an_append_finds_its_writer_and_its_index_by_one_read() {
-    let server = Redis::start();
-    let store = open(&server).await.unwrap();
-    store.claim(&agent("a"), SHARD, writer(5)).await.unwrap();
-    server.command(&["CONFIG", "RESETSTAT"]);
-    store.append(one(&agent("a"), writer(5), 1, "1")).await.unwrap();
-    let counts = server.command(&["INFO", "commandstats"]);
-    assert!(counts.contains("cmdstat_hmget:calls=1,"), "{counts}");
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@
 //! [`Settings::silence`](super::Settings), the task waits for it only as long as all its callers do.
 
 use super::link::{Effect, Failure, Link, Place};
-use super::values::{Answer, accepted, claimed_by, encode};
+use super::values::{Answer, accepted, encode, epoch};
 use super::{key_fields, newest_snapshot, scripts};
 use crate::oplog::queue::{self, BatchLimits, Queue, Queued, Reply, Submitter};
 use crate::oplog::{Append, Error, Fencing};
@@ -172,7 +172,8 @@ fn add(call: &mut ScriptInvocation<'_>, append: &Append) {
     let keys: Vec<_> = key_fields(append).collect();
     let snapshot = newest_snapshot(append);
     let fields = 1 + append.entries.len() + keys.len() + usize::from(snapshot.is_some());
-    call.arg(claimed_by(append.writer)).arg(append.expected.0).arg(keys.len()).arg(2 * fields);
+    call.arg(epoch(append.writer)).arg(append.writer.executor.as_bytes().as_slice());
+    call.arg(append.expected.0).arg(keys.len()).arg(2 * fields);
     for (key, _) in &keys {
         call.arg(key);
     }

@@ -109,13 +109,13 @@ return found
     )
 });
 
-/// KEYS: oplog. ARGV: epoch and executor found, those to put in. The state loses its writer.
+/// KEYS: oplog. ARGV: epoch and executor found, those to put in.
 static CLEAR: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "
-local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor', 'state')
+local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor')
 if r[1] ~= ARGV[1] or r[2] ~= ARGV[2] then return {'0'} end
-redis.call('HSET', KEYS[1], 'epoch', ARGV[3], 'executor', ARGV[4], 'state', string.sub(r[3], 1, 1))
+redis.call('HSET', KEYS[1], 'epoch', ARGV[3], 'executor', ARGV[4])
 return {'1'}
 ",
     )
@@ -307,18 +307,11 @@ fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error
         let read = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
         read.ok_or_else(|| corrupt(place, format!("{what} {:?} is no number", String::from_utf8_lossy(text))))
     };
-    let writer = values::writer(epoch, executor, place)?;
-    let mut faults = Vec::new();
-    let claimed = values::claimed_by(writer);
-    let names_a_writer = state.len() == claimed.len() && state[0] == claimed[0];
-    if names_a_writer && *state != claimed {
-        faults.push("its state names another writer than its record".to_owned());
-    }
-    let state = if names_a_writer { &state[..1] } else { state };
     let standing = AgentStatus::numbered(number(state, "state")?.try_into().unwrap_or(i64::MAX))
         .map_err(|what| corrupt(place, what))?;
     let shard = u32::try_from(number(shard, "shard")?);
     let (base, next) = (values::index(base, place)?, values::index(next, place)?);
+    let mut faults = Vec::new();
     let fields = number(fields, "count")?;
     let primary_from = values::index(primary, place)?;
     let (primary, all) = (next.0.saturating_sub(primary_from.0), next.0.saturating_sub(base.0));
@@ -334,7 +327,7 @@ fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error
     Ok(Record {
         agent: AgentId::new(name).map_err(|error| corrupt(place, error))?,
         shard: ShardId(shard.map_err(|_| corrupt(place, "its shard: 0 to 4294967295 make sense"))?),
-        writer,
+        writer: values::writer(epoch, executor, place)?,
         standing,
         base,
         primary_from,

@@ -8,10 +8,6 @@
 //! digits, indexes as texts for equality. A script checks everything before its first write; one of many appends checks each before that one's. A
 //! server that is full refuses a first write that takes memory, and none after it: so nothing is ever half written, and what makes room, or is needed
 //! for that, begins with a removal.
-//!
-//! The state is `0` (suspended), `1` (running) or `2` (deleted). A claim puts its writer after the `1`, so that an append finds epoch,
-//! executor and state by one lookup instead of three. Executors of earlier releases test only for `2`, and their claims, suspensions
-//! and deletions overwrite the state. So a state never names a writer that has lost the oplog.
 
 use redis::Script;
 use std::sync::LazyLock;
@@ -39,35 +35,28 @@ local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor', 'state', 'next', 'sh
 if r[1] and (r[1] > ARGV[1] or (r[1] == ARGV[1] and r[2] ~= ARGV[2])) then return {'fenced', r[1], r[2]} end
 if r[5] then redis.call('ZREM', ARGV[6] .. r[5], ARGV[5]) end
 if r[5] and r[5] ~= ARGV[3] then redis.call('ZREM', ARGV[4] .. r[5], ARGV[5]) end
-redis.call('HSET', KEYS[1], 'epoch', ARGV[1], 'executor', ARGV[2], 'shard', ARGV[3], 'state', '1' .. ARGV[1] .. ARGV[2],
+redis.call('HSET', KEYS[1], 'epoch', ARGV[1], 'executor', ARGV[2], 'shard', ARGV[3], 'state', '1',
     'next', r[4] or '1', 'base', r[7] or '1')
 redis.call('ZADD', ARGV[4] .. ARGV[3], 0, ARGV[5])
 return {'ok', r[4] or '1', r[6] or ''}
 ";
 
-/// Appends to many oplogs, KEYS, each judged by itself. ARGV of each, one after the other: the state that the writer's claim has set,
-/// the expected index, how many idempotency keys, how many arguments after them; the keys' fields; then what is to be set, fields with
-/// values, `next` first. A key of another type is this oplog's damage alone; nothing else can fail here once there was a write.
-///
-/// This part begins the check of an oplog that has another state.
+/// Appends to many oplogs, KEYS, each judged by itself. ARGV of each, one after the other: epoch, executor, expected index, how many idempotency
+/// keys, how many arguments after them; the keys' fields; then what is to be set, fields with values, `next` first. A key of another type
+/// is this oplog's damage alone; nothing else can fail here once there was a write.
 const EACH: &str = "
 local redis, ARGV, unpack = redis, ARGV, unpack
-local function judge(key, claimed)
-    local epoch, executor = string.sub(claimed, 2, 20), string.sub(claimed, 21)
-    local r = redis.call('HMGET', key, 'epoch', 'executor', 'state')
+local function append(key, at, set, past)
+    local epoch, executor, expected = ARGV[at], ARGV[at + 1], ARGV[at + 2]
+    local r = redis.pcall('HMGET', key, 'epoch', 'executor', 'state', 'next', unpack(ARGV, at + 5, set - 1))
+    if r.err then return {'damaged', r.err} end
 ";
 
 /// F3. What an append writes, it writes by one command.
 const APPEND: &str = "
-end
-local function append(key, at, set, past)
-    local r = redis.pcall('HMGET', key, 'state', 'next', unpack(ARGV, at + 4, set - 1))
-    if r.err then return {'damaged', r.err} end
-    local refusal = r[1] ~= ARGV[at] and judge(key, ARGV[at])
-    if refusal then return refusal end
-    if r[2] ~= ARGV[at + 1] then return {'next', r[2]} end
-    for i = 3, #r do
-        if r[i] then return {'taken', string.sub(ARGV[at + 1 + i], 2)} end
+    if r[4] ~= expected then return {'next', r[4]} end
+    for i = 5, #r do
+        if r[i] then return {'taken', string.sub(ARGV[at + i], 2)} end
     end
     redis.call('HSET', key, unpack(ARGV, set, past - 1))
 end
@@ -79,9 +68,9 @@ end
 const UNFENCED: &str = "
 local redis, ARGV, unpack = redis, ARGV, unpack
 local function append(key, at, set, past)
-    local r = set > at + 4 and redis.call('HMGET', key, unpack(ARGV, at + 4, set - 1)) or {}
+    local r = set > at + 5 and redis.call('HMGET', key, unpack(ARGV, at + 5, set - 1)) or {}
     for i = 1, #r do
-        if r[i] then return {'taken', string.sub(ARGV[at + 3 + i], 2)} end
+        if r[i] then return {'taken', string.sub(ARGV[at + 4 + i], 2)} end
     end
     redis.call('HSET', key, unpack(ARGV, set + 2, past - 1))
 end
@@ -91,8 +80,8 @@ end
 const ALL: &str = "
 local refused, at = {}, 1
 for i = 1, #KEYS do
-    local set = at + 4 + ARGV[at + 2]
-    local past = set + ARGV[at + 3]
+    local set = at + 5 + ARGV[at + 3]
+    local past = set + ARGV[at + 4]
     local refusal = append(KEYS[i], at, set, past)
     if refusal then refused[#refused + 1] = {i - 1, refusal} end
     at = past

@@ -16,11 +16,6 @@ pub(super) fn epoch(writer: Writer) -> String {
     format!("{:019}", writer.epoch.get())
 }
 
-/// The state of an oplog that `writer` has claimed.
-pub(super) fn claimed_by(writer: Writer) -> Vec<u8> {
-    [b"1", epoch(writer).as_bytes(), writer.executor.as_bytes()].concat()
-}
-
 pub(super) fn corrupt(place: &str, what: impl std::fmt::Display) -> Error {
     Error::Corrupt { place: place.to_owned(), what: what.to_string() }
 }
