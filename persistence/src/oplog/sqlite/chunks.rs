@@ -2,7 +2,7 @@
 
 use super::SqliteOplogStore;
 use super::generation::classify;
-use super::reader::{PageQuery, Question};
+use super::reader::{PageQuery, Request};
 use super::rows::{self, Addressed, Rows, WriterStatus, arguments, corrupt, index, integer};
 use crate::oplog::call::Call;
 use crate::oplog::layers::{
@@ -180,18 +180,15 @@ impl ChunkStore for SqliteOplogStore {
 
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
         // A limit of 0 would hide the record too.
-        let page = PageQuery { agent: agent.clone(), writer, from, limit: limit.max(1) };
-        let rows = self.ask(Question::Page(page)).await?;
+        let query = PageQuery { agent: agent.clone(), writer, from, limit: limit.max(1) };
+        if let Some(mut page) = self.ask(query, Request::Page).await? {
+            page.entries.truncate(limit as usize);
+            return Ok(page);
+        }
         let place = rows::at_oplog(&self.place(), agent);
-        let Some(record) = rows.first() else {
-            let record = self.rows(rows::RECORD, arguments!(agent.as_str())).await?;
-            self.counted(rows::admitted(&record, writer, &place))?;
-            return Err(Error::Unavailable(format!("{place}: it was claimed while it was read")));
-        };
-        let at = |name| integer(record, name, &place);
-        let (first, primary_from) = (index(at("base")?, &place)?, index(at("primary_from")?, &place)?);
-        let entries = rows.iter().take(limit as usize).filter_map(|row| rows::entry_if_any(row, &place).transpose());
-        Ok(Page { first, primary_from, entries: entries.collect::<Result<_, _>>()? })
+        let record = self.rows(rows::RECORD, arguments!(agent.as_str())).await?;
+        self.counted(rows::admitted(&record, writer, &place))?;
+        Err(Error::Unavailable(format!("{place}: it was claimed while it was read")))
     }
 
     async fn chunks(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Vec<Chunk>, Error> {

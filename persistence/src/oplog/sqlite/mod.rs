@@ -58,7 +58,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use generation::Directory;
 use leasehold_model::{AgentId, ShardId};
-use reader::{Ask, Question, ReaderTask};
+use reader::{Ask, ReaderTask, Request, Statement};
 use rows::arguments;
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
 use std::fmt;
@@ -153,7 +153,7 @@ pub(crate) struct Counters {
 pub struct SqliteOplogStore {
     directory: Directory,
     jobs: Submitter<Job>,
-    asks: mpsc::Sender<Ask>,
+    asks: mpsc::Sender<Request>,
     counters: Arc<Counters>,
 }
 
@@ -205,18 +205,18 @@ impl SqliteOplogStore {
         self.counted(self.jobs.submit(|answer| Job { call, answer }).await)
     }
 
-    /// The rows of an answer, from what is the current generation after it was found.
-    async fn ask(&self, question: Question) -> Result<Vec<SqliteRow>, Error> {
+    /// The answer, from what is the current generation after it was found.
+    async fn ask<Q, A>(&self, question: Q, request: fn(Ask<Q, A>) -> Request) -> Result<A, Error> {
         let (answer, answered) = oneshot::channel();
         let stopped =
             || Error::Unavailable(format!("{}: the reader of this process has stopped", self.directory.path.display()));
         let until = Instant::now() + self.directory.settings.give_up_after;
-        self.asks.send(Ask { question, until, answer }).await.map_err(|_| stopped())?;
+        self.asks.send(request(Ask { question, until, answer })).await.map_err(|_| stopped())?;
         answered.await.unwrap_or_else(|_| Err(stopped()))
     }
 
     async fn rows(&self, sql: &'static str, arguments: SqliteArguments) -> Result<Vec<SqliteRow>, Error> {
-        self.ask(Question::Statement(sql, arguments)).await
+        self.ask(Statement(sql, arguments), Request::Statement).await
     }
 
     fn place(&self) -> String {

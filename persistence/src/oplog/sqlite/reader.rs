@@ -1,8 +1,10 @@
-//! The one task of a process that reads: what is asked at the same time goes over one connection together, and the pages of several agents, as
-//! when a shard's agents are recovered, are found by one call of SQLite.
+//! The one task of a process that reads. Concurrent questions share one connection, and one call of SQLite reads the pages of
+//! several agents. Pages are decoded here, row by row, which keeps that work off the thread that runs all agents.
 
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows;
+use crate::oplog::layers::Page;
+use crate::oplog::queue::Reply;
 use crate::oplog::{EntryIndex, Error, Writer, signed};
 use futures::TryStreamExt;
 use leasehold_model::AgentId;
@@ -10,11 +12,14 @@ use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
 use sqlx::{Arguments, AssertSqlSafe, Connection, Either, Executor};
 use std::sync::LazyLock;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// Pages of one call: one of a few counts, so that each is prepared once and reused.
-const BATCHES: [usize; 3] = [32, 8, 2];
+const BATCHES: [usize; 4] = [32, 8, 2, 1];
+
+/// The place of 1 among the [`BATCHES`].
+const ONE: usize = 3;
 
 /// Questions that are taken from the queue together.
 const AT_ONCE: usize = 64;
@@ -23,10 +28,9 @@ const AT_ONCE: usize = 64;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// [`rows::READ`] that many times.
-static PAGES: LazyLock<[String; 3]> = LazyLock::new(|| BATCHES.map(|count| vec![rows::READ; count].join("; ")));
+static PAGES: LazyLock<[String; 4]> = LazyLock::new(|| BATCHES.map(|count| vec![rows::READ; count].join("; ")));
 
 /// The arguments of [`rows::READ`].
-#[derive(Clone)]
 pub(super) struct PageQuery {
     pub agent: AgentId,
     pub writer: Writer,
@@ -42,44 +46,72 @@ impl PageQuery {
     }
 }
 
-/// What is asked.
-#[derive(Clone)]
-pub(super) enum Question {
-    /// A statement with its arguments.
-    Statement(&'static str, SqliteArguments),
-    /// The rows of [`rows::READ`].
-    Page(PageQuery),
-}
+/// A statement with its arguments.
+pub(super) struct Statement(pub &'static str, pub SqliteArguments);
 
-pub(super) struct Ask {
-    pub question: Question,
+/// A question, and whom to answer.
+pub(super) struct Ask<Q, A> {
+    pub question: Q,
     /// Not answered by then, it is given up.
     pub until: Instant,
-    pub answer: oneshot::Sender<Result<Vec<SqliteRow>, Error>>,
+    pub answer: Reply<A>,
 }
 
-/// What SQLite said to one question.
-enum Heard {
-    Rows(Vec<SqliteRow>),
-    /// Asked again it may answer.
-    Busy,
-    Failed(sqlx::Error),
+type StatementAsk = Ask<Statement, Vec<SqliteRow>>;
+
+/// The answer is `None` unless the record is the writer's and its oplog lives.
+type PageAsk = Ask<PageQuery, Option<Page>>;
+
+/// What the task is sent.
+pub(super) enum Request {
+    Statement(StatementAsk),
+    Page(PageAsk),
 }
 
-impl From<Result<Vec<SqliteRow>, sqlx::Error>> for Heard {
-    fn from(said: Result<Vec<SqliteRow>, sqlx::Error>) -> Self {
-        match said {
-            Ok(rows) => Self::Rows(rows),
-            Err(error) if is_busy(&error) => Self::Busy,
-            Err(error) => Self::Failed(error),
+/// The requests that are answered together.
+#[derive(Default)]
+struct Round {
+    statements: Vec<StatementAsk>,
+    pages: Vec<PageAsk>,
+}
+
+impl Round {
+    fn push(&mut self, request: Request) {
+        match request {
+            Request::Statement(ask) => self.statements.push(ask),
+            Request::Page(ask) => self.pages.push(ask),
         }
     }
+
+    fn len(&self) -> usize {
+        self.statements.len() + self.pages.len()
+    }
+
+    /// Drops the requests whose callers have left. Returns the latest deadline of the others.
+    fn still_wanted(&mut self) -> Option<Instant> {
+        self.statements.retain(|ask| !ask.answer.is_closed());
+        self.pages.retain(|ask| !ask.answer.is_closed());
+        self.statements.iter().map(|ask| ask.until).chain(self.pages.iter().map(|ask| ask.until)).max()
+    }
+
+    /// Answers with `error` the requests whose deadline is `due` or earlier.
+    fn refuse(&mut self, due: Instant, error: &Error) {
+        refuse(&mut self.statements, due, error);
+        refuse(&mut self.pages, due, error);
+    }
 }
+
+/// What SQLite said to one question; `None` if it was busy.
+type Outcome<A> = Option<Result<A, Error>>;
 
 /// An open generation.
 struct Link {
     held: Held,
     connection: SqliteConnection,
+    /// The database file, for errors of SQLite.
+    file: String,
+    /// The store's folder, for errors in an oplog.
+    folder: String,
 }
 
 pub(super) struct ReaderTask {
@@ -93,18 +125,22 @@ impl ReaderTask {
     }
 
     /// Serves until every handle is gone and what they asked is answered.
-    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Ask>) {
+    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>) {
+        let mut round = Round::default();
         while let Some(first) = queue.recv().await {
             // Callers that were answered together come back together: let them all get in.
             tokio::task::yield_now().await;
-            let mut asks = vec![first];
-            while let Some(ask) = (asks.len() < AT_ONCE).then(|| queue.try_recv().ok()).flatten() {
-                asks.push(ask);
+            round.push(first);
+            while let Some(request) = (round.len() < AT_ONCE).then(|| queue.try_recv().ok()).flatten() {
+                round.push(request);
             }
-            while !asks.is_empty() {
-                asks.retain(|ask| !ask.answer.is_closed());
-                asks = self.round(asks).await;
-                if !asks.is_empty() {
+            while let Some(until) = round.still_wanted() {
+                if let Err(error) = self.answer(&mut round, until).await {
+                    round.refuse(until, &error);
+                }
+                if round.len() > 0 {
+                    let what = format!("{}: not readable in time", self.directory.path.display());
+                    round.refuse(Instant::now(), &Error::Unavailable(what));
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -112,36 +148,18 @@ impl ReaderTask {
         self.leave().await;
     }
 
-    /// Answers from what is the current generation after the rows were read. Returns what has to be asked again.
-    async fn round(&mut self, asks: Vec<Ask>) -> Vec<Ask> {
-        let Some(until) = asks.iter().map(|ask| ask.until).max() else { return asks };
-        let link = match self.connected(until).await {
-            Ok(link) => link,
-            Err(error) => return refuse(asks, &error),
-        };
+    /// Answers from what is the current generation after the rows were read. What has to be asked again stays in `round`.
+    async fn answer(&mut self, round: &mut Round, until: Instant) -> Result<(), Error> {
+        let link = self.connected(until).await?;
         let number = link.held.number;
-        let heard = link.hear(&asks).await;
-        let superseded = match self.directory.superseded(number) {
-            Ok(superseded) => superseded,
-            Err(error) => return refuse(asks, &error),
-        };
-        if superseded {
+        let (rows, pages) = (link.statements(&round.statements).await, link.pages(&round.pages).await);
+        if self.directory.superseded(number)? {
             self.leave().await;
+        } else {
+            deliver(&mut round.statements, rows);
+            deliver(&mut round.pages, pages);
         }
-        let place = self.directory.database(number).display().to_string();
-        let mut again = Vec::new();
-        for (ask, heard) in asks.into_iter().zip(heard) {
-            match heard {
-                Heard::Rows(rows) if !superseded => drop(ask.answer.send(Ok(rows))),
-                Heard::Failed(error) if !superseded => drop(ask.answer.send(Err(classify(&place, &error)))),
-                Heard::Rows(_) | Heard::Failed(_) | Heard::Busy => again.push(ask),
-            }
-        }
-        let now = Instant::now();
-        let (late, again) = again.into_iter().partition(|ask| ask.until <= now);
-        let what = format!("{}: not readable in time", self.directory.path.display());
-        refuse(late, &Error::Unavailable(what));
-        again
+        Ok(())
     }
 
     async fn connected(&mut self, until: Instant) -> Result<&mut Link, Error> {
@@ -151,7 +169,8 @@ impl ReaderTask {
                 let held = self.directory.settled(until).await?;
                 let connection = self.directory.connect(held.number).await?;
                 self.directory.settle()?;
-                Link { held, connection }
+                let file = self.directory.database(held.number).display().to_string();
+                Link { held, connection, file, folder: self.directory.path.display().to_string() }
             }
         };
         Ok(self.link.insert(link))
@@ -165,73 +184,68 @@ impl ReaderTask {
 }
 
 impl Link {
-    /// What SQLite says to each question.
-    async fn hear(&mut self, asks: &[Ask]) -> Vec<Heard> {
-        let mut heard: Vec<_> = asks.iter().map(|_| Heard::Busy).collect();
-        let is_page = |at: &usize| matches!(asks[*at].question, Question::Page(_));
-        let (pages, statements): (Vec<usize>, Vec<usize>) = (0..asks.len()).partition(is_page);
-        for at in statements {
-            heard[at] = self.one(&asks[at].question).await;
+    async fn statements(&mut self, asks: &[StatementAsk]) -> Vec<Outcome<Vec<SqliteRow>>> {
+        let mut outcomes = Vec::with_capacity(asks.len());
+        for Statement(sql, arguments) in asks.iter().map(|ask| &ask.question) {
+            let rows = sqlx::query_with(*sql, arguments.clone()).fetch_all(&mut self.connection).await;
+            outcomes.push(rows.map_or_else(|error| self.failed(&error), |rows| Some(Ok(rows))));
         }
-        let mut rest = pages.as_slice();
-        while let Some(which) = BATCHES.iter().position(|count| *count <= rest.len()) {
-            let (batch, others) = rest.split_at(BATCHES[which]);
-            rest = others;
-            self.pages(which, batch, asks, &mut heard).await;
-        }
-        for at in rest {
-            heard[*at] = self.one(&asks[*at].question).await;
-        }
-        heard
+        outcomes
     }
 
-    async fn one(&mut self, question: &Question) -> Heard {
-        let (sql, arguments) = match question.clone() {
-            Question::Statement(sql, arguments) => (sql, arguments),
-            Question::Page(page) => {
-                let mut arguments = SqliteArguments::default();
-                page.bind(&mut arguments);
-                (rows::READ, arguments)
+    /// Several pages by one call. If that fails they are read one by one, so that each gets its own outcome.
+    async fn pages(&mut self, mut asks: &[PageAsk]) -> Vec<Outcome<Option<Page>>> {
+        let mut outcomes = Vec::with_capacity(asks.len());
+        while let Some(which) = BATCHES.iter().position(|count| *count <= asks.len()) {
+            let (batch, others) = asks.split_at(BATCHES[which]);
+            asks = others;
+            if which != ONE
+                && let Ok(pages) = self.read(which, batch).await
+            {
+                outcomes.extend(pages.into_iter().map(Some));
+                continue;
             }
-        };
-        sqlx::query_with(sql, arguments).fetch_all(&mut self.connection).await.into()
+            for ask in batch.chunks(1) {
+                outcomes
+                    .push(self.read(ONE, ask).await.map_or_else(|error| self.failed(&error), |mut page| page.pop()));
+            }
+        }
+        outcomes
     }
 
-    /// Several pages by one call; if that fails, one by one, so that each hears its own.
-    async fn pages(&mut self, which: usize, batch: &[usize], asks: &[Ask], heard: &mut [Heard]) {
+    /// One page for each of `batch`. A damaged row fails its own page alone.
+    async fn read(&mut self, which: usize, batch: &[PageAsk]) -> Result<Vec<Result<Option<Page>, Error>>, sqlx::Error> {
         let mut arguments = SqliteArguments::default();
         arguments.reserve(5 * batch.len(), 0);
-        for at in batch {
-            if let Question::Page(page) = &asks[*at].question {
-                page.bind(&mut arguments);
+        batch.iter().for_each(|ask| ask.question.bind(&mut arguments));
+        let mut results = self.connection.fetch_many(sqlx::query_with(AssertSqlSafe(PAGES[which].as_str()), arguments));
+        let mut pages = Vec::with_capacity(batch.len());
+        for ask in batch {
+            let (mut page, place) = (Ok(None), rows::at_oplog(&self.folder, &ask.question.agent));
+            // A result without a row ends the rows of one statement.
+            while let Either::Right(row) = results.try_next().await?.ok_or(sqlx::Error::RowNotFound)? {
+                page = page.and_then(|page| rows::page_with(page, &row, &place).map(Some));
             }
+            pages.push(page);
         }
-        let ask = sqlx::query_with(AssertSqlSafe(PAGES[which].as_str()), arguments);
-        // A result without a row ends the rows of one statement.
-        let by_statement = self.connection.fetch_many(ask).try_fold(vec![Vec::new()], async |mut pages, item| {
-            match item {
-                Either::Left(_) => pages.push(Vec::new()),
-                Either::Right(row) => pages.last_mut().expect("there is one from the start").push(row),
-            }
-            Ok(pages)
-        });
-        match by_statement.await {
-            Ok(pages) => {
-                for (at, rows) in batch.iter().zip(pages) {
-                    heard[*at] = Heard::Rows(rows);
-                }
-            }
-            Err(_) => {
-                for at in batch {
-                    heard[*at] = self.one(&asks[*at].question).await;
-                }
-            }
+        Ok(pages)
+    }
+
+    fn failed<A>(&self, error: &sqlx::Error) -> Outcome<A> {
+        (!is_busy(error)).then(|| Err(classify(&self.file, error)))
+    }
+}
+
+/// Answers the asks that have an outcome; the others stay.
+fn deliver<Q, A>(asks: &mut Vec<Ask<Q, A>>, outcomes: Vec<Outcome<A>>) {
+    for (ask, outcome) in std::mem::take(asks).into_iter().zip(outcomes) {
+        match outcome {
+            Some(outcome) => drop(ask.answer.send(outcome)),
+            None => asks.push(ask),
         }
     }
 }
 
-/// Answers all of them with `error`; nothing is to be asked again.
-fn refuse(asks: Vec<Ask>, error: &Error) -> Vec<Ask> {
-    asks.into_iter().for_each(|ask| drop(ask.answer.send(Err(error.clone()))));
-    Vec::new()
+fn refuse<Q, A>(asks: &mut Vec<Ask<Q, A>>, due: Instant, error: &Error) {
+    asks.extract_if(.., |ask| ask.until <= due).for_each(|ask| drop(ask.answer.send(Err(error.clone()))));
 }

@@ -2,6 +2,7 @@
 
 use super::generation::{classify, is_refusal};
 use crate::oplog::fence::{self, Record};
+use crate::oplog::layers::Page;
 use crate::oplog::{
     Append, Claimed, Entry, EntryIndex, EntryKind, Error, Fencing, NewEntry, Writer, key_taken, signed,
 };
@@ -544,6 +545,17 @@ pub(super) fn admitted(rows: &[SqliteRow], offered: Writer, place: &str) -> Resu
     let row = rows.first().ok_or(fence::absent(offered))?;
     let writer = writer(row, ("held_epoch", "held_executor"), place)?;
     Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
+}
+
+/// `page` with one more row of [`READ`]. The first row makes the page.
+pub(super) fn page_with(page: Option<Page>, row: &SqliteRow, place: &str) -> Result<Page, Error> {
+    let at = |column| index(integer(row, column, place)?, place);
+    let mut page = match page {
+        Some(page) => page,
+        None => Page { first: at("base")?, primary_from: at("primary_from")?, entries: Vec::new() },
+    };
+    page.entries.extend(entry_if_any(row, place)?);
+    Ok(page)
 }
 
 /// The entry of a row of [`READ`] or [`FIND`]; `None` when the record stands alone.
