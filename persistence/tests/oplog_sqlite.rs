@@ -102,6 +102,31 @@ async fn agents_that_are_claimed_and_read_together_hear_each_their_own() {
 }
 
 #[tokio::test]
+async fn a_damaged_row_fails_only_its_own_page_among_pages_read_together() {
+    let folder = TempDir::new().unwrap();
+    let store = SqliteOplogStore::open(folder.path(), Default::default()).await.unwrap();
+    let agents: Vec<_> = (0..8).map(agent).collect();
+    for (number, agent) in agents.iter().enumerate() {
+        store.claim(agent, SHARD, writer(5)).await.unwrap();
+        for index in 1..=3 {
+            store.append(append(agent, index, number)).await.unwrap();
+        }
+    }
+    meddle(folder.path(), "UPDATE entries SET kind = 3 WHERE idx = 2 AND length(body) = 4").await;
+
+    let pages = join_all(agents.iter().map(|agent| store.read(agent, writer(5), EntryIndex(1), 10))).await;
+
+    for (number, page) in pages.into_iter().enumerate() {
+        let sizes = page.map(|entries| entries.iter().map(|it| it.entry.body.len()).collect::<Vec<_>>());
+        if number == 4 {
+            assert!(matches!(&sizes, Err(Error::Corrupt { place, .. }) if place.contains("counter/4")), "{sizes:?}");
+        } else {
+            assert_eq!(sizes, Ok(vec![number; 3]), "agent {number}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn what_was_acknowledged_is_there_after_reopening() {
     let folder = TempDir::new().unwrap();
     drop(store(folder.path(), Settings::default()).await);
