@@ -26,7 +26,9 @@ impl Planner {
         self.shares.pool = input.state.shard_count.get() - exhausted;
         self.changed_executors.extend(self.alarms.due(input.now));
         let mut read = std::mem::take(&mut self.changed_executors);
-        let takers_changed = read.iter().fold(false, |changed, id| self.read_executor(input, *id) | changed);
+        let woken: Vec<_> = read.iter().copied().filter(|id| self.shares.is_waiting(*id)).collect();
+        let takers_changed = read.iter().fold(false, |changed, id| self.read_executor(input, *id) | changed)
+            || woken.into_iter().any(|id| self.was_passed_over(input, id));
         if takers_changed {
             self.reconsider_queue();
         }
@@ -42,6 +44,14 @@ impl Planner {
             read.insert(id);
         }
         read
+    }
+
+    /// L3: whether `id`, which could not gain shards, now can and has too few. Moves under way were planned without it. If they
+    /// kept their targets, those would have to give it other shards.
+    fn was_passed_over(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
+        let under_way = !self.targets.is_empty() || self.queue.len() > 0;
+        let load = self.shares.load_of(input.hosts, id).filter(|_| under_way && input.hosts.may_gain(id));
+        load.is_some_and(|to| self.shares.giver(input.hosts, to, |_| true).is_some())
     }
 
     fn read_shard(&mut self, input: &Input<'_>, shard: ShardId) {

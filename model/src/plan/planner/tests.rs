@@ -126,3 +126,50 @@ fn a_new_leader_hears_every_host_before_it_says_that_a_stop_has_no_taker() {
         assert_eq!(planner.advice(ExecutorId::from_u128(1)).no_taker, all_reported);
     }
 }
+
+/// The hosts that a new leader has heard so far, of three.
+struct Heard(Vec<ExecutorId>);
+
+impl Hosts for Heard {
+    fn may_gain(&self, id: ExecutorId) -> bool {
+        self.0.contains(&id)
+    }
+
+    fn report(&self, _: ExecutorId) -> Option<&HostReport> {
+        None
+    }
+
+    fn progress(&self, _: ExecutorId) -> Option<&Progress> {
+        None
+    }
+
+    fn is_gone(&self, _: ExecutorId) -> bool {
+        false
+    }
+
+    fn all_reported(&self) -> bool {
+        self.0.len() == 3
+    }
+}
+
+/// L3. Hosts 1 and 2 each release two of their six shards for host 3 when the leader changes.
+#[test]
+fn shards_in_release_under_a_new_leader_go_to_the_host_that_lacks_them_in_whatever_order_hosts_renew() {
+    let mut state = ClusterState::empty(ClusterName::new("test").unwrap(), ShardCount::new(12).unwrap());
+    for joiners in [vec![1, 2], vec![3]] {
+        commit(&mut state, &mut Planner::default(), joiners.into_iter().map(register));
+        let plan = Command::Plan(crate::plan::plan(&state, &crate::plan::Limits::none()));
+        commit(&mut state, &mut Planner::default(), [plan]);
+    }
+    for order in [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]] {
+        let mut planner = Planner::new(&state, Rules { max_moves: 64, ..Rules::default() });
+        let mut hosts = Heard(Vec::new());
+        for id in order.map(ExecutorId::from_u128) {
+            hosts.0.push(id);
+            planner.wake(id);
+            let plan = planner.plan(&Input { state: &state, hosts: &hosts, now: Tick::ZERO, now_ms: 0 }).plan;
+            assert_eq!(plan.releases, [], "{order:?}");
+        }
+        assert_eq!(Vec::from_iter(planner.targets.into_values()), [ExecutorId::from_u128(3); 4], "{order:?}");
+    }
+}
