@@ -46,8 +46,8 @@ impl Planner {
         read
     }
 
-    /// L3: whether `id`, which could not gain shards, now can and has too few. Moves under way were planned without it. If they
-    /// kept their targets, those would have to give it other shards.
+    /// Whether moves were planned without `id`, which has too few shards and can gain some again. Such moves need new targets.
+    /// Otherwise a target would gain one shard and then give `id` another (L3).
     fn was_passed_over(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
         let under_way = !self.targets.is_empty() || self.queue.len() > 0;
         let load = self.shares.load_of(input.hosts, id).filter(|_| under_way && input.hosts.may_gain(id));
