@@ -210,8 +210,10 @@ pub(crate) struct Answer {
 }
 
 /// Where the membership stands.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Status {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) member: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) shard_count: Option<u32>,
     pub(crate) ready: bool,

@@ -257,12 +257,13 @@ impl<'a> Session<'a> {
         }
         self.report_fitness();
         let status = Status {
+            member: self.shards().map(Shards::id),
             shard_count: self.shards().map(Shards::shard_count),
             ready: self.shards().is_some_and(Shards::ready),
             settled: self.shards().is_some_and(Shards::settled),
             left: self.has_left,
         };
-        let has_news = self.told != Some(status) || (self.ledger.has_changed() && self.shards().is_some());
+        let has_news = self.told.as_ref() != Some(&status) || (self.ledger.has_changed() && self.shards().is_some());
         match self.claim.1 {
             Some(read) if has_news || now >= self.next_beat => self.answer(now, read, status),
             Some(_) => return self.next_beat.min(now + TICK),
@@ -295,7 +296,7 @@ impl<'a> Session<'a> {
         let beat = if valid.is_zero() { TICK } else { (valid / 12).clamp(SHORTEST_BEAT, LONGEST_BEAT) };
         // Near the end of a lease `valid` is too short to expect the next claim within it.
         self.silent_at = self.silent_at.max(read + valid).max(now + self.stall_timeout.min(LONGEST_BEAT));
-        (self.claim.1, self.told, self.next_beat) = (None, Some(status), now + beat);
+        (self.claim.1, self.told, self.next_beat) = (None, Some(answer.status.clone()), now + beat);
         self.send(Reply::Shards(Box::new(answer)));
     }
 }

@@ -119,6 +119,12 @@ impl<H: Handler> Shards<H> {
         Owner::of(&self.host.member.routing()?, ShardId(shard))
     }
 
+    /// The id of this process's registration, as in [`Owner::id`]. It changes when the process has to register again.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.host.member.life.read().to_string()
+    }
+
     /// How long this process's lease lasts without another renewal.
     #[must_use]
     pub fn valid_for(&self) -> Duration {
