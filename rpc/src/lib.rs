@@ -6,6 +6,7 @@
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`batching`] | calls to one executor that share a gRPC call |
 //! | [`managers`] | several managers as one, of which at most one leads |
+//! | [`middleware`] | the headers that a gateway and a service's middleware exchange |
 //! | [`probe`] | what answers at an address that was meant for something else |
 //! | [`routing`] | routing updates: shared by a server's watchers, and turned into tables by a client |
 //! | [`security`] | TLS, tokens, and who may call each route |
@@ -36,6 +37,7 @@ mod guard;
 pub mod http1;
 pub mod manager;
 pub mod managers;
+pub mod middleware;
 #[doc(hidden)]
 pub mod platform;
 pub mod probe;

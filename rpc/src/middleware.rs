@@ -1,0 +1,18 @@
+//! What a gateway and a service's middleware say to each other over HTTP.
+
+use hyper::header::HeaderName;
+
+/// In a request, the member that it is meant for. In an answer, the member that gave it.
+pub const MEMBER: HeaderName = HeaderName::from_static("leasehold-member");
+/// With status 421 or 503, the shard that was refused before anything ran.
+pub const SHARD: HeaderName = HeaderName::from_static("leasehold-shard");
+/// With the value [`UNKNOWN`], the request may or may not have run.
+pub const OUTCOME: HeaderName = HeaderName::from_static("leasehold-outcome");
+
+/// Middleware answers a GET of this path itself, with 204 and [`MEMBER`].
+pub const PROBE_PATH: &str = "/.well-known/leasehold-member";
+
+/// In [`MEMBER`], the process has not joined. In [`SHARD`], it has no shard for a new key.
+pub const NONE: &str = "none";
+/// The value of [`OUTCOME`].
+pub const UNKNOWN: &str = "unknown";
