@@ -5,10 +5,20 @@ import { describe, Fenced, isLoss, LeaseOver, type Lost, type Outcome } from "./
 import type { Lease } from "./handler.js";
 import type { Host } from "./host.js";
 import { ShardLease } from "./lease.js";
+import { unscoped } from "./scope.js";
 import { Deferred, sharedController, within } from "./waiting.js";
 
 /** The least time that `onLost` gets before the shard is released, even when the grace is used up. */
 const LOST_NOTICE_MS = 100;
+/** Without a flush, requests are cut this long before the grace ends, so that the hand-over is still orderly. */
+const RELEASE_MARGIN_MS = 100;
+
+/** A request that the middleware has entered. */
+export interface Watcher {
+  /** The request must end within `leftMs`. It is told again if that time gets shorter. */
+  onHandOver(leftMs: number): void;
+  onLeaseOver(): void;
+}
 
 /** Counts running calls or tasks, for one waiter. */
 class Running {
@@ -50,6 +60,7 @@ export class Assignment<S> {
   /** When the hand-over must have ended. */
   deadline = Number.POSITIVE_INFINITY;
   readonly #host: Host<S>;
+  readonly #watchers = new Set<Watcher>();
   readonly #tasks = new Running();
   readonly #stopTasks = sharedController();
   readonly #serving: Promise<void>;
@@ -93,8 +104,26 @@ export class Assignment<S> {
       setTimeout(() => this.#abortTasks(), Math.max(0, leftMs - this.#host.graceMs / 2)),
       setTimeout(() => this.end("GRACE_OVER"), leftMs),
     ];
+    for (const watcher of this.#watchers) this.#tellHandOver(watcher);
     this.ending.abort();
     return true;
+  }
+
+  watch(watcher: Watcher): void {
+    if (this.check()) {
+      this.#watchers.add(watcher);
+      if (this.ending.signal.aborted) this.#tellHandOver(watcher);
+    } else watcher.onLeaseOver();
+  }
+
+  unwatch(watcher: Watcher): void {
+    this.#watchers.delete(watcher);
+  }
+
+  #tellHandOver(watcher: Watcher): void {
+    const { graceMs, handler, clock } = this.#host;
+    const reservedMs = handler.onRevoked ? graceMs / 4 : Math.min(graceMs / 4, RELEASE_MARGIN_MS);
+    watcher.onHandOver(Math.max(0, this.deadline - reservedMs - clock()));
   }
 
   get #isRevoked(): boolean {
@@ -105,7 +134,7 @@ export class Assignment<S> {
     if (!this.check() || this.#isRevoked) return;
     this.past.refusal = { epoch: this.lease.epoch, why };
     this.revoke(this.#host.clock() + this.#host.graceMs);
-    this.beginHandOver();
+    unscoped(() => this.beginHandOver());
     this.#host.changed(this.lease.shard);
   }
 
@@ -129,9 +158,13 @@ export class Assignment<S> {
     this.admits = false;
     this.past.lost ||= isLoss(why);
     this.#timers.forEach(clearTimeout);
-    for (const controller of [this.over, this.ending, this.#stopTasks]) controller.abort(reason);
-    this.#host.changed(this.lease.shard);
-    void this.#finish(why);
+    unscoped(() => {
+      this.over.abort(reason);
+      for (const watcher of this.#watchers) watcher.onLeaseOver();
+      for (const controller of [this.ending, this.#stopTasks]) controller.abort(reason);
+      this.#host.changed(this.lease.shard);
+      void this.#finish(why);
+    });
   }
 
   spawn(task: (signal: AbortSignal) => unknown): void {

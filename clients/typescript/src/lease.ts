@@ -5,6 +5,7 @@ import { checkCount, describe, Fenced } from "./errors.js";
 import type { Awaitable, Lease } from "./handler.js";
 import type { Host } from "./host.js";
 import type { Quotas } from "./quotas.js";
+import { unscoped } from "./scope.js";
 import type { Shards } from "./shards.js";
 import { unlessAborted } from "./waiting.js";
 
@@ -50,7 +51,7 @@ export class ShardLease<S> implements Lease {
   }
 
   spawn(task: (signal: AbortSignal) => unknown): void {
-    this.#assignment.spawn(task);
+    unscoped(() => this.#assignment.spawn(task));
   }
 
   async guard<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T> {

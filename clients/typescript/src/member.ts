@@ -6,6 +6,7 @@ import type { Handler, Logger } from "./handler.js";
 import { Host } from "./host.js";
 import { Reservations } from "./quotas.js";
 import { Requests } from "./requests.js";
+import { unscoped } from "./scope.js";
 import { Shards } from "./shards.js";
 import { Deferred } from "./waiting.js";
 import type { Answer, Claim, Incoming } from "./wire.js";
@@ -14,6 +15,7 @@ import type { Answer, Claim, Incoming } from "./wire.js";
 const MAX_UNANSWERED = 256;
 /** Changes are gathered in one claim for a millisecond per so many shards. */
 const SHARDS_PER_MS = 200;
+export const NOT_JOINED = "none";
 
 export interface Setup<S> {
   readonly name: string;
@@ -34,6 +36,9 @@ export class Member<S> {
   readonly leaveAsked = new Deferred();
   /** Fulfilled, with the error if there is one, when the membership has ended for good. */
   readonly ended = new Deferred<LeaseholdError | undefined>();
+  /** The id by which gateways name this process. Holders before 0.1.2 do not say it. */
+  id: string | undefined = NOT_JOINED;
+  hasMiddleware = false;
   shardCount = 0;
   holderReady = false;
   settled = false;
@@ -81,7 +86,7 @@ export class Member<S> {
     const claim: Claim = {
       type: "claim",
       seen: this.#seen,
-      ...this.host.holdings(),
+      ...unscoped(() => this.host.holdings()),
       reservations: this.reservations.open(),
       unfit: this.unfit,
       leave: this.leaving || undefined,
@@ -130,6 +135,7 @@ export class Member<S> {
     this.expire();
     this.#seen = answer.answer;
     this.shardCount ||= answer.shard_count ?? 0;
+    this.id = answer.member ?? (answer.shard_count ? undefined : NOT_JOINED);
     this.holderReady = answer.ready ?? false;
     this.settled ||= answer.settled ?? false;
     this.host.apply(answer, sent.at);

@@ -1,11 +1,12 @@
 /** Why a call is not served here, and the HTTP response that says so. */
 
-import { type ServerResponse, STATUS_CODES } from "node:http";
+import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
+import { problem, rawResponse } from "./problem.js";
 
 const RETRY_AFTER_MS = 50;
-/** The start of a problem's `type`. It is an identifier, not a link. */
-const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+/** @internal */
+export const NO_SHARD = -1;
 
 /** The process that owns a shard. */
 export interface Owner {
@@ -17,9 +18,10 @@ export interface Owner {
   readonly tunnelled: boolean;
 }
 
-/** A shard is not served here now. Nothing was done, so the call is safe to repeat. */
+/** A shard is not served here now. Its response promises that nothing of the request ran, so gateways repeat it. */
 export class NotMine extends Error {
   override name = "NotMine";
+  /** -1 if `newKey` found no shard. */
   readonly shard: number;
   /** `WRONG_OWNER` (421), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED`, `SHARDING_NOT_READY` (503) or `INVALID_FIELD` (400). */
   readonly reason: string;
@@ -44,7 +46,7 @@ export class NotMine extends Error {
     const { owner } = this;
     return {
       "content-type": "application/problem+json",
-      "leasehold-shard": String(this.shard),
+      "leasehold-shard": this.shard === NO_SHARD && this.status === 503 ? "none" : String(this.shard),
       ...(owner && { "leasehold-owner": `${owner.name} ${owner.address}`, "leasehold-epoch": String(owner.epoch) }),
       ...(this.status === 503 && { "retry-after": "1" }),
     };
@@ -52,17 +54,8 @@ export class NotMine extends Error {
 
   /** The problem, as JSON. */
   get body(): string {
-    const name = this.reason.toLowerCase();
-    const problem = {
-      ...this.#details,
-      type: PROBLEM_TYPE + name,
-      title: name.replaceAll("_", " "),
-      status: this.status,
-      detail: this.message,
-      reason: this.reason,
-      retry_after_ms: this.status === 503 ? RETRY_AFTER_MS : undefined,
-    };
-    return `${JSON.stringify(problem)}\n`;
+    const fields = { ...this.#details, retry_after_ms: this.status === 503 ? RETRY_AFTER_MS : undefined };
+    return problem(this.status, this.reason, this.message, fields).body;
   }
 
   /** Answers a request of `node:http` or Express. */
@@ -73,12 +66,9 @@ export class NotMine extends Error {
 
   /** Answers on the socket of an `upgrade` event, and closes it. */
   refuseUpgrade(socket: Duplex): void {
-    const { body, status } = this;
-    const headers = { ...this.headers, "content-length": Buffer.byteLength(body), connection: "close" };
-    const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value}\r\n`);
     // A caller that has gone needs no answer.
     socket.on("error", () => socket.destroy());
-    socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\n${lines.join("")}\r\n${body}`, () => socket.destroy());
+    socket.end(rawResponse(this), () => socket.destroy());
   }
 
   /** For servers that take a `fetch` handler. */

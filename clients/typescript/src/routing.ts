@@ -2,7 +2,7 @@
 
 import { LeaseholdError } from "./errors.js";
 import type { Member } from "./member.js";
-import { NotMine, type Owner } from "./not-mine.js";
+import { NO_SHARD, NotMine, type Owner } from "./not-mine.js";
 import type { Location } from "./wire.js";
 
 export function ownerIn({ owner }: Location): Owner | undefined {
@@ -14,6 +14,11 @@ export function noSuchShard(shard: number, count: number): NotMine {
   const details = { field: "shard", value: String(shard), accepted: `0 to ${count - 1}` };
   const message = `shard: "${details.value}" is not accepted; expected ${details.accepted}`;
   return new NotMine(shard, "INVALID_FIELD", message, details);
+}
+
+/** The refusal of a request that any other process could serve. */
+export function noShard(message: string, executor?: string): NotMine {
+  return new NotMine(NO_SHARD, "SHARDING_NOT_READY", message, executor === undefined ? {} : { executor });
 }
 
 export async function whyNotMine<S>(member: Member<S>, shard: number): Promise<NotMine> {

@@ -1,17 +1,16 @@
 /** The service's handle to its shards. */
 
 import { xxh3 } from "@node-rs/xxhash";
-import type { Assignment } from "./assignment.js";
+import { admit, admitLater } from "./admission.js";
 import { describe } from "./errors.js";
 import type { Awaitable, Lease } from "./handler.js";
 import type { Member } from "./member.js";
+import { newKey } from "./new-key.js";
 import type { Owner } from "./not-mine.js";
 import type { Quotas } from "./quotas.js";
-import { noSuchShard, ownerIn, whyNotMine } from "./routing.js";
+import { ownerIn } from "./routing.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
 
-/** How often a patient call asks the holder whether the shard has found another owner. */
-const ASK_AGAIN_MS = 20;
 const UNFLUSHED = /^(leasehold_executor_unflushed_handovers_total(?:\{.*\})?) \d+$/m;
 
 /** One admitted call. A hand-over waits for it; a loss does not. */
@@ -31,29 +30,6 @@ export interface EnterOptions {
   patienceMs?: number;
 }
 
-class Call<S> implements OpenEntry<S> {
-  readonly state: S;
-  readonly lease: Lease;
-  #assignment: Assignment<S> | undefined;
-
-  constructor(assignment: Assignment<S>, state: S) {
-    this.state = state;
-    this.lease = assignment.lease;
-    this.#assignment = assignment;
-    assignment.calls.count++;
-    assignment.cost++;
-  }
-
-  release(): void {
-    this.#assignment?.calls.end();
-    this.#assignment = undefined;
-  }
-
-  [Symbol.dispose](): void {
-    this.release();
-  }
-}
-
 /** The shards of this process, as `join` returns them. */
 export class Shards<State> implements AsyncDisposable {
   readonly #member: Member<State>;
@@ -61,6 +37,11 @@ export class Shards<State> implements AsyncDisposable {
   /** @internal */
   constructor(member: Member<State>) {
     this.#member = member;
+  }
+
+  /** @internal */
+  static memberOf<S>(shards: Shards<S>): Member<S> {
+    return shards.#member;
   }
 
   /**
@@ -82,7 +63,15 @@ export class Shards<State> implements AsyncDisposable {
    */
   async acquire(key: string, options?: EnterOptions): Promise<OpenEntry<State>> {
     const shard = this.shardOf(key);
-    return this.#admit(shard) ?? this.#admitLater(shard, options);
+    return admit(this.#member, shard) ?? admitLater(this.#member, shard, options?.patienceMs);
+  }
+
+  /**
+   * An unguessable, URL-safe key on a shard that admits calls here now, for a new room or session.
+   * @throws NotMine if there is no such shard. A gateway then tries another process.
+   */
+  newKey(): string {
+    return newKey(this.#member);
   }
 
   /** The leases of the shards that admit calls now, in shard order. */
@@ -146,10 +135,11 @@ export class Shards<State> implements AsyncDisposable {
 
   /**
    * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes it.
+   * The last requests get two seconds, or the grace with a `ShardMiddleware`.
    * @throws LeaseholdError early, with the server closed, if the process cannot stay in the cluster.
    */
   runUntilSignal(server?: Closable): Promise<void> {
-    return runUntilSignal(this, server);
+    return runUntilSignal(this.#member, server);
   }
 
   /**
@@ -180,35 +170,11 @@ export class Shards<State> implements AsyncDisposable {
   }
 
   async #run<T>(shard: number, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
-    const call = this.#admit(shard) ?? (await this.#admitLater(shard, options));
+    const call = admit(this.#member, shard) ?? (await admitLater(this.#member, shard, options?.patienceMs));
     try {
       return await work(call);
     } finally {
       call.release();
-    }
-  }
-
-  #admit(shard: number): Call<State> | undefined {
-    const { host } = this.#member;
-    const assignment = host.assignments.get(shard);
-    if (!assignment?.admits || !assignment.loaded || !host.valid) return undefined;
-    return new Call(assignment, assignment.loaded.state);
-  }
-
-  async #admitLater(shard: number, { patienceMs = 0 }: EnterOptions = {}): Promise<Call<State>> {
-    const { host, shardCount } = this.#member;
-    if (!Number.isInteger(shard) || shard < 0 || shard >= shardCount) throw noSuchShard(shard, shardCount);
-    if (!(patienceMs >= 0)) throw new RangeError(`patienceMs: ${patienceMs} is not accepted; expected 0 or more`);
-    const deadline = host.clock() + patienceMs;
-    for (;;) {
-      const refusal = await whyNotMine(this.#member, shard);
-      const loadedMeanwhile = this.#admit(shard);
-      if (loadedMeanwhile) return loadedMeanwhile;
-      const leftMs = deadline - host.clock();
-      if (refusal.owner || leftMs <= 0) throw refusal;
-      await host.nextChange(shard, Math.min(leftMs, ASK_AGAIN_MS));
-      const call = this.#admit(shard);
-      if (call) return call;
     }
   }
 }

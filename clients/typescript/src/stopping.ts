@@ -1,6 +1,7 @@
 /** Stops a service in the order that costs callers nothing: drain, redirect, close (P5, E5). */
 
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Member } from "./member.js";
 import { Deferred, within } from "./waiting.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
@@ -16,10 +17,8 @@ export interface Closable {
 }
 
 /** @internal */
-export async function runUntilSignal(
-  shards: { ended(): Promise<void>; leave(): Promise<void> },
-  server?: Closable,
-): Promise<void> {
+export async function runUntilSignal<S>(member: Member<S>, server?: Closable): Promise<void> {
+  const { shards, host } = member;
   const signalled = new Deferred();
   const stop = (): void => signalled.resolve();
   for (const signal of SIGNALS) process.on(signal, stop);
@@ -28,7 +27,9 @@ export async function runUntilSignal(
     await shards.leave();
     if (server) await sleep(REDIRECT_MS);
   } finally {
-    if (server) await within(CLOSE_WITHIN_MS, new Promise<void>((resolve) => server.close(() => resolve())));
+    // Middleware ends subscriptions, so what is left is worth waiting for.
+    const limitMs = Math.max(CLOSE_WITHIN_MS, member.hasMiddleware ? host.graceMs : 0);
+    if (server) await within(limitMs, new Promise<void>((resolve) => server.close(() => resolve())));
     server?.closeAllConnections?.();
     for (const signal of SIGNALS) process.off(signal, stop);
   }

@@ -207,6 +207,8 @@ export class TestShards<State> {
       answer: ++this.#answers,
       to: this.#claim.line,
       valid_ms: VALID_MS,
+      shard_count: this.shards.shardCount,
+      member: this.#writer,
       writer: this.#writer,
       ...structuredClone(this.#sets),
       prepare: [...this.#coming],

@@ -12,18 +12,23 @@ export interface HttpServer {
  * Makes `server` answer `Expect: 100-continue` only when your handler begins to read the body, and returns it.
  *
  * By default Node.js asks for the body at once, and a gateway cannot repeat a long body at the owner. Enter the shard
- * before you read the body, and begin to read it before you call `writeHead`.
+ * before you read the body, and begin to read it before you call `writeHead`. `ShardMiddleware` includes this.
  */
 export function continueOnRead<S extends HttpServer>(server: S): S {
   server.on("checkContinue", (request, response) => {
-    // Every way to consume a stream calls `_read`.
-    const read = request._read;
-    request._read = (size) => {
-      request._read = read;
-      if (!response.headersSent) response.writeContinue();
-      request._read(size);
-    };
+    deferContinue(request, response);
     server.emit("request", request, response);
   });
   return server;
+}
+
+/** @internal */
+export function deferContinue(request: IncomingMessage, response: ServerResponse): void {
+  // Every way to consume a stream calls `_read`.
+  const read = request._read;
+  request._read = (size) => {
+    request._read = read;
+    if (!response.headersSent) response.writeContinue();
+    request._read(size);
+  };
 }

@@ -19,6 +19,7 @@ export interface Answer {
   to: number;
   valid_ms: number;
   shard_count?: number;
+  member?: string;
   writer?: string;
   own?: ByShard<WireInteger>;
   leaving?: ByShard<number>;

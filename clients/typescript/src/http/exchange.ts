@@ -1,0 +1,191 @@
+/** The rules for one request, plain or upgraded: what its answer may promise, and how long it keeps its entry. */
+
+import type { IncomingMessage } from "node:http";
+import { inspect } from "node:util";
+import type { Call } from "../admission.js";
+import type { Watcher } from "../assignment.js";
+import { LeaseOver } from "../errors.js";
+import type { Logger } from "../handler.js";
+import { NotMine } from "../not-mine.js";
+import { outcomeUnknown, type Problem, problem } from "../problem.js";
+import { noShard } from "../routing.js";
+import { currentScope, Scope } from "../scope.js";
+import { InvalidKey } from "./keys.js";
+import type { RequestEntry } from "./middleware.js";
+
+export const MEMBER_HEADER = "leasehold-member";
+export const SHARD_HEADER = "leasehold-shard";
+/** How long a hand-over waits for a silent caller, unless a quarter of the grace is less. */
+const MAX_SILENCE_MS = 1000;
+const FAILED: Problem = { status: 500, headers: { "content-type": "text/plain" }, body: "Internal Server Error\n" };
+
+/** The process as it was when a request arrived. */
+export interface Receiver {
+  /** Absent if the holder does not say it. */
+  readonly memberId: string | undefined;
+  readonly graceMs: number;
+  readonly logger: Logger;
+}
+
+export abstract class Exchange<S> implements Watcher {
+  readonly request: IncomingMessage;
+  readonly receiver: Receiver;
+  readonly scope = new Scope();
+  /** Whether the request is a GET that only waits for news. */
+  isLongPoll = false;
+  /** Whether the shard is going or the server is closing. */
+  protected isEnding = false;
+  /** Whether the middleware has ended the request, so that the application must get no more input. */
+  protected isCut = false;
+  #call: Call<S> | undefined;
+  #key = "";
+  #released = false;
+  /** What the entry waits for: the answer, and each promise that a listener has returned. */
+  #pending = 1;
+  #answered = false;
+  #timers: NodeJS.Timeout[] = [];
+
+  constructor(request: IncomingMessage, receiver: Receiver) {
+    this.request = request;
+    this.receiver = receiver;
+  }
+
+  /** Answers in the application's place, or breaks its answer if that has begun. Its later output is dropped. */
+  abstract answer(problem: Problem): void;
+
+  /** Ends the request if it is a subscription, in the way that makes its client connect again. */
+  protected abstract endSubscription(): void;
+
+  protected get holdsEntry(): boolean {
+    return this.#call !== undefined && !this.#released;
+  }
+
+  protected get silenceMs(): number {
+    return Math.min(MAX_SILENCE_MS, this.receiver.graceMs / 4);
+  }
+
+  /** Takes over the entry of the request's key. Returns whether the application may begin. */
+  hold(key: string, call: Call<S>): boolean {
+    this.#key = key;
+    this.#call = call;
+    if (this.request.socket.destroyed || this.isCut) this.release();
+    else call.assignment.watch(this);
+    return this.holdsEntry && !this.isCut;
+  }
+
+  entry(): RequestEntry<S> | undefined {
+    if (!this.#call) return undefined;
+    const { assignment, lease, state } = this.#call;
+    lease.over.throwIfAborted();
+    if (assignment.admits || this.holdsEntry || currentScope()?.holds(assignment))
+      return { key: this.#key, state, lease };
+    throw new LeaseOver("HANDED_OVER");
+  }
+
+  /** Keeps the entry until a listener's promise has settled. */
+  waitFor(result: unknown): void {
+    if (typeof (result as PromiseLike<unknown> | undefined)?.then !== "function") return;
+    this.#pending++;
+    Promise.resolve(result)
+      .catch((error) => this.fail(error))
+      .finally(() => this.#settle());
+  }
+
+  fail(error: unknown): void {
+    if (error instanceof InvalidKey) {
+      this.answer(problem(error.status, "INVALID_FIELD", error.message, { field: "key" }));
+      return;
+    }
+    if (error instanceof NotMine && !this.scope.entered) {
+      this.scope.refusal = error;
+      this.answer(this.substitute(error.status, error.headers[SHARD_HEADER]) ?? error);
+      return;
+    }
+    this.checkLease();
+    const wasTold = error instanceof LeaseOver || (error instanceof Error && error.name === "AbortError");
+    if (!(wasTold && this.isEnding)) this.log("error", `failed: ${inspect(error)}`);
+    this.answer(FAILED);
+  }
+
+  onServerClosing(): void {
+    this.isEnding = true;
+    this.endSubscription();
+  }
+
+  /** A subscription ends at once, and anything else when its time is over (F5). */
+  onHandOver(leftMs: number): void {
+    this.isEnding = true;
+    this.after(leftMs, () => {
+      const advice = this.request.method === "GET" ? "; if it is a long poll, set the option isLongPoll" : "";
+      this.log("warn", `held up the hand-over of ${this.#call?.lease} for too long, and is cut${advice}`);
+      this.cut("it outlasted the hand-over of its shard");
+    });
+    this.endSubscription();
+  }
+
+  onLeaseOver(): void {
+    this.isEnding = true;
+    this.endSubscription();
+    this.cut("the lease of its shard ended");
+  }
+
+  /** Reads the clock. If the lease is over, the request is cut when this returns. */
+  protected checkLease(): void {
+    if (this.#call?.assignment.check() === false && !this.#released) this.onLeaseOver();
+  }
+
+  /** What to send instead of an answer with this status and `Leasehold-Shard`. A refusal must be true (F1). */
+  protected substitute(status: number, shard: unknown): Problem | undefined {
+    if (shard === undefined || (status !== 421 && status !== 503)) return undefined;
+    const { entered, newKeyShards, refusal } = this.scope;
+    if (entered) {
+      this.log("error", `was refused shard ${shard} after it had entered a shard, so it fails with 500`);
+      return FAILED;
+    }
+    this.scope.bar();
+    if (newKeyShards.has(Number(shard))) return noShard(`shard ${shard} of a new key has moved`);
+    // Express and Fastify send the status and headers of an error, but with a body of their own.
+    return refusal?.status === status && refusal.headers[SHARD_HEADER] === String(shard) ? refusal : undefined;
+  }
+
+  protected cut(why: string): void {
+    if (this.isCut) return;
+    this.isCut = true;
+    this.answer(outcomeUnknown(why));
+    this.release();
+  }
+
+  /** The application is done with its answer or its connection. */
+  protected answered(): void {
+    if (this.#answered) return;
+    this.#answered = true;
+    this.#settle();
+  }
+
+  /** Runs `action` after `ms`, if the entry is still held then. */
+  protected after(ms: number, action: () => void): NodeJS.Timeout | undefined {
+    if (!this.holdsEntry) return undefined;
+    const timer = setTimeout(action, ms).unref();
+    this.#timers.push(timer);
+    return timer;
+  }
+
+  protected release(): void {
+    if (!this.#call) return;
+    this.#released = true;
+    this.#timers.forEach(clearTimeout);
+    this.#call.assignment.unwatch(this);
+    this.#call.release();
+  }
+
+  protected log(level: keyof Logger, message: string): void {
+    // A query may hold secrets.
+    const { method, url = "" } = this.request;
+    this.receiver.logger[level](`leasehold: ${method} ${url.replace(/\?.*/, "")} ${message}`);
+  }
+
+  #settle(): void {
+    // Libraries such as Socket.IO pass on what they have read a tick later.
+    if (--this.#pending === 0 && this.holdsEntry) setImmediate(() => this.#pending === 0 && this.release());
+  }
+}

@@ -1,0 +1,183 @@
+/** Stands between an HTTP server and its listeners, so it serves every framework and WebSocket library alike. */
+
+import type { EventEmitter } from "node:events";
+import { IncomingMessage, Server, ServerResponse } from "node:http";
+import { Server as SecureServer } from "node:https";
+import type { Duplex } from "node:stream";
+import { inspect } from "node:util";
+import { admit, admitLater, checkPatience } from "../admission.js";
+import { type Member, NOT_JOINED } from "../member.js";
+import { type Problem, problem } from "../problem.js";
+import { noShard } from "../routing.js";
+import { type Entry, Shards } from "../shards.js";
+import { deferContinue } from "../uploads.js";
+import { type Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
+import { intercept, type Method, observeListeners } from "./intercept.js";
+import { InvalidKey, type KeyFunction } from "./keys.js";
+import { PlainExchange } from "./plain.js";
+import { UpgradeExchange } from "./upgrade.js";
+
+const PROBE_PATH = "/.well-known/leasehold-member";
+/** A gateway waits a second for `100 Continue`. Then it sends the body, and cannot repeat the request. */
+const MAX_UPLOAD_PATIENCE_MS = 250;
+const BEFORE_JOINING: Receiver = { memberId: NOT_JOINED, graceMs: 10_000, logger: console };
+const OPTION_TYPES: Record<string, string> = { key: "function", patienceMs: "number", isLongPoll: "function" };
+
+const attached = new WeakSet<Server>();
+
+/** The entry that the middleware holds for a request. */
+export interface RequestEntry<State> extends Entry<State> {
+  readonly key: string;
+}
+
+export interface MiddlewareOptions {
+  /** If it returns a key, that key's shard is entered before your code sees the request. Default: none is entered. */
+  key?: KeyFunction;
+  /** How long a request waits while its shard is loading, moving or without an owner. Default: 2,000. */
+  patienceMs?: number;
+  /** Whether a GET only waits for news. It is then ended as soon as its shard moves or the server closes. */
+  isLongPoll?: (request: IncomingMessage) => boolean;
+}
+
+/**
+ * Enters the shard of each request, refuses requests for other processes, and ends connections when their shard moves.
+ * A `NotMine` reaches the caller only if the request has entered nothing.
+ */
+export class ShardMiddleware<State> {
+  readonly #options: MiddlewareOptions;
+  readonly #exchanges = new WeakMap<object, Exchange<State>>();
+  #member: Member<State> | undefined;
+
+  /** If the server listens while the process joins, pass the promise of `join`, and await it as well. */
+  constructor(shards: Shards<State> | Promise<Shards<State>>, options: MiddlewareOptions = {}) {
+    checkOptions(options);
+    this.#options = { ...options };
+    const serve = (joined: Shards<State>): void => {
+      this.#member = Shards.memberOf(joined);
+      this.#member.hasMiddleware = true;
+    };
+    if (shards instanceof Shards) serve(shards);
+    // The caller of `join` gets its failure. Requests then stay refused.
+    else if (shards instanceof Promise) shards.then(serve, () => {});
+    else throw new TypeError("shards: expected the result of join");
+  }
+
+  /** Puts the middleware before all `request` and `upgrade` listeners of `server`, later ones too, and returns it. */
+  attach<S extends Server>(server: S): S {
+    if (![Server, SecureServer].some((kind) => server instanceof kind)) {
+      throw new TypeError("server: expected a server of node:http or node:https, such as createServer(app)");
+    }
+    if (attached.has(server)) throw new TypeError("server: it has a ShardMiddleware already");
+    attached.add(server);
+    const open = new Set<Exchange<State>>();
+    const emit: Method = intercept(server, "emit", (...args) => {
+      const [event, request, output] = args as [string, unknown, ServerResponse | Duplex];
+      const isRequest = event === "request" || event === "checkContinue" || event === "upgrade";
+      if (!isRequest || !(request instanceof IncomingMessage)) return emit(...args);
+      observeListeners(server, event, this.#observe);
+      if (this.#exchanges.has(request)) return emit(...args);
+      const exchange = this.#open(request, output);
+      keepUntilClosed(open, exchange, output);
+      exchange.scope.run(() => this.#serve(exchange, () => emit(...args))).catch((error) => exchange.fail(error));
+      return true;
+    });
+    const close: Method = intercept(server, "close", (...args) => {
+      const result = close(...args);
+      for (const exchange of open) exchange.onServerClosing();
+      return result;
+    });
+    // Without a listener, Node.js would ask for the body before the request can be refused.
+    return server.on("checkContinue", (request, response) => {
+      if (server.listenerCount("checkContinue") > 1) return;
+      if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
+      else deferContinue(request, response);
+      server.emit("request", request, response);
+    });
+  }
+
+  /**
+   * The entry of a request of `node:http`, Express or Fastify. Take it at the start of your handler.
+   * @throws LeaseOver if the shard has gone since the request arrived.
+   * @throws Error with the `status` 400 if the request has no key.
+   */
+  entry(request: IncomingMessage | { raw: IncomingMessage }): RequestEntry<State> {
+    const exchange = this.#exchanges.get(request instanceof IncomingMessage ? request : request?.raw);
+    if (!exchange) throw new TypeError("request: it did not come through a server that was given to attach");
+    const entry = exchange.entry();
+    if (!entry) throw new InvalidKey("key: the request has none");
+    return entry;
+  }
+
+  readonly #observe: Method = (result, request) => this.#exchanges.get(request as object)?.waitFor(result);
+
+  #open(request: IncomingMessage, output: ServerResponse | Duplex): Exchange<State> {
+    const member = this.#member;
+    const receiver = member
+      ? { memberId: member.id, graceMs: member.host.graceMs, logger: member.host.logger }
+      : BEFORE_JOINING;
+    const exchange =
+      output instanceof ServerResponse
+        ? new PlainExchange<State>(request, output, receiver)
+        : new UpgradeExchange<State>(request, output, receiver);
+    this.#exchanges.set(request, exchange);
+    return exchange;
+  }
+
+  async #serve(exchange: Exchange<State>, callListeners: () => void): Promise<void> {
+    const { request, receiver } = exchange;
+    const own = checkMember(request, receiver.memberId);
+    if (own) return exchange.answer(own);
+    const key = this.#key(request);
+    exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
+    if (key === undefined) return callListeners();
+    const member = this.#member;
+    if (!member) throw noShard("this process has not joined yet");
+    const shard = member.shards.shardOf(key);
+    const { patienceMs = 2000 } = this.#options;
+    const waitMs = request.headers.expect ? Math.min(patienceMs, MAX_UPLOAD_PATIENCE_MS) : patienceMs;
+    if (exchange.hold(key, admit(member, shard) ?? (await admitLater(member, shard, waitMs)))) callListeners();
+  }
+
+  #key(request: IncomingMessage): string | undefined {
+    try {
+      return this.#options.key?.(request) ?? undefined;
+    } catch (error) {
+      throw error instanceof URIError ? new InvalidKey(error.message) : error;
+    }
+  }
+}
+
+/** Removes `Leasehold-Member`. Returns the answer to a probe, or to a request that is meant for another member (F7). */
+function checkMember(request: IncomingMessage, id: string | undefined): Problem | undefined {
+  const meant = request.headers[MEMBER_HEADER];
+  if (meant === undefined) return undefined;
+  // Node.js builds both objects on first use, and expects the raw headers to have their first length.
+  delete request.headers[MEMBER_HEADER];
+  delete request.headersDistinct[MEMBER_HEADER];
+  request.rawHeaders = request.rawHeaders.filter((_, at, all) => all[at - (at % 2)]?.toLowerCase() !== MEMBER_HEADER);
+  if (id === NOT_JOINED || (id !== undefined && id !== meant)) {
+    return problem(421, "WRONG_MEMBER", "the request is meant for another member than the one at this address");
+  }
+  return request.method === "GET" && request.url === PROBE_PATH ? { status: 204, headers: {}, body: "" } : undefined;
+}
+
+function keepUntilClosed<S>(open: Set<Exchange<S>>, exchange: Exchange<S>, output: EventEmitter): void {
+  const keep = (): void => {
+    open.add(exchange);
+    output.on("close", () => open.delete(exchange));
+  };
+  // A pipelined response that never gets its turn is never closed.
+  if (output instanceof ServerResponse && !output.socket) output.once("socket", keep);
+  else keep();
+}
+
+function checkOptions(options: MiddlewareOptions): void {
+  if (typeof options !== "object" || !options) throw new TypeError("options: expected an object, such as { key }");
+  for (const [name, value] of Object.entries(options)) {
+    const type = OPTION_TYPES[name];
+    if (!type) throw new TypeError(`${name}: there is no such option; expected key, patienceMs or isLongPoll`);
+    if (value === undefined || typeof value === type) continue;
+    throw new TypeError(`${name}: ${inspect(value)} is not accepted; expected a ${type}`);
+  }
+  checkPatience(options.patienceMs ?? 0);
+}

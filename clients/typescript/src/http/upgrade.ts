@@ -1,0 +1,155 @@
+/** A request that is answered on its socket: a WebSocket's handshake, and then its connection. */
+
+import type { EventEmitter } from "node:events";
+import type { IncomingMessage } from "node:http";
+import type { Duplex } from "node:stream";
+import { type Problem, rawResponse } from "../problem.js";
+import { Exchange, MEMBER_HEADER, type Receiver, SHARD_HEADER } from "./exchange.js";
+import { callBack, intercept, type Method, observeListeners } from "./intercept.js";
+
+const INTERNAL_ERROR = 1011;
+const SERVICE_RESTART = 1012;
+const MAX_HEAD_BYTES = 128 * 1024;
+
+/** A connection of the package `ws`. */
+interface WebSocket extends EventEmitter {
+  send: Method;
+  close(code: number): void;
+}
+
+export class UpgradeExchange<S> extends Exchange<S> {
+  readonly #socket: Duplex;
+  readonly #original: Record<"write" | "end", Method>;
+  /** `other` is any answer of the application that opens no WebSocket. */
+  #stage: "handshake" | "open" | "closing" | "other" | "dropped" = "handshake";
+  /** What the application has written of its head, one character for each byte. */
+  #head = "";
+  #webSocket: WebSocket | undefined;
+
+  constructor(request: IncomingMessage, socket: Duplex, receiver: Receiver) {
+    super(request, receiver);
+    this.#socket = socket;
+    this.#original = {
+      write: intercept(socket, "write", (...args) => this.#output("write", args)),
+      end: intercept(socket, "end", (...args) => {
+        this.#output("end", args);
+        return socket;
+      }),
+    };
+    // Node.js has removed its own listener, and a caller that has gone needs no answer.
+    socket.on("error", () => socket.destroy());
+    socket.on("close", () => {
+      // `ws` may still have messages to deliver.
+      if (!this.#webSocket) this.answered();
+      this.after(receiver.graceMs, () => this.release());
+    });
+  }
+
+  answer(problem: Problem): void {
+    if (this.#stage === "open") this.#close(INTERNAL_ERROR);
+    else if (this.#stage === "other") this.#socket.destroy();
+    else if (this.#stage === "handshake") {
+      this.#stage = "dropped";
+      this.#original.end(this.#marked(rawResponse(problem)), () => this.#socket.destroy());
+      this.#dropInput();
+    }
+  }
+
+  protected endSubscription(): void {
+    if (this.#stage === "open") this.#close(SERVICE_RESTART);
+  }
+
+  #output(method: "write" | "end", args: unknown[]): unknown {
+    if (this.#stage === "handshake") this.checkLease();
+    if (this.#stage === "handshake") return this.#collectHead(method, args);
+    if (this.#stage !== "dropped") return this.#original[method](...args);
+    callBack(args, new Error("the connection is closed"));
+    return false;
+  }
+
+  #collectHead(method: "write" | "end", args: unknown[]): unknown {
+    this.#head += bytesOf(args).toString("latin1");
+    const length = this.#head.indexOf("\r\n\r\n");
+    if (length < 0 && method === "write" && this.#head.length < MAX_HEAD_BYTES) {
+      callBack(args);
+      return true;
+    }
+    const head = this.#head.slice(0, Math.max(length, 0));
+    const status = Number(head.split(" ", 2)[1]);
+    const substitute = this.substitute(status, field(SHARD_HEADER).exec(head)?.[1]);
+    if (substitute) {
+      this.answer(substitute);
+      return this.#output(method, args);
+    }
+    this.#stage = status === 101 && this.request.headers.upgrade?.toLowerCase() === "websocket" ? "open" : "other";
+    if (this.#stage === "open") process.nextTick(() => this.#onOpen());
+    else if (method === "end") this.answered();
+    const callback = args.find((arg) => typeof arg === "function");
+    return this.#original[method](this.#marked(this.#head), "latin1", callback);
+  }
+
+  #marked(response: string): string {
+    const { memberId } = this.receiver;
+    const length = response.indexOf("\r\n\r\n");
+    if (length < 0) return response;
+    const mark = memberId === undefined ? "" : `\r\n${MEMBER_HEADER}: ${memberId}`;
+    return response.slice(0, length).replace(field(MEMBER_HEADER), "") + mark + response.slice(length);
+  }
+
+  /** Runs when the library has taken the socket, before it has read from it. */
+  #onOpen(): void {
+    this.#webSocket = webSocketOn(this.#socket);
+    if (this.#webSocket && (this.holdsEntry || this.isCut)) this.#guard(this.#webSocket);
+    if (this.isEnding) this.endSubscription();
+  }
+
+  /** Delivers messages only under the entry, and keeps it until their listeners are done. */
+  #guard(webSocket: WebSocket): void {
+    const emit: Method = intercept(webSocket, "emit", (event, ...args) => {
+      if (event !== "message" && event !== "close") return emit(event, ...args);
+      this.checkLease();
+      if (event === "message" && !this.holdsEntry) return false;
+      if (event === "close") this.answered();
+      observeListeners(webSocket, event, (result) => this.waitFor(result));
+      return this.scope.run(() => emit(event, ...args));
+    });
+    const send: Method = intercept(webSocket, "send", (...args) => {
+      this.checkLease();
+      return send(...args);
+    });
+  }
+
+  #close(code: number): void {
+    const socket = this.#socket;
+    const webSocket = webSocketOn(socket);
+    this.#stage = webSocket ? "closing" : "dropped";
+    if (socket.destroyed) return;
+    if (webSocket) webSocket.close(code);
+    else {
+      this.#original.end(Buffer.from([0x88, 2, code >> 8, code & 0xff]));
+      this.#dropInput();
+    }
+    const silence = setTimeout(() => socket.destroy(), this.silenceMs);
+    socket.once("close", () => clearTimeout(silence));
+  }
+
+  #dropInput(): void {
+    const emit: Method = intercept(this.#socket, "emit", (event, ...args) => event !== "data" && emit(event, ...args));
+    this.#socket.resume();
+  }
+}
+
+/** `ws` keeps its connection on the socket. Libraries that are built on it offer no common way to get it. */
+function webSocketOn(socket: Duplex): WebSocket | undefined {
+  const symbol = Object.getOwnPropertySymbols(socket).find(({ description }) => description === "websocket");
+  return symbol && Reflect.get(socket, symbol);
+}
+
+function field(name: string): RegExp {
+  return new RegExp(`\r\n${name}:[ \t]*(.*)`, "gi");
+}
+
+function bytesOf([chunk, encoding]: unknown[]): Buffer {
+  if (typeof chunk !== "string") return Buffer.from(chunk instanceof Uint8Array ? chunk : []);
+  return Buffer.from(chunk, typeof encoding === "string" ? (encoding as BufferEncoding) : "utf8");
+}

@@ -1,0 +1,31 @@
+/** Error responses in the format of docs/errors.md. */
+
+import { STATUS_CODES } from "node:http";
+
+/** The start of a problem's `type`. It is an identifier, not a link. */
+const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+
+export interface Problem {
+  readonly status: number;
+  readonly headers: Record<string, string>;
+  readonly body: string;
+}
+
+export function problem(status: number, reason: string, detail: string, fields: object = {}): Problem {
+  const name = reason.toLowerCase();
+  const body = { ...fields, type: PROBLEM_TYPE + name, title: name.replaceAll("_", " "), status, detail, reason };
+  return { status, headers: { "content-type": "application/problem+json" }, body: `${JSON.stringify(body)}\n` };
+}
+
+export function outcomeUnknown(why: string): Problem {
+  const unknown = problem(504, "OUTCOME_UNKNOWN", `the request may have run: ${why}`, { may_have_run: true });
+  unknown.headers["leasehold-outcome"] = "unknown";
+  return unknown;
+}
+
+/** The whole response, for a socket that is closed after it. */
+export function rawResponse({ status, headers, body }: Problem): string {
+  const all = { ...headers, "content-length": Buffer.byteLength(body), connection: "close" };
+  const lines = Object.entries(all).map(([name, value]) => `${name}: ${value}\r\n`);
+  return `HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\n${lines.join("")}\r\n${body}`;
+}
