@@ -3,16 +3,15 @@
 import asyncio
 import json
 import signal
-import socket
 from contextlib import asynccontextmanager
 
 import pytest
-import uvicorn
 from fastapi import FastAPI, Request, WebSocket
 from fastapi.responses import StreamingResponse
-from leasehold.asgi import ShardMiddleware, key_from_header, key_from_path
+from leasehold.asgi import ShardMiddleware, key_from_header, key_from_path, key_from_query
 from leasehold.testkit import TestShards
-from support import PATIENCE_S, Recorder, join, scripted, until
+from support import Recorder, join, scripted, until
+from web import serving
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
@@ -45,21 +44,6 @@ def application(shards, lifespan=None, **options):
             await websocket.send_text(text)
 
     return app
-
-
-@asynccontextmanager
-async def serving(app):
-    server = uvicorn.Server(uvicorn.Config(app, log_config=None))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        server.port = listener.getsockname()[1]
-        server.task = asyncio.create_task(server.serve([listener]))
-        await until(lambda: server.started)
-        try:
-            async with asyncio.timeout(PATIENCE_S):
-                yield server
-        finally:
-            server.should_exit = True
-            await server.task
 
 
 async def get(server, path):
@@ -193,6 +177,11 @@ async def an_application_without_a_lifespan_joins_and_leaves_too():
 )
 def a_key_is_one_decoded_segment_of_the_path(path, key):
     assert key_from_path("/rooms/{key}")({"raw_path": path}) == key
+
+
+@pytest.mark.parametrize(("query", "key"), [(b"x=%ff&room=a+%2B%C3%A9", "a +é"), (b"room=", None), (b"rooms=a", None)])
+def a_key_in_the_query_is_decoded(query, key):
+    assert key_from_query("room")({"query_string": query}) == key
 
 
 def a_key_in_a_header_is_decoded():

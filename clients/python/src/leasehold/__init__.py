@@ -7,13 +7,14 @@
 `leasehold.asgi` has middleware for web services, and `leasehold.testkit` tests a handler without a cluster.
 """
 
+from ._entry import Entry
 from ._errors import Fenced, InvalidOption, LeaseholdError, LeaseOver, Lost, Over, QuotaError
 from ._handler import Handler
 from ._lease import Lease
 from ._not_mine import NotMine, Owner
 from ._options import Options
 from ._quotas import Quotas, Reservation
-from ._shards import Entry, Shards, join
+from ._shards import Shards, join
 
 __all__ = [
     "Entry",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +13,7 @@ from ._clock import now
 from ._errors import Fenced, LeaseOver, Lost, Over, reason_text, whole_number
 from ._handler import call, callback
 from ._lease import Lease
+from ._request import outside_request
 from ._scope import Scope, discard
 
 if TYPE_CHECKING:
@@ -46,8 +47,11 @@ class Assignment(Scope):
         self.stage = Stage.LOADING
         self.over: Over | None = None
         self.ending = False
-        self.grace_end = math.inf
-        self.running = 0
+        self.ending_since = self.grace_end = math.inf
+        # One item for each call that runs. Threads can append and pop atomically, but not add to a number.
+        self.running: list[None] = []
+        # Called when a hand-over begins, when its grace gets shorter, and at the end.
+        self.watchers: set[Callable[[], None]] = set()
         self.calls = 0
         self._timed_end = math.inf
         self._begun = False
@@ -57,7 +61,7 @@ class Assignment(Scope):
         self._grace_timer: asyncio.TimerHandle | None = None
         self._tasks_timer: asyncio.TimerHandle | None = None
         self._winding_down: asyncio.Task[None] | None = None
-        self.start(self._serve([*prepared]))
+        self.start(self._serve([*prepared]), outside_request())
 
     def alive(self) -> bool:
         if self.member.forked:
@@ -70,6 +74,16 @@ class Assignment(Scope):
 
     def error(self) -> Exception:
         return LeaseOver(self.over or Over(lost=Lost.LEASE_ENDED))
+
+    def awaits_calls(self) -> bool:
+        """Whether the lease is valid, and a hand-over has not got past the calls. Any thread may ask."""
+        return self.stage is Stage.CALLS and self.lease.valid_for > 0
+
+    def end_call(self) -> None:
+        """Any thread may call it."""
+        self.running.pop()
+        if self.ending and not self.running and not self.member.forked and not self.member.loop.is_closed():
+            self.member.on_loop(self.changes.notify)
 
     async def _serve(self, prepared: list[Any]) -> None:
         await self._load(prepared)
@@ -136,7 +150,7 @@ class Assignment(Scope):
 
     def spawn(self, work: Awaitable[object]) -> None:
         if self.alive() and self._may_spawn:
-            task = self.start(work)
+            task = self.start(work, outside_request())
             self._spawned.add(task)
             task.add_done_callback(self._spawned_task_ended)
             return
@@ -179,8 +193,7 @@ class Assignment(Scope):
         if self.stage is Stage.LOADING:
             self.lose(Lost.MOVED_WHILE_LOADING)
         elif not self.ending:
-            self.ending = True
-            self.member.serving.pop(self.shard, None)
+            self._stop_admitting()
 
     def begin_hand_over(self) -> bool:
         """Wakes the work of a revoked shard, and sets its timers. Returns whether there was anything to do."""
@@ -190,6 +203,7 @@ class Assignment(Scope):
             self._tasks_timer = self.member.loop.call_later((self.grace_end - now()) / 2, self._cancel_spawned)
             self.changes.notify()
         self._watch_grace()
+        self._tell_watchers()
         return True
 
     def _watch_grace(self) -> None:
@@ -203,10 +217,8 @@ class Assignment(Scope):
             self._grace_timer = self.member.loop.call_later(self.grace_end - now(), self._watch_grace)
 
     def _stop_admitting(self) -> None:
-        self.ending = True
         self.member.serving.pop(self.shard, None)
-        self.changes.notify()
-        self.member.changed()
+        self.ending, self.ending_since = True, min(self.ending_since, now())
 
     def lose(self, why: Lost) -> None:
         """E2: a loss interrupts whatever runs. The first cause counts."""
@@ -223,12 +235,18 @@ class Assignment(Scope):
         if self.ended:
             return
         self.over = over
-        self.close()
         self._stop_admitting()
+        self.close()
+        self.member.changed()
         for timer in (self._grace_timer, self._tasks_timer):
             if timer is not None:
                 timer.cancel()
-        self._winding_down = asyncio.create_task(self._wind_down(over))
+        self._winding_down = asyncio.create_task(self._wind_down(over), context=outside_request())
+        self._tell_watchers()
+
+    def _tell_watchers(self) -> None:
+        for watcher in list(self.watchers):
+            watcher()
 
     async def _wind_down(self, over: Over) -> None:
         """E1: keeps the shard until its calls, tasks and callbacks have ended, or the grace has."""

@@ -2,7 +2,6 @@
 
 import asyncio
 
-from ._assignment import Assignment
 from ._channel import Message, failure
 from ._clock import now
 from ._member import Member
@@ -19,40 +18,43 @@ def owner_in(location: Message) -> Owner | None:
 
 class Locator:
     def __init__(self, member: Member, name: str) -> None:
-        self._member, self._name = member, name
+        self.member, self._name = member, name
         self._asking: dict[int, asyncio.Future[Message]] = {}
 
     async def locate(self, shard: int) -> Message:
         """The holder's `location`, or an `error`. Concurrent calls for one shard share a request."""
-        if why := self._member.unusable():
+        if why := self.member.unusable():
             return failure("SHARDING_NOT_READY", why)
         if shard not in self._asking:
-            _, self._asking[shard] = self._member.channel.ask({"type": "locate", "shard": shard})
+            _, self._asking[shard] = self.member.channel.ask({"type": "locate", "shard": shard})
             self._asking[shard].add_done_callback(lambda _: self._asking.pop(shard))
         return await asyncio.shield(self._asking[shard])
 
-    async def wait_or_refuse(self, shard: int, patience: float) -> Assignment:
-        """Returns the assignment once it admits calls. The caller must enter it before its next `await`."""
-        member, give_up = self._member, now() + patience
+    def not_ready(self, shard: int, why: str) -> NotMine:
+        return unavailable(shard, "SHARDING_NOT_READY", why, self._name)
+
+    async def wait_or_refuse(self, shard: int, give_up: float) -> NotMine | None:
+        """Returns `None` once the shard admits calls, or the refusal if it does not by the time `give_up`."""
+        member = self.member
         if isinstance(shard, bool) or not isinstance(shard, int):
             raise TypeError(f"shard must be an int, not {shard!r}")
         if not 0 <= shard < member.shards.shard_count:
-            raise no_such_shard(shard, member.shard_count)
+            return no_such_shard(shard, member.shard_count)
         while True:
             refusal = await self._refusal(shard)
-            if assignment := self._admitting(shard):
-                return assignment
+            if self._admitting(shard):
+                return None
             if refusal.owner is not None or not now() < give_up or member.forked:
-                raise refusal
+                return refusal
             await member.changes.until(lambda: self._admitting(shard), min(give_up - now(), ASK_AGAIN_S))
-            if assignment := self._admitting(shard):
-                return assignment
+            if self._admitting(shard):
+                return None
 
-    def _admitting(self, shard: int) -> Assignment | None:
-        return self._member.serving.get(shard) if now() < self._member.deadline else None
+    def _admitting(self, shard: int) -> bool:
+        return shard in self.member.serving and now() < self.member.deadline
 
     async def _refusal(self, shard: int) -> NotMine:
-        here = self._member.assignments.get(shard)
+        here = self.member.assignments.get(shard)
         if here is not None and here.lease.valid_for:
             why = "its next owner has not taken over yet" if here.ending else "it is loading here"
             return unavailable(shard, "HANDOFF_IN_PROGRESS", f"shard {shard} is being handed off: {why}", self._name)

@@ -59,6 +59,7 @@ class Member:
         self.deadline = -math.inf
         self.shard_count = 0
         self.writer = ""
+        self.id: str | None = None
         self.ready = self.settled = False
         self._seen = 0
         self._own: dict[int, int] = {}
@@ -75,6 +76,9 @@ class Member:
         self._floors: dict[int, int] = {}
         self._load: dict[int, int] = {}
         self._sampled_at = -math.inf
+
+        # When a thread without a request's context last entered each shard.
+        self.untracked_entries: dict[int, float] = {}
 
         self._sent_at: OrderedDict[int, float] = OrderedDict()
         self._claim_due: asyncio.Handle | None = None
@@ -95,6 +99,9 @@ class Member:
     def after_fork(self) -> None:
         """Runs in the child, where no callback may run and nothing may be sent."""
         self.forked, self._live, self.deadline, self.channel.write = True, False, -math.inf, None
+
+    def is_loop_thread(self) -> bool:
+        return threading.get_ident() == self._thread and self.loop.is_running()
 
     def on_loop(self, function: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Calls `function` now if this is the event loop's thread, and else soon."""
@@ -159,6 +166,8 @@ class Member:
         self._own, self._leaving = _by_shard(answer, "own"), _by_shard(answer, "leaving")
         self.shard_count = answer.get("shard_count") or self.shard_count
         self.writer = answer.get("writer") or self.writer
+        if answer.get("shard_count") and not answer.get("left"):
+            self.id = answer.get("member")
         self.ready, self.settled = bool(answer.get("ready")), self.settled or bool(answer.get("settled"))
         self.joined |= self.ready
         self.ledger.lose(answer.get("lost_reservations", ()))

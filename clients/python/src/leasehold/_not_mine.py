@@ -1,11 +1,14 @@
 """Why a call is not served here, and the HTTP response that says so."""
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ._errors import LeaseholdError
 
 RETRY_AFTER_MS = 50
+NO_SHARD = -1
+PROBLEM_HEADERS = {"content-type": "application/problem+json"}
 # The start of a problem's `type`. It is an identifier, not a link.
 PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#"
 
@@ -21,10 +24,10 @@ class Owner:
 
 
 class NotMine(LeaseholdError):
-    """A shard is not served here now. Nothing was done, so the call is safe to repeat.
+    """A shard is not served here now. Its HTTP response promises that nothing of the request ran.
 
     `reason` is `WRONG_OWNER` (421; go to `owner`), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED` or `SHARDING_NOT_READY`
-    (503; wait and retry), or `INVALID_FIELD` (400; there is no such shard).
+    (503; wait and retry), or `INVALID_FIELD` (400; there is no such shard). `shard` is -1 from `new_key`.
     """
 
     def __init__(
@@ -44,7 +47,7 @@ class NotMine(LeaseholdError):
     @property
     def headers(self) -> dict[str, str]:
         """The headers of the HTTP response."""
-        headers = {"content-type": "application/problem+json", "leasehold-shard": str(self.shard)}
+        headers = PROBLEM_HEADERS | {"leasehold-shard": "none" if self.shard == NO_SHARD else str(self.shard)}
         if self.owner is not None:
             headers["leasehold-owner"] = f"{self.owner.name} {self.owner.address}"
             headers["leasehold-epoch"] = str(self.owner.epoch)
@@ -55,18 +58,29 @@ class NotMine(LeaseholdError):
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        name = self.reason.lower()
-        problem: dict[str, object] = {
-            **self._details,
-            "type": PROBLEM_TYPE + name,
-            "title": name.replace("_", " "),
-            "status": self.status,
-            "detail": self.message,
-            "reason": self.reason,
-        }
-        if self.status == 503:
-            problem["retry_after_ms"] = RETRY_AFTER_MS
-        return json.dumps(problem, separators=(",", ":"), sort_keys=True).encode() + b"\n"
+        retry = {"retry_after_ms": RETRY_AFTER_MS} if self.status == 503 else {}
+        return problem_body(self.status, self.reason, self.message, {**self._details, **retry})
+
+
+def problem_body(status: int, reason: str, detail: str, more: Mapping[str, object]) -> bytes:
+    """An error as `application/problem+json`."""
+    name = reason.lower()
+    kind = {"type": PROBLEM_TYPE + name, "title": name.replace("_", " "), "reason": reason}
+    problem = {**more, **kind, "status": status, "detail": detail}
+    return json.dumps(problem, separators=(",", ":"), sort_keys=True).encode() + b"\n"
+
+
+def refusal_in(error: BaseException | None) -> NotMine | None:
+    """`error` if it is a refusal, or the first of a group that holds only refusals."""
+    if isinstance(error, BaseExceptionGroup):
+        found = [refusal_in(inner) for inner in error.exceptions]
+        return found[0] if all(found) else None
+    return error if isinstance(error, NotMine) else None
+
+
+def no_shard(why: str) -> NotMine:
+    """The refusal that names no shard. The gateway tries any member again."""
+    return NotMine(NO_SHARD, "SHARDING_NOT_READY", why)
 
 
 def wrong_owner(shard: int, owner: Owner, owner_id: str | None, revision: int | None) -> NotMine:

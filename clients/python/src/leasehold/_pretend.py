@@ -138,7 +138,7 @@ class PretendHolder:
     def _answer(self) -> None:
         left = self._claim.get("leave") and not self._own and not self._leaving
         said = {"own": dict(self._own), "leaving": dict(self._leaving), "prepare": sorted(self._coming)}
-        truth = said | {"writer": self._writer, "why": dict(self._why), "left": left}
+        truth = said | {"writer": self._writer, "member": self._writer, "why": dict(self._why), "left": left}
         if self.frozen or self._member.ended or truth == self._said:
             return
         self._said, self._answers = truth, self._answers + 1

@@ -6,6 +6,7 @@ import types
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -52,7 +53,7 @@ class Scope(ABC):
             task.cancel()
         self.changes.notify()
 
-    def start(self, work: Awaitable[T]) -> asyncio.Task[T]:
+    def start(self, work: Awaitable[T], context: Context | None = None) -> asyncio.Task[T]:
         async def run() -> T:
             return await self._step_through(work)
 
@@ -61,7 +62,7 @@ class Scope(ABC):
             self.tasks.remove(task)
             self.changes.notify()
 
-        task = asyncio.create_task(run())
+        task = asyncio.create_task(run(), context=context)
         self.tasks.add(task)
         task.add_done_callback(forget)
         return task

@@ -5,22 +5,24 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import secrets
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
 
 from xxhash import xxh3_64_intdigest
 
-from ._assignment import Assignment
 from ._clock import now
+from ._entry import Entry
 from ._errors import LeaseholdError, reason_text
 from ._handler import Handler, check_handler
 from ._lease import Lease
 from ._link import Link
 from ._locating import Locator, owner_in
 from ._member import Member
-from ._not_mine import Owner
+from ._not_mine import Owner, no_shard
 from ._options import Addresses, Options, for_holder
 from ._quotas import Quotas
+from ._request import current, noted
 from ._signals import catching_stop
 
 log = logging.getLogger("leasehold")
@@ -30,6 +32,8 @@ S = TypeVar("S")
 # What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
 JOIN_MARGIN_S = 10.0
 LEAVE_MARGIN_S = 25.0
+# `new_key` tries this many keys for each shard of the cluster. With one shard here, it misses once in e^32 calls.
+KEY_TRIES_PER_SHARD = 32
 UNFLUSHED = re.compile(r"^(leasehold_executor_unflushed_handovers_total\S* )\d+$", re.MULTILINE)
 
 
@@ -51,43 +55,8 @@ def join(managers: Addresses | None = None, *, handler: Handler[S], **options: U
     return Shards(handler, checked, lambda member: Link(member, checked))
 
 
-class Entry(Generic[S]):
-    """One call on a shard, in an `async with`. A hand-over waits until the block ends; a loss does not."""
-
-    __slots__ = ("_assignment", "_patience", "_shards", "epoch", "lease", "shard", "state")
-
-    state: S
-    epoch: int
-    lease: Lease
-    _assignment: Assignment
-
-    def __init__(self, shards: Shards[S], shard: int, patience: float) -> None:
-        self._shards = shards
-        self.shard = shard
-        self._patience = patience
-
-    async def __aenter__(self) -> Self:
-        member = self._shards._member
-        assignment = member.serving.get(self.shard)
-        if assignment is None or now() >= member.deadline:
-            assignment = await self._shards._locator.wait_or_refuse(self.shard, self._patience)
-        assignment.running += 1
-        assignment.calls += 1
-        self._assignment = assignment
-        self.state = assignment.state
-        self.epoch = assignment.epoch
-        self.lease = assignment.lease
-        return self
-
-    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
-        assignment = self._assignment
-        assignment.running -= 1
-        if assignment.ending and not assignment.running:
-            assignment.changes.notify()
-
-
 class Shards(Generic[S]):
-    """The shards of this process. `join` makes it. Use it on the event loop on which it joined."""
+    """The shards of this process. `join` makes it. Await it only on the event loop on which it joined."""
 
     def __init__(self, handler: Handler[S], options: dict[str, Any], connect: Callable[[Member], Connector]) -> None:
         self.handler = handler
@@ -99,13 +68,28 @@ class Shards(Generic[S]):
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
         """Admits one call for `key`, in an `async with`, or raises `NotMine`. A shard that is served here costs no I/O.
 
-        It waits up to `patience` seconds while the shard is loading, moving or without an owner.
+        It waits up to `patience` seconds while the shard is loading, moving or without an owner. In a thread, use a
+        plain `with`. Under `ShardMiddleware`, a request may enter a shard that it holds again, also in a hand-over.
         """
-        return Entry(self, xxh3_64_intdigest(key.encode()) % (self._member.shard_count or self.shard_count), patience)
+        shard = xxh3_64_intdigest(key.encode()) % (self._member.shard_count or self.shard_count)
+        return Entry(self._locator, shard, patience)
 
     def enter_shard(self, shard: int, patience: float = 0.0) -> Entry[S]:
         """Like `enter`, by shard number: for work on a whole shard."""
-        return Entry(self, shard, patience)
+        return Entry(self._locator, shard, patience)
+
+    def new_key(self) -> str:
+        """An unguessable, URL-safe key on a shard that admits calls here now. Raises `NotMine` if there is none."""
+        member, prefix = self._member, secrets.token_hex(16).encode()
+        serving, count = member.serving, member.shard_count
+        if serving and now() < member.deadline:
+            for number in range(KEY_TRIES_PER_SHARD * count):
+                key = b"%b%x" % (prefix, number)
+                if (shard := xxh3_64_intdigest(key) % count) in serving:
+                    if request := current.get():
+                        request.new_key_shards.add(shard)
+                    return key.decode()
+        raise noted(no_shard(member.unusable() or "this process serves no shard now"))
 
     def held(self) -> list[Lease]:
         """The leases of the shards that admit calls now, in shard order."""

@@ -1,22 +1,26 @@
 """ASGI middleware: it joins at start-up, enters the shard of each request, and drains before the server closes."""
 
-import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, unquote
 
-from ._errors import LeaseOver
-from ._lease import Lease
-from ._lifespan import App, Event, Lifespan, Receive, Scope, Send
-from ._not_mine import NotMine
+from . import _django
+from ._entered import EnteredRequest
+from ._lifespan import App, Lifespan, Receive, Scope, Send
+from ._not_mine import PROBLEM_HEADERS, NotMine, no_shard, problem_body, refusal_in
+from ._reply import MEMBER_HEADER, Reply
+from ._request import Request, current
 from ._shards import Shards
 
-__all__ = ["ShardMiddleware", "key_from_header", "key_from_path"]
+__all__ = ["ShardMiddleware", "key_from_header", "key_from_path", "key_from_query"]
 
 KeyFunction = Callable[[Scope], str | None]
 
-SERVICE_RESTART, TRY_AGAIN_LATER = 1012, 1013
+PROBE_PATH = "/.well-known/leasehold-member"
+
+
+class _BadKey(ValueError):
+    """The request is answered with 400 and this message."""
 
 
 def key_from_header(name: str = "Leasehold-Key") -> KeyFunction:
@@ -49,120 +53,97 @@ def key_from_path(pattern: str) -> KeyFunction:
     return key
 
 
+def key_from_query(name: str) -> KeyFunction:
+    """Takes the key from the query parameter `name`. A request that has it twice gets 400."""
+    if not name:
+        raise ValueError("name must be the name of a query parameter")
+
+    def key(scope: Scope) -> str | None:
+        pairs = (pair.partition(b"=") for pair in scope.get("query_string", b"").replace(b"+", b" ").split(b"&"))
+        values = [value for found, _, value in pairs if unquote(found) == name]
+        if len(values) > 1:
+            raise _BadKey(f"the query has {len(values)} values of {name}; expected one key")
+        return unquote(values[0], errors="strict") if any(values) else None
+
+    return key
+
+
 class ShardMiddleware:
-    """Add it with `app.add_middleware(ShardMiddleware, shards=leasehold.join(...))`.
+    """Add it with `app.add_middleware(ShardMiddleware, shards=leasehold.join(...))`, or wrap any ASGI application.
 
     It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code.
     On SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop.
-    `NotMine` becomes its HTTP response.
+    `NotMine` becomes its HTTP response, or a 500 if the request has entered a shard before.
 
-    If `key` returns a key for a request, its shard is entered with `patience` until the response has ended, and the
-    entry is `request.state.entry`. Such a WebSocket is closed with code 1012 at a hand-over or a loss, and
-    server-sent events end then. Any other streamed response is cut when the lease is over.
+    If `key` returns a key for a request, its shard is entered with `patience` until the application returns, and the
+    entry is `request.state.entry`. At a hand-over or a loss, such a WebSocket is closed with code 1012, and the event
+    stream of a GET ends. Any other request gets the grace, less a quarter for `on_revoked`. Then, or at a loss, it is
+    cancelled, and its caller gets a 504 or a broken connection.
     """
 
     def __init__(
         self, app: App, shards: Shards[Any], key: KeyFunction | None = None, patience: float = 2, linger: float = 1
     ) -> None:
         self._app, self._shards, self._key, self._patience, self._linger = app, shards, key, patience, linger
+        _django.watch_exceptions()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
             await Lifespan(self._shards, self._linger, receive, send).run(self._app, scope)
             return
-        reply = _Reply(scope, send)
+        member = self._shards._member
+        # A mounted application may have a middleware of its own.
+        is_nested = "leasehold.request" in scope
+        request = scope.setdefault("leasehold.request", Request(member))
+        reply = Reply(scope, send, request, member.id)
+        token = current.set(request)
+        try:
+            if await self._check_member(scope, reply):
+                await self._serve(scope, receive, reply)
+        except Exception as error:
+            refusal = refusal_in(error)
+            if refusal is None or reply.begun and not reply.is_websocket:
+                await reply.flush()
+                raise
+            await reply.refuse(refusal)
+        finally:
+            current.reset(token)
+            if not is_nested:
+                del scope["leasehold.request"]
+        await reply.flush()
+
+    async def _check_member(self, scope: Scope, reply: Reply) -> bool:
+        """F7: answers probes, and requests that are meant for another member. Returns whether this is neither."""
+        member = self._shards._member
+        meant = {value.decode("latin-1") for name, value in scope.get("headers", ()) if name == MEMBER_HEADER}
+        if not meant:
+            return True
+        # An older holder does not tell the id.
+        if meant != {member.id} and (member.id is not None or not member.shard_count):
+            body = problem_body(421, "WRONG_MEMBER", "the request is meant for another member", {})
+            await reply.answer(421, PROBLEM_HEADERS | {"leasehold-member": member.id or "none"}, body)
+        elif scope.get("method") == "GET" and scope["path"] in (PROBE_PATH, scope.get("root_path", "") + PROBE_PATH):
+            await reply.answer(204, {}, b"")
+        else:
+            scope["headers"] = [field for field in scope["headers"] if field[0] != MEMBER_HEADER]
+        return not reply.begun
+
+    async def _serve(self, scope: Scope, receive: Receive, reply: Reply) -> None:
         try:
             key = self._key(scope) if self._key else None
-        except UnicodeDecodeError:
-            await reply.refuse(400, {"content-type": "text/plain"}, b"the key is not percent-encoded UTF-8\n")
+        except (UnicodeDecodeError, _BadKey) as error:
+            why = error if isinstance(error, _BadKey) else "the key is not percent-encoded UTF-8"
+            await reply.answer(400, {"content-type": "text/plain"}, f"{why}\n".encode())
+            return
+        if key is None:
+            await self._app(scope, receive, reply.send)
             return
         try:
-            await (self._app(scope, receive, reply.send) if key is None else self._enter(key, scope, receive, reply))
+            if not self._shards._member.shard_count:
+                raise no_shard("this process has not joined; ShardMiddleware joins in the server's lifespan")
+            entry = await self._shards.enter(key, self._patience).__aenter__()
         except NotMine as refusal:
-            if reply.begun and scope["type"] == "http":
-                raise
-            await reply.refuse(refusal.status, refusal.headers, refusal.body)
-
-    async def _enter(self, key: str, scope: Scope, receive: Receive, reply: "_Reply") -> None:
-        async with self._shards.enter(key, self._patience) as entry:
-            scope["state"] = {**scope.get("state", {}), "entry": entry}
-            if scope["type"] == "http":
-                await self._respond(entry.lease, scope, receive, reply)
-                return
-            closing = asyncio.create_task(reply.close_when_ending(entry.lease))
-            try:
-                with suppress(_SocketClosed):
-                    await self._app(scope, receive, reply.send)
-            finally:
-                closing.cancel()
-
-    async def _respond(self, lease: Lease, scope: Scope, receive: Receive, reply: "_Reply") -> None:
-        """Server-sent events end at a hand-over, and their client connects again. No stream outlasts the lease."""
-        limit, is_events = asyncio.timeout(None), False
-        cutting: asyncio.Task[None] | None = None
-
-        async def cut() -> None:
-            await (lease.ending() if is_events else lease.over())
-            limit.reschedule(0)
-
-        async def send(event: Event) -> None:
-            nonlocal is_events, cutting
-            if event["type"] == "http.response.start":
-                is_events = dict(event.get("headers", ())).get(b"content-type", b"").startswith(b"text/event-stream")
-            if cutting is None and (is_events or event.get("more_body")):
-                cutting = asyncio.create_task(cut())
-            await reply.send(event)
-
-        try:
-            async with limit:
-                await self._app(scope, receive, send)
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            if not is_events:
-                raise LeaseOver(await lease.over()) from None
-            await reply.send({"type": "http.response.body"})
-        finally:
-            if cutting is not None:
-                cutting.cancel()
-
-
-class _SocketClosed(OSError):
-    """ASGI asks for an `OSError` when an application sends on a closed connection."""
-
-
-class _Reply:
-    """Passes on what the application sends, and knows how far it has come."""
-
-    def __init__(self, scope: Scope, send: Send) -> None:
-        self._scope, self._send = scope, send
-        self.begun = self._closed = False
-        self._accepted = asyncio.Event() if scope["type"] == "websocket" else None
-
-    async def send(self, event: Event) -> None:
-        closes = event["type"] == "websocket.close"
-        if self._closed:
-            if closes:
-                return
-            raise _SocketClosed("the WebSocket is closed")
-        self.begun, self._closed = True, closes
-        await self._send(event)
-        if self._accepted is not None and event["type"] == "websocket.accept":
-            self._accepted.set()
-
-    async def refuse(self, status: int, headers: dict[str, str], body: bytes) -> None:
-        prefix = "websocket." if self._scope["type"] == "websocket" else ""
-        if prefix and (self.begun or "websocket.http.response" not in self._scope.get("extensions", {})):
-            await self.send({"type": "websocket.close", "code": TRY_AGAIN_LATER})
+            await reply.answer(refusal.status, refusal.headers, refusal.body)
             return
-        fields = [(name.encode(), value.encode()) for name, value in headers.items()]
-        fields.append((b"content-length", b"%d" % len(body)))
-        await self.send({"type": f"{prefix}http.response.start", "status": status, "headers": fields})
-        await self.send({"type": f"{prefix}http.response.body", "body": body})
-
-    async def close_when_ending(self, lease: Lease) -> None:
-        assert self._accepted is not None
-        await self._accepted.wait()
-        await lease.ending()
-        with suppress(OSError):  # The client has gone already.
-            await self.send({"type": "websocket.close", "code": SERVICE_RESTART, "reason": "the shard is moving"})
+        scope["state"] = {**scope.get("state", {}), "entry": entry}
+        await EnteredRequest(entry, receive, reply).run(self._app, scope)

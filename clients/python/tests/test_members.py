@@ -1,0 +1,68 @@
+"""The middleware serves only requests that are meant for this member, and says who answers."""
+
+import pytest
+from fastapi import FastAPI, Request, Response, WebSocket
+from leasehold.asgi import ShardMiddleware, key_from_query
+from support import join, joined, scripted
+from web import calling
+from websockets.asyncio.client import connect
+from websockets.exceptions import InvalidStatus
+
+MEMBER, PROBE = "leasehold-member", "/.well-known/leasehold-member"
+
+
+def application(shards, seen):
+    app = FastAPI()
+
+    @app.get("/")
+    async def show(request: Request):
+        seen.append(request.headers.get(MEMBER))
+        return Response(headers=request.query_params)
+
+    @app.websocket("/")
+    async def greet(websocket: WebSocket):
+        await websocket.accept()
+        await websocket.close()
+
+    return ShardMiddleware(app, shards, key_from_query("room"))
+
+
+async def only_requests_for_this_member_or_for_none_reach_the_application():
+    seen = []
+    async with joined() as (holder, shards), calling(application(shards, seen), lifespan="off") as client:
+        for own, other in (("a", "b"), ("b", "a")):
+            holder.say(member=own)
+            await holder.claim()
+            for path, meant, status in (
+                (f"/?{MEMBER}=forged", own, 200),
+                ("/", None, 200),
+                ("/?room=1&room=2", own, 400),
+                (f"{PROBE}?room=%ff", own, 204),
+                (PROBE, other, 421),
+                ("/", other, 421),
+            ):
+                answer = await client.get(path, headers={MEMBER: meant} if meant else {})
+                assert (answer.status_code, answer.headers[MEMBER]) == (status, own)
+                assert not {"leasehold-shard", "connection"} & set(answer.headers)
+            assert answer.json()["reason"] == "WRONG_MEMBER"
+        url = f"ws://127.0.0.1:{client.base_url.port}/"
+        async with connect(url, proxy=None, additional_headers={MEMBER: "b"}) as socket:
+            assert socket.response.headers[MEMBER] == "b"
+        with pytest.raises(InvalidStatus, match="421"):
+            await connect(url, proxy=None, additional_headers={MEMBER: "a"})
+    assert seen == [None] * 4
+
+
+async def a_process_that_has_not_joined_is_no_member():
+    async with scripted() as holder, calling(application(join(holder), []), lifespan="off") as client:
+        answer = await client.get("/", headers={MEMBER: "none"})
+        assert (answer.status_code, answer.headers[MEMBER]) == (421, "none")
+        answer = await client.get("/?room=1")
+        assert (answer.status_code, answer.headers["leasehold-shard"]) == (503, "none")
+
+
+async def with_an_older_holder_everything_is_admitted_and_nothing_is_marked():
+    seen = []
+    async with joined() as (_, shards), calling(application(shards, seen), lifespan="off") as client:
+        answer = await client.get("/", headers={MEMBER: "a"})
+    assert (answer.status_code, answer.headers.get(MEMBER), seen) == (200, None, [None])
