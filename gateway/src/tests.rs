@@ -18,7 +18,7 @@ use leasehold_model::routing::Pace;
 use leasehold_model::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch, ShardId,
 };
-use leasehold_rpc::api::Invoker;
+use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::routing::Updates;
 use prometheus_client::encoding::text::encode;

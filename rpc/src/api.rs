@@ -3,14 +3,10 @@
 
 pub use crate::compat::{InvokeApi, ManagerApi, Pushes, Routings};
 
-use crate::security::peer::PeerCredential;
 use async_trait::async_trait;
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::agents::{AgentPage, AgentQuery, ShardsPage, ShardsQuery};
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
-use leasehold_model::{AgentId, ExecutorId};
-use std::sync::Arc;
-use std::time::Duration;
+use leasehold_model::message::{Inspection, Push, PushAnswer};
 
 /// An executor, as its manager sees it.
 #[async_trait]
@@ -52,41 +48,5 @@ pub trait ExecutorApi: Send + Sync + 'static {
         let Some(&shard) = query.shards.first() else { return Ok(ShardsPage::default()) };
         let page = self.list_agents(AgentQuery { shard, after: query.after, limit: query.limit }).await?;
         Ok(ShardsPage::of_first(shard, page))
-    }
-}
-
-/// Something that runs invocations: an executor, or a gateway in front of all of them.
-#[async_trait]
-pub trait Invoker: Send + Sync + 'static {
-    /// Whether this is the executor of this life. An address outlives who had it, and the next one there may be of another cluster: so
-    /// whoever means one executor says which. A gateway is none.
-    fn is(&self, _: ExecutorId) -> bool {
-        false
-    }
-
-    /// Over a network: the same for the executor of this life alone, which shares the connection. `None`: it is nobody's address.
-    fn only(&self, _: ExecutorId) -> Option<Arc<dyn Invoker>> {
-        None
-    }
-
-    /// As [`Invoker::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the caller
-    /// token, and the credential of the gateway that makes them.
-    fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
-        self.only(executor)
-    }
-
-    /// `Invoke`, answered within `within`.
-    ///
-    /// # Errors
-    /// A refusal with its reason, or an unknown outcome.
-    async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError>;
-
-    /// `Delete`, answered within `within`. An agent that is not there is as good as deleted, so repeating it is harmless
-    /// until somebody calls the agent again, which begins a new one.
-    ///
-    /// # Errors
-    /// A refusal with its reason, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
-    async fn delete(&self, _: AgentId, _: Duration) -> Result<DeletionAnswer, CallError> {
-        Err(Refusal::UnknownMethod { what: "deleting agents".to_owned() }.into())
     }
 }

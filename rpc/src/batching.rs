@@ -4,10 +4,10 @@
 //! in one turn of the runtime, and each answer is passed on as it arrives. A call goes alone if no other is under way, if it is
 //! large, if the executor did not answer the last one, or if the executor is too old for batches.
 
-use crate::api::Invoker;
 use crate::bounds::MAX_BATCH;
 use crate::channel::Channel;
 use crate::client::{AgentClient, unusable};
+use crate::invoker::Invoker;
 use crate::security::peer::PeerCredential;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;

@@ -1,9 +1,10 @@
 //! Clients: [`Manager`] and the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
 //! unreachable (nothing left this process) or unknown.
 
-use crate::api::{ExecutorApi, Invoker};
+use crate::api::ExecutorApi;
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
+use crate::invoker::Invoker;
 use crate::manager::{self, Manager, Pushes};
 use crate::routing::Updates;
 use crate::security::client::Relayed;

@@ -2,7 +2,7 @@
 //!
 //! | module | what it does |
 //! | --- | --- |
-//! | [`manager`], [`api`] | the services as traits over plain values |
+//! | [`manager`], [`api`], [`invoker`] | the services as traits over plain values |
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`batching`] | calls to one executor that share a gRPC call |
 //! | [`managers`] | several managers as one, of which at most one leads |
@@ -35,6 +35,7 @@ pub mod fuzzing;
 mod guard;
 #[doc(hidden)]
 pub mod http1;
+pub mod invoker;
 pub mod manager;
 pub mod managers;
 pub mod middleware;

@@ -6,7 +6,7 @@ use crate::tunnels::registry::Registry;
 use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{InvocationAnswer, Owner};
-use leasehold_rpc::api::Invoker;
+use leasehold_rpc::invoker::Invoker;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;

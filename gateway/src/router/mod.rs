@@ -41,7 +41,7 @@ use leasehold_model::membership::Routing;
 use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
 use leasehold_model::refusal::Class;
 use leasehold_model::{AgentId, ClusterName};
-use leasehold_rpc::api::Invoker;
+use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorId};
-use leasehold_rpc::api::Invoker;
+use leasehold_rpc::invoker::Invoker;
 use std::time::Duration;
 
 /// Something asked of an agent that may safely be asked twice.

@@ -1,6 +1,6 @@
 //! The released trait of what runs invocations. It differs from [`Invoker`] in its error type.
 
-use crate::api::Invoker;
+use crate::invoker::Invoker;
 use crate::security::peer::PeerCredential;
 use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;

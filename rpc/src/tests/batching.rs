@@ -1,10 +1,10 @@
 //! Calls that share a gRPC call, between a real client and a real server.
 
 use super::samples;
-use crate::api::Invoker;
 use crate::batching::BatchingClient;
 use crate::bounds::MAX_BATCH;
 use crate::channel::Dialer;
+use crate::invoker::Invoker;
 use crate::server::{AgentServer, Limits};
 use crate::tunnel::{MAX_CALLS, Serves, Timing, Tunnel, TunnelledAgents};
 use crate::wire::agent_service_client::AgentServiceClient;

@@ -1,8 +1,8 @@
 //! What clients in other languages rely on: reflection and compression.
 
 use super::samples;
-use crate::api::Invoker;
 use crate::bounds::MAX_MESSAGE;
+use crate::invoker::Invoker;
 use crate::server::AgentServer;
 use crate::wire::agent_service_client::AgentServiceClient;
 use crate::{encode, wire};

@@ -1,9 +1,9 @@
 //! Peers that answer nonsense.
 
 use super::samples;
-use crate::api::Invoker;
 use crate::channel::Dialer;
 use crate::client::{AgentClient, ManagerClient};
+use crate::invoker::Invoker;
 use crate::manager::Manager;
 use crate::wire::agent_service_server::{AgentService, AgentServiceServer};
 use crate::{encode, wire};

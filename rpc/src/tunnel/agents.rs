@@ -1,9 +1,9 @@
 //! Calls to the agents behind one tunnel.
 
 use super::Tunnel;
-use crate::api::Invoker;
 use crate::batching::BatchingClient;
 use crate::channel::Channel;
+use crate::invoker::Invoker;
 use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::CallError;

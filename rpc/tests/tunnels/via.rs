@@ -4,7 +4,7 @@ use super::network::{Network, SECOND, addresses, life, within};
 use crate::support::{Fake, answer, grant, invocation, renewal};
 use futures::StreamExt;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_rpc::api::Invoker;
+use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::{Denied, TokenKind};

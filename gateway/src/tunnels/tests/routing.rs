@@ -3,8 +3,9 @@
 use super::manager::address;
 use super::world::{Fault, SECOND, World, call, invocation, life, settle};
 use leasehold_model::error::CallError;
-use leasehold_rpc::api::{ExecutorApi, Invoker};
+use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::invoker::Invoker;
 use tokio::time::{Instant, sleep};
 
 #[tokio::test(start_paused = true)]
