@@ -89,7 +89,7 @@ impl Security {
     ///
     /// # Errors
     /// Names the setting whose file is unreadable or invalid, or that needs another setting. A certificate must be
-    /// valid now, and under mutual TLS also for a client.
+    /// valid now, and under mutual TLS within one authority also for a client.
     pub fn load(settings: &SecuritySettings) -> Result<Self, Error> {
         if !settings.is_set() {
             return Ok(Self::default());
@@ -126,8 +126,7 @@ impl Security {
         if let Some(tls) = &self.0.tls {
             tls.reload(|new| {
                 new.check(self.settings(), &self.0.dialled_by.lock().unwrap_or_else(PoisonError::into_inner))?;
-                // Peers may require mutual TLS though this process does not, so the new one must be no worse.
-                tls.current().check_as_client().map_or(Ok(()), |()| new.check_as_client())
+                new.check_no_worse_than(&tls.current())
             });
         }
         for tokens in TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)) {
@@ -157,8 +156,8 @@ impl Security {
         self.0.tls.as_ref().map(|tls| tls.current().expiries.clone()).unwrap_or_default()
     }
 
-    /// What to warn of at the start: secret files that every user can read, short tokens, and a certificate that is
-    /// unfit for mutual TLS.
+    /// What to warn of at the start: secret files that every user can read, short tokens, and a certificate that
+    /// some peers may refuse.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let settings = self.settings();
@@ -167,8 +166,8 @@ impl Security {
         let short = TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)?.current().warning(kind));
         let open = secrets.filter(|file| file.mode().is_some_and(|mode| mode & 0o004 != 0));
         let open = open.map(|file| file.error("is readable by others; run chmod o-r on it").to_string());
-        let unfit = self.0.tls.as_ref().and_then(|tls| tls.current().check_as_client().err());
-        open.chain(short).chain(unfit.map(|error| format!("{error}. Peers with mutual TLS may refuse it"))).collect()
+        let unfit = self.0.tls.as_ref().and_then(|tls| tls.current().warning());
+        open.chain(short).chain(unfit).collect()
     }
 
     /// The current configuration for listeners. `None` without a certificate.

@@ -12,7 +12,7 @@ use leasehold_model::Address;
 pub enum DialledBy {
     /// Callers, who may trust other authorities and use any name.
     Callers,
-    /// Processes with the same `tls.ca_file` and `tls.server_name`, at this address if it is known.
+    /// Processes of the cluster, at this address if it is known.
     Members(Option<Address>),
 }
 
@@ -24,29 +24,54 @@ impl Tls {
     /// Refuses a certificate that cannot work with these settings and peers.
     pub(super) fn check(&self, settings: &SecuritySettings, peers: &[DialledBy]) -> Result<(), Error> {
         let Some(own) = &self.own else { return Ok(()) };
+        // `tls.ca_file` may hold only the peers' authority. Their settings then differ from ours, and are unknown.
+        let same_authority = self.check_issuer().is_ok();
         let as_client = match own.check(Usage::Client, self.authorities.as_ref()) {
-            // Perhaps no peer asks for it, or the peers trust more authorities.
-            Err(fault)
-                if !settings.require_client_cert && !matches!(fault, Fault::Expired(_) | Fault::NotYetValid(_)) =>
-            {
-                Ok(())
-            }
-            checked => checked,
+            dates @ Err(Fault::Expired(_) | Fault::NotYetValid(_)) => dates,
+            // Callers may trust a self-signed certificate. Members do not, which is checked below.
+            Err(Fault::IsAuthority) => Ok(()),
+            checked if settings.require_client_cert && same_authority => checked,
+            // Perhaps no peer asks for it.
+            Ok(()) | Err(_) => Ok(()),
         };
         let as_server = |peer: &DialledBy| match peer {
-            DialledBy::Callers => own.check(Usage::Server, None),
-            DialledBy::Members(address) => {
+            DialledBy::Members(address) if same_authority => {
                 own.check(Usage::Server, self.authorities.as_ref())?;
                 let name = settings.server_name.as_deref().or(address.as_ref().map(host));
                 name.map_or(Ok(()), |name| own.check_name(name))
             }
+            DialledBy::Members(_) | DialledBy::Callers => own.check(Usage::Server, None),
         };
         as_client.and_then(|()| peers.iter().try_for_each(as_server)).map_err(|fault| refused(own, &fault))
     }
 
-    /// Checks it as a peer with mutual TLS and the same authorities would.
-    pub(super) fn check_as_client(&self) -> Result<(), Error> {
+    /// Refuses what is only a warning at the start, if `current` is known to be better.
+    pub(super) fn check_no_worse_than(&self, current: &Self) -> Result<(), Error> {
+        if current.check_as(Usage::Server).is_ok() {
+            self.check_issuer()?;
+        }
+        current.check_as(Usage::Client).map_or(Ok(()), |()| self.check_as(Usage::Client))
+    }
+
+    /// Why some peers may refuse the certificate, though it has passed [`Self::check`].
+    pub(super) fn warning(&self) -> Option<String> {
+        if let Err(error) = self.check_issuer() {
+            return Some(format!("{error}. Ignore this if peers trust it through their own CA files"));
+        }
+        self.check_as(Usage::Client).err().map(|error| format!("{error}. Peers with mutual TLS may refuse it"))
+    }
+
+    /// Refuses a certificate whose authority is missing from `tls.ca_file`.
+    fn check_issuer(&self) -> Result<(), Error> {
+        let Some(own) = &self.own else { return Ok(()) };
+        // The verifier looks for the issuer only if the certificate allows the usage.
+        let checked = [Usage::Server, Usage::Client].map(|usage| own.check(usage, self.authorities.as_ref()));
+        if checked.contains(&Err(Fault::Untrusted)) { Err(refused(own, &Fault::Untrusted)) } else { Ok(()) }
+    }
+
+    /// Checks it as a peer with the same authorities would.
+    fn check_as(&self, usage: Usage) -> Result<(), Error> {
         let (Some(own), Some(authorities)) = (&self.own, &self.authorities) else { return Ok(()) };
-        own.check(Usage::Client, Some(authorities)).map_err(|fault| refused(own, &fault))
+        own.check(usage, Some(authorities)).map_err(|fault| refused(own, &fault))
     }
 }

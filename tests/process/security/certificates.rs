@@ -57,10 +57,8 @@ fn a_certificate_that_peers_would_refuse_fails_the_check_and_the_start_of_every_
     for (name, says) in [
         ("certs/expired", "expired at 2001-09-09T01:46:40Z; renew it"),
         ("certs/early", "is not valid before 2096"),
-        ("other/node", "tls.ca_file has to name who signs it"),
         ("certs/server", "does not allow client authentication"),
         ("certs/client", "does not allow server authentication"),
-        ("certs/ca", "is an authority's certificate"),
     ] {
         install(&place, name);
         refused(&manager_command(&place, "config check", &MEMBER), 77, &["tls.cert_file", says]);
@@ -96,7 +94,53 @@ fn without_mutual_tls_a_gateway_may_have_a_public_certificate_and_gets_a_warning
         let said = succeeded(&executor_command(&place, "config --route check", &[CA, CERT, KEY]));
         assert!(said.contains("warning: tls.cert_file"), "{said}");
     }
-    refused(&executor_command(&place, "config check", &[CA, CERT, KEY]), 77, &["tls.ca_file"]);
+}
+
+#[test]
+fn processes_that_trust_only_each_others_authority_warn_and_serve() {
+    let place = place();
+    let ours = ["--set=tls.ca_file=other/ca.pem", CERT, KEY, MUTUAL];
+    let theirs = [CA, "--set=tls.cert_file=other/node.pem", "--set=tls.key_file=other/node.key", MUTUAL];
+    let mut manager = place.manager_with(&ours);
+    let executor = place.executor(&manager.address(), "executor-1", &theirs);
+    let gateway = credentials::gateway(&place, &manager.address(), &theirs);
+    let status = format!("status --manager {}", manager.address());
+    wait_for("every shard to be served", || manager_command(&place, &status, &theirs).status.success().then_some(()));
+    for mut process in [gateway, executor, manager] {
+        process.wait_for_log("through their own CA files");
+        assert!(process.is_running());
+    }
+}
+
+#[test]
+fn a_server_that_trusts_only_its_clients_authority_needs_only_a_valid_server_certificate() {
+    let (place, flags) = (place(), ["--set=tls.ca_file=other/ca.pem", CERT, KEY, MUTUAL]);
+    let check = |name| {
+        install(&place, name);
+        [manager_command(&place, "config check", &flags), executor_command(&place, "config --route check", &flags)]
+    };
+    for output in check("certs/server") {
+        assert!(succeeded(&output).contains("warning: tls.cert_file"));
+    }
+    for (name, says) in [("certs/expired", "expired at"), ("certs/client", "server authentication")] {
+        check(name).iter().for_each(|output| refused(output, 77, &[says]));
+    }
+    // Callers can trust a self-signed one, but members cannot.
+    let [manager, gateway] = check("certs/ca");
+    assert!(succeeded(&gateway).contains("warning: tls.cert_file"));
+    refused(&manager, 77, &["is an authority's certificate"]);
+    refused(&executor_command(&place, "config check", &MEMBER), 77, &["is an authority's certificate"]);
+}
+
+#[test]
+fn a_certificate_of_another_authority_never_replaces_a_verified_server_certificate() {
+    let place = place();
+    install(&place, "certs/server");
+    let mut manager = place.manager_with(&[CA, CERT, KEY]);
+    let address = manager.address();
+    install(&place, "other/node");
+    log_lines(&manager, "error", "who signs it");
+    succeeded(&manager_command(&place, "executors", &["--manager", &address, CA]));
 }
 
 #[test]
