@@ -19,6 +19,8 @@ gateway:
     route.forward: http
     # Where a request without the header Leasehold-Key has its key. This is the example's route.
     route.key: path:/visits/{key}
+    # Sends requests without a key, such as a login, to any ready pod. The gateway's own routes move to port 7493:
+    # route.keyless: any
     # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off:
     # route.token_file: ""
 

@@ -23,9 +23,9 @@ storage:
 
 networkPolicy:
   enabled: true
-  # Peers that may reach gateways. Default: this namespace, or anybody if gateway.serviceType is LoadBalancer or NodePort.
-  # They can also read /metrics, which needs no token.
-  callers: null
+  # Peers that may reach gateways. `auto`: this namespace, or anybody if gateway.serviceType is LoadBalancer or NodePort.
+  # null or []: nobody. Callers can also read /metrics, which needs no token.
+  callers: auto
   members: []     # peers that may reach managers, such as services that use the library
   # Peers that may reach every HTTP port. Prometheus scrapes the endpoints of the Service that has the release's name,
   # over HTTPS, with a client certificate and that name as server_name.
@@ -72,8 +72,11 @@ gateway:
   # Opens port 7492 of the Service RELEASE-tunnels to all sources; see docs/tunnels.md. Members that dial it need the CA,
   # the join token, and the release's name as tls.server_name.
   tunnels: {enabled: false, serviceType: LoadBalancer}
-  config: {}
+  config: {}  # with `route.keyless: any`, probes, metrics and /v1 move to port 7493
   resources: {requests: {cpu: 250m, memory: 128Mi}}
   env: []
   pod: {}
   sidecars: []
+
+# Do not set this. It is absent when `helm upgrade --reuse-values` keeps the defaults of a chart before 0.1.2.
+valuesVersion: 2

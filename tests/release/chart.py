@@ -63,7 +63,7 @@ def validate(manifests, *options):
 
 
 def check_callers() -> None:
-    say("an exposed gateway accepts any source, unless callers are listed")
+    say("an exposed gateway accepts any source, unless callers are listed; null admits nobody")
     office = [{"ipBlock": {"cidr": "192.0.2.0/24"}}]
     cases: list[tuple[str, object, object]] = [
         ("ClusterIP", {}, [[{"podSelector": {}}]]),
@@ -71,6 +71,8 @@ def check_callers() -> None:
         ("NodePort", {}, ["any"]),
         ("LoadBalancer", {"callers": office}, [office]),
         ("LoadBalancer", {"callers": []}, []),
+        ("LoadBalancer", {"callers": None}, []),
+        ("ClusterIP", {"callers": None}, []),
     ]
     for service_type, policy, expected in cases:
         values = json.dumps({"gateway": {"serviceType": service_type}, "networkPolicy": policy})
@@ -162,6 +164,36 @@ def check_service() -> None:
         validate(render("--set=executor.enabled=false", "--values=-", stdin=json.dumps(way_in)))
 
 
+def gateway_config(config):
+    return {"gateway": {"config": config}}
+
+
+def check_keyless() -> None:
+    say("with requests without a key, probes, scrapes, the Service and the policy follow the gateway's own routes")
+    callers, monitoring = ([{"podSelector": {"matchLabels": {"app": name}}}] for name in ("web", "prometheus"))
+    policy = {"networkPolicy": {"callers": callers, "monitoring": monitoring}}
+    [manual] = (yaml.safe_load(text) for language, text in blocks("docs/kubernetes.md") if language == "yaml")
+    other_port = gateway_config({"route.keyless": "any", "listen.api": "[::]:9000"})
+    for values, own in [({}, 7491), (manual, 7493), (other_port, 9000)]:
+        chart = layout("service", values | policy)
+        validate(yaml.safe_dump_all(chart.values()), "--warnings-as-errors")
+        [container] = chart["Deployment/leasehold-gateway"]["spec"]["template"]["spec"]["containers"]
+        numbers = {port["name"]: port["containerPort"] for port in container["ports"]}
+        rules = chart["NetworkPolicy/leasehold-gateway"]["spec"]["ingress"]
+        every = {7490, 7491, own}
+        for what, ports, expected in [
+            ("probes", [container[f"{kind}Probe"]["httpGet"] for kind in ("startup", "liveness", "readiness")], {own}),
+            ("scrapes", chart["Service/leasehold"]["spec"]["ports"], {own}),
+            ("monitoring", next(rule["ports"] for rule in rules if rule["from"] == monitoring), {own}),
+            ("the Service", chart["Service/leasehold-gateway"]["spec"]["ports"], every),
+            ("callers", next(rule["ports"] for rule in rules if rule["from"] == callers), every),
+        ]:
+            found = {numbers.get(target, target) for target in (it.get("targetPort", it["port"]) for it in ports)}
+            expect(found == expected, f"{values}: the ports for {what} are {found}, not {expected}")
+        managers = "StatefulSet/leasehold-manager"
+        expect(chart[managers] == layout("service")[managers], f"{values}: the managers change")
+
+
 def check_mistakes() -> None:
     say("mistakes are refused")
     refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
@@ -175,6 +207,11 @@ def check_mistakes() -> None:
         ("leadership.standby_grpc:", "postgres-ha", manager_config({"leadership.standby_grpc": "closed"})),
         ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
         ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
+        ("networkPolicy.callers:", "service", {"networkPolicy": {"callers": "none"}}),
+        ("reused values of chart 0.1.1", "service", {"valuesVersion": None, "networkPolicy": {"callers": None}}),
+        ("keyless: needs a gateway's image", "service", {"image": {"tag": "0.1.1"}} | gateway_config({"route.keyless": "any"})),
+        ("keyless: cannot be", "service", gateway_config({"route.keyless": "$(KEYLESS)"})),
+        ("listen.api:", "service", gateway_config({"route.keyless": "any", "listen.api": "0.0.0.0:0"})),
     ]:
         refused(reason, lambda: layout(name, values))
 
@@ -252,6 +289,7 @@ def check_chart(check):
     check_stop()
     check_standbys()
     check_service()
+    check_keyless()
     check_mistakes()
     check_adding_standbys()
     check_manual(check)

@@ -24,9 +24,28 @@ metadata:
 {{ ternary "[$(POD_IP)]" "$(POD_IP)" .root.Values.ipv6 }}:{{ include "leasehold.port" . }}
 {{- end }}
 
+{{- define "leasehold.tag" -}}
+{{ ((get .root.Values .role).image).tag | default .root.Values.image.tag | default .root.Chart.AppVersion }}
+{{- end }}
+
+{{/* The port of a gateway's own routes, if requests without a key take their place on the HTTP port. Else empty. */}}
+{{- define "leasehold.apiPort" -}}
+{{- $config := .root.Values.gateway.config | default dict }}
+{{- $keyless := get $config "route.keyless" | toString | trim | lower }}
+{{- if contains "$(" $keyless }}
+{{- fail "gateway.config.route.keyless: cannot be a $(VARIABLE), because the ports depend on it" }}
+{{- else if and (eq .role "gateway") (eq $keyless "any") }}
+  {{- if regexMatch `^v?0\.1\.[01]\b` (include "leasehold.tag" .) }}
+  {{- fail "gateway.config.route.keyless: needs a gateway's image of 0.1.2 or later" }}
+  {{- end }}
+  {{- $port := get $config "listen.api" | default ":7493" | toString | regexFind `:[1-9]\d*$` | trimPrefix ":" }}
+  {{- required "gateway.config.listen.api: must end with a fixed port, as in 0.0.0.0:7493" $port }}
+{{- end }}
+{{- end }}
+
 {{/* Not empty if the role's image is of version 0.1.0, which refuses to start with a key that it does not know. */}}
 {{- define "leasehold.isFirstVersion" -}}
-{{ regexFind `^v?0\.1\.0\b` (((get .root.Values .role).image).tag | default .root.Values.image.tag | toString) }}
+{{ regexFind `^v?0\.1\.0\b` (include "leasehold.tag" .) }}
 {{- end }}
 
 {{/* Not empty if the release has executors. After `--reuse-values`, executor.enabled can be absent. */}}

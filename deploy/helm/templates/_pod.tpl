@@ -25,7 +25,7 @@ template:
     {{- end }}
     containers:
       - name: {{ .role }}
-        image: {{ $values.image.repository }}:{{ ($own.image).tag | default $values.image.tag | default .root.Chart.AppVersion }}
+        image: {{ $values.image.repository }}:{{ include "leasehold.tag" . }}
         imagePullPolicy: {{ $values.image.pullPolicy }}
         command: {{ toJson .command }}
         env:
@@ -38,7 +38,13 @@ template:
           {{- include "leasehold.config" . | trim | nindent 10 }}
         ports:
           - {name: grpc, containerPort: {{ $port }}}
+          {{- /* `http` always has the process's own routes, so probes and scrapes also find them during a rollout. */}}
+          {{- with include "leasehold.apiPort" . }}
+          - {name: forward, containerPort: {{ add1 $port }}}
+          - {name: http, containerPort: {{ . }}}
+          {{- else }}
           - {name: http, containerPort: {{ add1 $port }}}
+          {{- end }}
         startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 120}
         livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, timeoutSeconds: 5, failureThreshold: 6}
         readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 2, timeoutSeconds: 2}

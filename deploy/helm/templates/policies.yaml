@@ -5,6 +5,11 @@
 {{- fail "networkPolicy.members: with executor.enabled false, list your service's pods here, or none can reach a manager" }}
 {{- end }}
 {{- end }}
+{{- /* In chart 0.1.1, null was the default and admitted callers. Guessing would expose the gateways or cut callers off. */}}
+{{- $reusedNull := and (kindIs "invalid" .Values.networkPolicy.callers) (not .Values.valuesVersion) (hasKey .Values.executor "enabled") }}
+{{- if and .Values.networkPolicy.enabled $reusedNull }}
+{{- fail "networkPolicy.callers: the reused values of chart 0.1.1 leave it unclear; use --reset-then-reuse-values, or set it to `auto` (as it runs now) or []" }}
+{{- end }}
 {{- range $role := $roles }}
 {{- $pod := dict "root" $ "role" $role }}
 ---
@@ -36,15 +41,15 @@ spec:
         - podSelector:
             matchLabels: {{- include "leasehold.labels" $pod | nindent 14 }}
     {{- end }}
-    {{- if and (eq $role "gateway") (kindIs "invalid" $.Values.networkPolicy.callers) }}
-    - ports: [{port: grpc}, {port: http}]
-      {{- if not (has $.Values.gateway.serviceType (list "LoadBalancer" "NodePort")) }}
+    {{- with and (eq $role "gateway") $.Values.networkPolicy.callers }}
+    - ports: [{port: grpc}, {port: http}{{ if include "leasehold.apiPort" $pod }}, {port: forward}{{ end }}]
+      {{- if kindIs "slice" . }}
+      from: {{ toJson . }}
+      {{- else if ne (toString .) "auto" }}
+      {{- fail (printf "networkPolicy.callers: must be a list of peers, null or auto, not %v" .) }}
+      {{- else if not (has $.Values.gateway.serviceType (list "LoadBalancer" "NodePort")) }}
       from: [{"podSelector":{}}]
       {{- end }}
-    {{- end }}
-    {{- with and (eq $role "gateway") $.Values.networkPolicy.callers }}
-    - ports: [{port: grpc}, {port: http}]
-      from: {{ toJson . }}
     {{- end }}
     {{- if and (eq $role "gateway") $.Values.gateway.tunnels.enabled }}
     - ports: [{port: 7492}]

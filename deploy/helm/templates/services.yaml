@@ -22,4 +22,7 @@ spec:
   ports:
     - {name: grpc, port: {{ include "leasehold.port" $pod }}, appProtocol: tls}
     - {name: http, port: {{ include "leasehold.port" $pod | add1 }}, appProtocol: https}
+    {{- with include "leasehold.apiPort" $pod }}
+    - {name: api, port: {{ . }}, targetPort: http, appProtocol: https}
+    {{- end }}
 {{- end }}
