@@ -14,12 +14,14 @@ use crate::router;
 use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::compat::error::{CallError, Refusal};
-use leasehold_model::message::{Invocation, InvocationAnswer};
+use leasehold_model::membership::Routing;
+use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
 use leasehold_model::{Address, AgentId};
 use leasehold_rpc::compat::{InvokeApi, invoker};
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Makes connections to executors.
 pub trait ExecutorDialer: Send + Sync + 'static {
@@ -50,7 +52,7 @@ impl From<router::Router> for Router {
     }
 }
 
-/// For the methods that return no error.
+/// Released in 0.1.1. A path such as `Router::route` does not follow it, so each public method is also defined below.
 impl std::ops::Deref for Router {
     type Target = router::Router;
 
@@ -69,6 +71,36 @@ impl Router {
     pub fn new(managers: Managers, dialer: Arc<dyn ExecutorDialer>, settings: RouterSettings) -> Self {
         let dial = move |address: &Address| Ok(invoker(dialer.dial(address)?));
         Self(router::Router::new(managers, Arc::new(dial), settings))
+    }
+
+    /// Where calls of `agent` go by the table in use; `None` while no table was ever heard.
+    #[must_use]
+    pub fn route(&self, agent: &AgentId) -> Option<Located> {
+        self.0.route(agent)
+    }
+
+    /// The table in use, now and after each change; `None` until the first is heard.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
+        self.0.subscribe()
+    }
+
+    /// The table in use with its gateways and tunnel records, and how long ago a manager last sent it.
+    #[must_use]
+    pub fn routing(&self) -> Option<(Routing, Duration)> {
+        self.0.routing()
+    }
+
+    /// Why no call can be routed yet; `None` once one can.
+    #[must_use]
+    pub fn not_ready(&self) -> Option<&'static str> {
+        self.0.not_ready()
+    }
+
+    /// What this router counted.
+    #[must_use]
+    pub fn metrics(&self) -> &RouterMetrics {
+        self.0.metrics()
     }
 
     /// Resolves when the managers keep refusing this router's join token or certificate.

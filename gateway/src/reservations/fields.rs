@@ -7,14 +7,24 @@ use axum::extract::rejection::BytesRejection;
 use axum::http::{HeaderMap, Uri};
 use leasehold_model::InvalidValue;
 use leasehold_model::quota::{MAX_AMOUNT, MAX_TTL};
+use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 use std::time::Duration;
+
+/// The fields of all these requests.
+const NAMES: [&str; 3] = ["amount", "ttl", "used"];
+
+/// Whether a query's `name=value` has the name of a field.
+fn is_field(parameter: &str) -> bool {
+    let name = parameter.split_once('=').map_or(parameter, |(name, _)| name);
+    NAMES.contains(&&*percent_decode_str(name).decode_utf8_lossy())
+}
 
 /// The fields of a body. An empty body has none.
 pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Refuses fields that are not `known`, and a query: ignoring `?amount=500` would reserve 1.
+    /// Refuses fields that are not `known`, and fields in the query: ignoring `?amount=500` would reserve 1.
     pub fn read(
         uri: &Uri,
         headers: &HeaderMap,
@@ -22,8 +32,8 @@ impl Fields {
         known: &[&str],
     ) -> Result<Self, Problem> {
         let names = known.join(", ");
-        if let Some(query) = uri.query().filter(|query| !query.is_empty()) {
-            return Err(InvalidValue::new("query", query, format!("none; send {names} in a JSON body")).into());
+        if let Some(field) = uri.query().and_then(|query| query.split('&').find(|it| is_field(it))) {
+            return Err(InvalidValue::new("query", field, format!("{names} in a JSON body, not in the query")).into());
         }
         let body = read_body(headers, body)?;
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii();

@@ -46,6 +46,9 @@ async fn a_bad_reservation_is_refused_by_field_before_it_is_routed() {
     for (path, body, field) in [
         ("", "[1]", "body"),
         ("?amount=500", "", "query"),
+        ("?trace=1&%74tl=1h", "", "query"),
+        ("?used", "", "query"),
+        ("/1-2-3?used=5", "", "query"),
         ("", r#"{"amount": 1e16}"#, "amount"),
         ("", r#"{"amout": 3}"#, "body"),
         ("", r#"{"amount": 0}"#, "amount"),
