@@ -44,11 +44,15 @@ test-quota-examples: tools ## the three examples of docs/quotas.md through a rol
 demo-secure: tools ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
 	tests/demos/run.sh demo_secure
 
-.PHONY: demo-day library-outside
+.PHONY: demo-day demo-library library-outside
 demo-day: tools ## a service that loads slowly is restarted, scaled and crashed, judged by its callers; SHORT=1 for a part; SERVICE=python or node
 	$(CARGO) build --locked --bins --example likes
 	$(if $(filter python node,$(SERVICE)),scripts/$(SERVICE)-env.sh)
 	python3 -B tests/demos/demo_day.py --service $(or $(SERVICE),rust) $(if $(SHORT),--short)
+
+demo-library: tools ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
+	$(CARGO) build --locked --bins --example carts
+	python3 -B tests/demos/demo_library.py $(if $(SHORT),--short)
 
 library-outside: tools ## build examples/carts.rs in an empty project against the last commit, then kill, freeze and restart it under load
 	$(CARGO) build --locked --bins
@@ -84,7 +88,7 @@ tools: protoc
 	@scripts/install.sh curl:curl ca-certificates:/etc/ssl/certs/ca-certificates.crt etcd-server:etcd etcd-client:etcdctl \
 	  postgresql-15:/usr/lib/postgresql/15/bin/initdb pgbouncer:/usr/sbin/pgbouncer \
 	  redis-server:redis-server redis-tools:redis-cli iproute2:ip iptables:iptables nginx-light:/usr/sbin/nginx \
-	  systemd:systemd-analyze docker-compose:docker-compose
+	  systemd:systemd-analyze docker-compose:docker-compose xz-utils:xz
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
@@ -95,6 +99,8 @@ verify: lint test-python test-node build-tests ## formatting, clippy, doc tests 
 .PHONY: test-compat build-tests lint licenses doc
 test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
+	@scripts/python-env.sh && scripts/node-env.sh
+	target/python/bin/python -B -m pytest -q tests/clients/test_released.py
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients

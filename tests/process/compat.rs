@@ -11,10 +11,15 @@ use std::process::{Command, Output};
 #[rustfmt::skip]
 #[path = "../compat/43c2e39/program.rs"]
 mod agents_program;
+mod format_3;
+#[rustfmt::skip]
+#[path = "../compat/b1b0871/program.rs"]
+mod moves_program;
 mod records;
 #[rustfmt::skip]
 #[path = "../compat/b796a97/program.rs"]
 mod shards_program;
+mod usage;
 
 fn released(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(release).join(name)
@@ -32,8 +37,9 @@ fn succeeded(output: Output) -> Vec<u8> {
 
 fn unpack(release: &str, name: &str, folder: &Path) {
     fs::create_dir_all(folder).unwrap();
-    let archive = released(release, &format!("{name}.tar.gz"));
-    succeeded(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(folder).output().unwrap());
+    let [gz, xz] = ["gz", "xz"].map(|ending| released(release, &format!("{name}.tar.{ending}")));
+    let archive = if gz.exists() { gz } else { xz };
+    succeeded(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(folder).output().unwrap());
 }
 
 fn decompress(release: &str, name: &str, place: &Place) -> PathBuf {
@@ -150,8 +156,8 @@ fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &
         "lease.profile=wan".to_owned(),
         "membership.liveness=120s".to_owned(),
     ];
-    let quotas = expected["quotas"]["configured"].as_object().into_iter().flatten();
-    settings.extend(quotas.map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"'))));
+    let more = [&expected["quotas"]["configured"], &expected["standbys"]].into_iter().filter_map(Value::as_object);
+    settings.extend(more.flatten().map(|(key, value)| format!("{key}={}", value.to_string().trim_matches('"'))));
     let mut manager = place.manager_with(&set(&settings));
     let blobs = place.path().join("archive");
     unpack(release, &format!("{}-archive", world.trim_start_matches("etcd-")), &blobs);
@@ -159,9 +165,15 @@ fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &
     let archive = vec!["oplog.archive.to=blobs".to_owned(), format!("oplog.archive.url=file://{}", blobs.display())];
     let restored = Restored { place, expected, manager: manager.address(), stores, archive };
     restored.check_stores();
-    let has_records = release != "43c2e39";
+    let [has_records, has_format_3] = ["quotas", "steering"].map(|part| restored.expected[part].is_object());
     if has_records {
         restored.check_records(&manager.logged("serving", "http"));
+    }
+    if has_format_3 {
+        restored.check_pause_and_pins();
+    }
+    if restored.expected["standbys"]["leadership.standbys"] == "true" {
+        restored.check_standby_returns(&set(&settings));
     }
 
     let port = free_port().to_string();
@@ -174,7 +186,13 @@ fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &
     restored.check_agents();
     restored.check_load_resumes(release, world);
     if has_records {
-        restored.check_records_in_use();
+        let mut gateway = place.gateway(&restored.manager);
+        let http = gateway.logged("routing", "http");
+        restored.check_records_in_use(&http);
+        if has_format_3 {
+            restored.check_reservations(&http);
+            restored.check_drains();
+        }
     }
     drop(executors);
     restored.oplog("check", &restored.archive);
@@ -260,3 +278,4 @@ macro_rules! release {
 
 release!(release_43c2e39, "43c2e39", agents_program);
 release!(release_b796a97, "b796a97", shards_program);
+release!(release_b1b0871, "b1b0871", moves_program);

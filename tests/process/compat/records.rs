@@ -6,7 +6,7 @@ use crate::processes::wait_for;
 use serde_json::{Value, json};
 
 /// Equality, except that objects may have gained fields.
-fn assert_contains(found: &Value, expected: &Value, path: &str) {
+pub(super) fn assert_contains(found: &Value, expected: &Value, path: &str) {
     if let Some(fields) = expected.as_object() {
         for (name, value) in fields {
             assert_contains(&found[name], value, &format!("{path}.{name}"));
@@ -22,7 +22,7 @@ fn assert_contains(found: &Value, expected: &Value, path: &str) {
 }
 
 impl Restored<'_> {
-    fn ask_manager(&self, args: &[&str]) -> Value {
+    pub(super) fn ask_manager(&self, args: &[&str]) -> Value {
         let output = self.place.manager(&[args, &["--json", "--manager", &self.manager]].concat());
         serde_json::from_slice(&succeeded(output)).unwrap()
     }
@@ -51,13 +51,11 @@ impl Restored<'_> {
         assert_contains(&self.ask_manager(&["quota", "list"]), &expected, "quotas");
     }
 
-    /// With the executors restarted.
-    pub(super) fn check_records_in_use(&self) {
-        let mut gateway = self.place.gateway(&self.manager);
-        let http = gateway.logged("routing", "http");
+    /// With the executors restarted. `http` is a gateway's address.
+    pub(super) fn check_records_in_use(&self, http: &str) {
         for case in list(&self.expected["quotas"]["reservations"]) {
             let path = format!("/v1/quotas/{}/reservations", string(&case[0]));
-            let (status, answer) = curl(&http, &path, &["-d", &json!({"amount": case[1], "ttl": "1h"}).to_string()]);
+            let (status, answer) = curl(http, &path, &["-d", &json!({"amount": case[1], "ttl": "1h"}).to_string()]);
             assert_eq!(if status == 201 { "reserved" } else { string(&answer["reason"]) }, case[2], "{case}: {answer}");
         }
         for (name, removed) in self.expected["quotas"]["removed"].as_object().unwrap() {
@@ -67,7 +65,7 @@ impl Restored<'_> {
         for call in list(&self.expected["replays"]) {
             let [agent, method, key] = ["agent", "method", "key"].map(|field| string(&call[field]));
             let options = ["-H", &format!("Idempotency-Key: {key}"), "-d", r#"{"by": 987654}"#];
-            let (status, answer) = curl(&http, &format!("/v1/agents/{agent}/{method}"), &options);
+            let (status, answer) = curl(http, &format!("/v1/agents/{agent}/{method}"), &options);
             assert!(status == 422 && answer.to_string().contains("idempotency key"), "{call}: {answer}");
         }
         self.check_history();

@@ -1,0 +1,113 @@
+"""Programs and scripts written against b1b0871 work with today's packages and binaries. Its files are in tests/compat."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from world import BIN, HERE, NODE, PATIENCE, Child, World, request
+
+pytestmark = pytest.mark.short
+once = pytest.mark.parametrize("world", ["python"], indirect=True)
+
+RELEASE = HERE.parent / "compat/b1b0871"
+PACKAGE = HERE.parents[1] / "clients/typescript"
+SURFACE = json.loads((RELEASE / "surface.json").read_text())
+KINDS = {dict: "object", list: "list", str: "text", int: "number", float: "number", bool: "bool"}
+# Names in surface.json, and the commands of shard-manager that print them, in the order in which they run.
+COMMANDS = {
+    "status": "status",
+    "shards": "shards",
+    "executors": "executors",
+    "explain TYPE/ID": "explain counter/a",
+    "history": "history",
+    "quota set api": "quota set api --rate 600/min",
+    "quota set jobs": "quota set jobs --concurrency 2 --linger 1h",
+    "quota set mails": "quota set mails --capacity 9 --renews monthly",
+    "quota explain": "quota explain jobs",
+    "quota remove": "quota remove api",
+    "rebalance plan": "rebalance plan",
+    "rebalance pause": "rebalance pause",
+    "pin": "pin 0 --to ada",
+    "unpin": "unpin 0",
+    "rebalance resume": "rebalance resume",
+    "undrain": "undrain ada",
+}
+
+
+def output_of(*command: Any) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def run_client(world: World, *command: Any) -> None:
+    quotas = ("quota.jobs.concurrency=1", "quota.budget.capacity=10", "quota.budget.when_exhausted=reject")
+    world.cluster(4, "cluster.name=shop", *quotas, lease=12)
+    path = {"PATH": f"{BIN}{os.pathsep}{os.environ['PATH']}"}
+    client = Child(world, "client", [*command, world.manager, world.sidecar()[1]], path)
+    assert client.popen.wait(2 * PATIENCE) == 0, client.log.read_text()
+    assert re.search(r"^\d+$", client.log.read_text(), re.MULTILINE), "it ended before it printed its count of checks"
+
+
+@once
+@pytest.mark.parametrize("program", ["service.py", "holder.py"])
+def test_a_released_python_program_runs(world: World, program: str) -> None:
+    run_client(world, sys.executable, "-B", RELEASE / "clients" / program)
+
+
+@pytest.mark.parametrize("world", ["node"], indirect=True)
+def test_the_released_typescript_service_compiles_and_runs(world: World) -> None:
+    shutil.copy(RELEASE / "clients/service.mts", world.folder)
+    (world.folder / "node_modules/@types").mkdir(parents=True)
+    (world.folder / "node_modules/leasehold").symlink_to(PACKAGE)
+    (world.folder / "node_modules/@types/node").symlink_to(PACKAGE / "node_modules/@types/node")
+    options = {"strict": True, "target": "es2022", "lib": ["esnext"], "module": "nodenext", "types": ["node"]}
+    (world.folder / "tsconfig.json").write_text(json.dumps({"compilerOptions": options}))
+    output_of(NODE, PACKAGE / "node_modules/.bin/tsc", "--project", world.folder)
+    run_client(world, NODE, "service.mjs")
+
+
+def test_every_released_flag_is_accepted() -> None:
+    for command, flags in SURFACE["flags"].items():
+        binary, *words = command.split()
+        # A flag may be given only once. The flags before --help are parsed.
+        distinct = {flag[0]: flag for flag in flags}.values()
+        output_of(BIN / binary, *words, *(word for flag in distinct for word in flag), "--help")
+
+
+def differences(value: Any, shape: dict[str, list[str]], path: str = "") -> Iterator[str]:
+    """Released fields that `value` lacks, or has with another type. Null and an empty list fit any shape."""
+    if value is None or shape.get(path, ["null"]) == ["null"]:
+        return
+    if KINDS[type(value)] not in shape[path]:
+        yield f"{path} is {value!r}, not {shape[path]}"
+    elif isinstance(value, list):
+        for item in value:
+            yield from differences(item, shape, f"{path}[]")
+    elif isinstance(value, dict):
+        for field in shape:
+            if name := re.fullmatch(rf"{re.escape(path)}\.(\w+)", field):
+                yield from differences(value[name[1]], shape, field) if name[1] in value else [f"{field} is missing"]
+
+
+@once
+def test_json_keeps_its_released_fields(world: World) -> None:
+    world.cluster(4)
+    settings = (f"executor.managers={world.manager}", "executor.name=ada", "oplog.url=sqlite:oplogs")
+    world.serve("ada", "shard-executor", "serve", *settings)
+    gateway, texts = world.gateway(), {}
+    for name, *words in (["invoke", "counter/a", "increment"], ["agents"], ["delete", "counter/a"]):
+        texts[name] = output_of(BIN / "shard-executor", name, *words, "--json", "--manager", world.manager)
+    texts["GET /v1/status"] = request(world.manager_http, "/v1/status")[2]
+    route = ("curl", "-sS", "--noproxy", "*", "-X", "POST")
+    texts["a routed problem"] = output_of(*route, f"http://{gateway}/v1/agents/counter/a/absent")
+    texts["GET /v1/where"] = request(gateway, "/v1/where/a")[2]
+    texts |= {name: world.run(*line.split(), "--json").stdout for name, line in COMMANDS.items()}
+    texts["a reservation"] = output_of(*route, f"http://{gateway}/v1/quotas/mails/reservations")
+    assert [f"{name}: {it}" for name, text in texts.items() for it in differences(json.loads(text), SURFACE[name])] == []
