@@ -102,7 +102,9 @@ async def events_end_at_a_hand_over_and_other_streams_are_cut_at_a_loss(kind):
         writer.close()
 
 
-async def sigterm_drains_while_the_port_is_open_and_is_not_raised_again():
+async def sigterm_drains_while_the_port_is_open_and_is_not_raised_again(monkeypatch):
+    # After a SIGTERM it would end the streams of every later test.
+    monkeypatch.setattr("sse_starlette.sse.AppStatus.should_exit", False)
     handler, raised_again = Recorder(), []
 
     @asynccontextmanager

@@ -90,8 +90,7 @@ class Assignment(Scope):
         if not self.alive():
             return
         self.stage = Stage.CALLS
-        self.member.serving[self.shard] = self
-        self.member.changed()
+        self.member.begin_serving(self)
         await self.changes.until(lambda: self.ending and not self.running)
         self.stage = Stage.TASKS
         await self.changes.until(lambda: all(task.done() for task in self._spawned))
@@ -217,7 +216,7 @@ class Assignment(Scope):
             self._grace_timer = self.member.loop.call_later(self.grace_end - now(), self._watch_grace)
 
     def _stop_admitting(self) -> None:
-        self.member.serving.pop(self.shard, None)
+        self.member.stop_serving(self.shard)
         self.ending, self.ending_since = True, min(self.ending_since, now())
 
     def lose(self, why: Lost) -> None:

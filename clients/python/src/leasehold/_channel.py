@@ -2,7 +2,8 @@
 
 import asyncio
 import itertools
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Iterator
 from typing import Any
 
 Message = dict[str, Any]
@@ -10,6 +11,35 @@ Message = dict[str, Any]
 # How long the holder may take for an answer that it has at hand.
 ASK_TIMEOUT_S = 1.0
 MAX_OPEN_REQUESTS = 65_536
+
+
+class ShardNumbers:
+    """A number for each of many shards. They are kept as JSON, because every claim repeats nearly all of them."""
+
+    def __init__(self) -> None:
+        self._fields: dict[int, str] = {}
+
+    def __setitem__(self, shard: int, number: int) -> None:
+        self._fields[shard] = f'"{shard}":{number:d}'
+
+    def discard(self, shard: int) -> None:
+        self._fields.pop(shard, None)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._fields)
+
+    def __len__(self) -> int:
+        return len(self._fields)
+
+    def as_json(self) -> str:
+        return "{" + ",".join(self._fields.values()) + "}"
+
+
+def encode(message: Message) -> bytes:
+    """One line for the holder."""
+    plain = {name: value for name, value in message.items() if not isinstance(value, ShardNumbers)}
+    rest = "".join(f',"{name}":{value.as_json()}' for name, value in message.items() if name not in plain)
+    return (json.dumps(plain, separators=(",", ":")).removesuffix("}") + rest + "}\n").encode()
 
 
 def failure(code: str, message: str) -> Message:

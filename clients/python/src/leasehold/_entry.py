@@ -91,6 +91,7 @@ class Entry(Generic[S]):
                 raise self._locator.not_ready(self.shard, "this request was refused already, and may be repeated")
             request.held.append(assignment)
         assignment.calls += 1
+        member.called.add(self.shard)
         self._assignment, self._request = assignment, request
         self.state, self.epoch, self.lease = assignment.state, assignment.epoch, assignment.lease
         return True

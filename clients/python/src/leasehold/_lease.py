@@ -113,6 +113,7 @@ class Lease:
     def add_cost(self, cost: int) -> None:
         """Adds to the shard's load, for placement by load. Each call that is admitted counts as 1 already."""
         self._assignment.calls += whole_number("cost", cost)
+        self._assignment.member.called.add(self.shard)
 
     def __str__(self) -> str:
         return f"shard {self.shard} at epoch {self.epoch}"

@@ -8,8 +8,9 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from ._errors import LeaseholdError
+from ._hypercorn import delaying_shutdown
 from ._shards import Shards
-from ._signals import Stop, catching_stop
+from ._signals import Stop, catching_stop, uvicorn_of
 
 log = logging.getLogger("leasehold")
 
@@ -25,7 +26,8 @@ class Lifespan:
 
     def __init__(self, shards: Shards[Any], linger: float, receive: Receive, send: Send) -> None:
         self._shards, self._linger, self._server_receive, self._server_send = shards, linger, receive, send
-        self._joins = not shards._member.started
+        self._joins = False
+        self._stop_worker: Callable[[], None] | None = None
         self._membership = AsyncExitStack()
         self._startup: Event | None = None
         self._answered = self._serving = False
@@ -77,8 +79,15 @@ class Lifespan:
 
     async def _begin(self) -> None:
         stop = self._membership.enter_context(catching_stop())
+        self._stop_worker = self._membership.enter_context(delaying_shutdown(stop.asked))
+        if stop.previous and uvicorn_of(stop.previous[signal.SIGTERM]) is None:
+            self._membership.enter_context(stop.hiding_from_loop())
+        self._joins = not self._shards._in_use
         if self._joins:
             await self._join(stop)
+        elif self._shards._member.ended:
+            await self._shards.ended()
+            raise LeaseholdError("FAILED", "these shards have left the cluster; end their `async with` first")
         else:
             self._membership.push_async_callback(self._shards.leave)
         self._serving = True
@@ -107,9 +116,15 @@ class Lifespan:
         except LeaseholdError:
             # The shutdown reports the error. Unless the service's own `async with` raises it, the exit code must tell.
             failed = self._joins
-        # Uvicorn raises a signal that it has seen again at its end, which makes the exit code 143.
-        server = getattr(stop.previous.get(signal.SIGTERM), "__self__", None)
-        if server is not None and hasattr(server, "should_exit") and not failed:
-            server.should_exit = True
+        handler: Any = stop.previous.get(signal.SIGTERM)
+        if (server := uvicorn_of(handler)) is not None and not failed:
+            if stop.asked.is_set():
+                handler(signal.SIGTERM, None)  # Libraries and subclasses hook into it.
+            else:
+                server.should_exit = True
+            # Uvicorn raises a signal that it has seen again at its end, which makes the exit code 143.
+            getattr(server, "_captured_signals", []).clear()
+        elif self._stop_worker is not None and not failed:
+            self._stop_worker()
         elif stop.previous:
             stop.pass_on(signal.SIGTERM)

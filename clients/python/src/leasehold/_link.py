@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from ._channel import Message
+from ._channel import Message, encode
 from ._clock import now
 from ._errors import InvalidOption, LeaseholdError
 from ._member import Member
@@ -51,11 +51,14 @@ class Link:
         self._socket: socket.socket | None = None
         self._pause = MIN_PAUSE_S
         self._logged = ""
+        self._watching: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Returns or raises `LeaseholdError` when no connection is of use any more."""
         _links.add(self)
         member = self._member
+        if self._process is not None:
+            self._watching = asyncio.create_task(self._process.kill_when_frozen(self._may_replace_holder))
         while not member.ended and not member.forked:
             try:
                 await self._connect()
@@ -71,7 +74,14 @@ class Link:
             if member.leave and not member.assignments and not member.check_time():
                 return
 
+    def _may_replace_holder(self) -> bool:
+        """A new holder costs every shard, so the old one has until they are lost anyway."""
+        member = self._member
+        return now() >= member.deadline and not member.ended and not member.forked
+
     async def close(self) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
         _links.discard(self)
         if self._process is not None:
             await self._process.stop()
@@ -137,7 +147,7 @@ class Link:
             if writer.transport.get_write_buffer_size() > MAX_UNSENT_BYTES:
                 writer.transport.abort()
             if not writer.is_closing():
-                writer.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
+                writer.write(encode(message))
 
         member = self._member
         hello = {"type": "hello", "version": VERSION, "application": self._application, "pid": os.getpid()}
@@ -150,6 +160,8 @@ class Link:
                 pass
         member.connected(message, write)
         while True:
+            if self._process is not None:
+                self._process.heard()
             message = await _read(reader)
             # After `left` the connection stays only to name the new owners.
             if member.ended and message["type"] == "shards":

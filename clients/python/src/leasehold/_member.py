@@ -7,12 +7,12 @@ import logging
 import math
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, ParamSpec
 
-from ._assignment import Assignment, Stage
-from ._channel import Channel, Message
+from ._assignment import Assignment
+from ._channel import Channel, Message, ShardNumbers
 from ._clock import now
 from ._errors import MAX_NUMBER, LeaseholdError, Lost
 from ._handler import Handler, callback
@@ -28,10 +28,10 @@ log = logging.getLogger("leasehold")
 P = ParamSpec("P")
 
 # With more shards than this, one claim gathers the changes of GATHER_S at least. A claim and its answer list every
-# shard, so the time grows with their number. Else they would take most of the CPU.
+# shard, so the time grows with their number, and more so with those on the move. Else they would take most of the CPU.
 MANY_SHARDS = 64
 GATHER_S = 0.005
-GATHER_PER_SHARD_S = 2.5e-6
+GATHER_PER_SHARD_S, GATHER_PER_MOVING_SHARD_S = 1e-6, 15e-6
 # The most loads and hand-overs that begin in one turn of the event loop. Thousands at once would delay the next claim
 # and its answer until the lease has ended.
 BATCH_SHARDS = 128
@@ -63,7 +63,10 @@ class Member:
         self.ready = self.settled = False
         self._seen = 0
         self._own: dict[int, int] = {}
+        self._own_as_sent: dict[str, int] = {}
         self._leaving: dict[int, int] = {}
+        # The shards in `_own` that are neither loading nor served. Answers and claims look at no other unchanged one.
+        self._unserved: set[int] = set()
 
         # What this process says.
         self.assignments: dict[int, Assignment] = {}
@@ -74,7 +77,10 @@ class Member:
         self.unfit: str | None = None
         self.leave = False
         self._floors: dict[int, int] = {}
-        self._load: dict[int, int] = {}
+        self._loading: set[int] = set()
+        self._have, self._calls, self._load = ShardNumbers(), ShardNumbers(), ShardNumbers()
+        # The shards whose count of calls has changed since the last claim. Any thread adds to it.
+        self.called: set[int] = set()
         self._sampled_at = -math.inf
 
         # When a thread without a request's context last entered each shard.
@@ -123,7 +129,8 @@ class Member:
     def forget_holder(self) -> None:
         self._lapse()
         self.ledger.lose_all()
-        self._seen, self._own, self._leaving = 0, {}, {}
+        self._seen = 0
+        self._take_sets({})
 
     def receive(self, message: Message) -> None:
         if message["type"] == "shards":
@@ -158,14 +165,15 @@ class Member:
     def _apply(self, answer: Message) -> None:
         # An answer must not revive what ran out before it was read.
         self.check_time()
-        self.changed()
         while self._sent_at and next(iter(self._sent_at)) < answer["to"]:
             self._sent_at.popitem(last=False)
         sent_at = self._sent_at.get(answer["to"], -math.inf)
         self._seen = answer["answer"]
-        self._own, self._leaving = _by_shard(answer, "own"), _by_shard(answer, "leaving")
+        moved = self._take_sets(answer)
         self.shard_count = answer.get("shard_count") or self.shard_count
-        self.writer = answer.get("writer") or self.writer
+        if (answer.get("writer") or self.writer) != self.writer:
+            self.writer = answer["writer"]
+            moved.update(self.assignments)
         if answer.get("shard_count") and not answer.get("left"):
             self.id = answer.get("member")
         self.ready, self.settled = bool(answer.get("ready")), self.settled or bool(answer.get("settled"))
@@ -177,12 +185,28 @@ class Member:
         self.deadline = sent_at + answer["valid_ms"] / 1000
         self._live |= now() < self.deadline
         self._watch_deadline()
+        self.changed()
         if self._live:
-            self._end_assignments(sent_at, _by_shard(answer, "why"))
+            self._end_assignments(sorted(moved), sent_at, _by_shard(answer, "why"))
             self._begin_work(answer.get("prepare", ()))
 
-    def _end_assignments(self, sent_at: float, causes: dict[int, str]) -> None:
-        for shard, assignment in self.assignments.items():
+    def _take_sets(self, answer: Message) -> set[int]:
+        """Returns the shards that have changed in `own`, and those that are or were leaving."""
+        own, moved = answer.get("own", {}), set(self._leaving)
+        for name, _ in self._own_as_sent.items() ^ own.items():
+            moved.add(shard := int(name))
+            if name in own:
+                self._own[shard] = own[name]
+                self._unserved.add(shard)
+            else:
+                del self._own[shard]
+                self._unserved.discard(shard)
+        self._own_as_sent, self._leaving = own, _by_shard(answer, "leaving")
+        return moved.union(self._leaving)
+
+    def _end_assignments(self, shards: Iterable[int], sent_at: float, causes: dict[int, str]) -> None:
+        for assignment in filter(None, map(self.assignments.get, shards)):
+            shard = assignment.shard
             if assignment.writer != self.writer:
                 assignment.lose(Lost.LEASE_ENDED)
             elif shard in self._leaving:
@@ -193,7 +217,7 @@ class Member:
                 assignment.lose(Lost.__members__.get(causes.get(shard, ""), default))
 
     def _begin_work(self, coming: list[int]) -> None:
-        self.preparing.keep({*coming, *self._own})
+        self.preparing.keep({*coming, *(shard for shard in self.preparing.jobs if shard in self._own)})
         if self._batch_due is not None:
             self._batch_due.cancel()
         self._begin_batch(self._steps())
@@ -205,7 +229,7 @@ class Member:
         for shard in self._leaving:
             if (assignment := self.assignments.get(shard)) and assignment.begin_hand_over():
                 yield shard
-        for shard in self._own:
+        for shard in sorted(self._unserved):
             if self._assign(shard):
                 yield shard
 
@@ -221,11 +245,24 @@ class Member:
         epoch = self._own.get(shard, 0)
         if shard in self.assignments or epoch <= self._floors.get(shard, 0):
             return False
-        self._floors[shard] = epoch
+        self._floors[shard] = self._have[shard] = epoch
+        self._unserved.remove(shard)
+        self._loading.add(shard)
         self.lost.discard(shard)
         self.refusals.pop(shard, None)
         self.assignments[shard] = Assignment(self, shard, epoch, self.preparing.take(shard))
         return True
+
+    def begin_serving(self, assignment: Assignment) -> None:
+        self._loading.remove(assignment.shard)
+        self.serving[assignment.shard] = assignment
+        self.changed()
+
+    def stop_serving(self, shard: int) -> None:
+        self.serving.pop(shard, None)
+        self._load.discard(shard)
+        if shard in self._own:
+            self._unserved.add(shard)
 
     def raise_floor(self, shard: int, recorded: int) -> None:
         self._floors[shard] = max(self._floors.get(shard, 0), recorded)
@@ -233,6 +270,8 @@ class Member:
 
     def release(self, assignment: Assignment) -> None:
         del self.assignments[assignment.shard]
+        for claimed in (self._have, self._calls, self._loading):
+            claimed.discard(assignment.shard)
         self.changed()
         if self.check_time():
             self._assign(assignment.shard)
@@ -243,7 +282,11 @@ class Member:
         if self._claim_due is None and self.channel.write is not None:
             listed = max(len(self.assignments), len(self._own) + len(self._leaving))
             if listed > MANY_SHARDS:
-                self._claim_due = self.loop.call_later(max(GATHER_S, listed * GATHER_PER_SHARD_S), self._send_claim)
+                moving = len(self._leaving) + len(self._unserved)
+                gather = listed * GATHER_PER_SHARD_S + moving * GATHER_PER_MOVING_SHARD_S
+                if self._live:
+                    gather = min(gather, (self.deadline - now()) / 8)  # The claim also renews.
+                self._claim_due = self.loop.call_later(max(GATHER_S, gather), self._send_claim)
             else:
                 self._claim_due = self.loop.call_soon(self._send_claim)
 
@@ -256,29 +299,28 @@ class Member:
             self._sent_at.popitem(last=False)
 
     def _claim(self) -> Message:
-        assignments = self.assignments.items()
         refuse, fenced = self._objections()
         optional = {
-            "loading": [shard for shard, it in assignments if it.stage is Stage.LOADING],
+            "loading": sorted(self._loading),
             "refuse": refuse,
             "fenced": fenced,
             "prepared": list(self.preparing.states),
             "prepare_failed": dict(self.preparing.failures),
-            "calls": {shard: min(it.calls, MAX_NUMBER) for shard, it in assignments if it.calls},
+            "calls": self._count_calls(),
             "load": self._sample_load(),
             "failed_writes": self.failed_writes,
             "reservations": list(self.ledger.open),
             "unfit": self.unfit,
             "leave": self.leave,
         }
-        claim = {"type": "claim", "seen": self._seen, "have": {shard: it.epoch for shard, it in assignments}}
+        claim = {"type": "claim", "seen": self._seen, "have": self._have}
         return claim | {name: value for name, value in optional.items() if value}
 
     def _objections(self) -> tuple[dict[int, Message], dict[int, int]]:
         """The refusals and the floors of the shards that the holder still lists."""
         refuse: dict[int, Message] = {}
         fenced: dict[int, int] = {}
-        for shard in self._own.keys() | self._leaving.keys():
+        for shard in self._unserved.union(self._leaving):
             offered, floor = self._own.get(shard), self._floors.get(shard, 0)
             assignment, refusal = self.assignments.get(shard), self.refusals.get(shard)
             used_up = shard in self.lost if offered is None else offered <= floor
@@ -288,11 +330,20 @@ class Member:
                 fenced[shard] = floor
         return refuse, fenced
 
-    def _sample_load(self) -> dict[int, int]:
+    def _count_calls(self) -> ShardNumbers:
+        for _ in range(len(self.called)):
+            if (assignment := self.assignments.get(self.called.pop())) and assignment.calls:
+                self._calls[assignment.shard] = min(assignment.calls, MAX_NUMBER)
+        return self._calls
+
+    def _sample_load(self) -> ShardNumbers:
         if callback(self.handler, "load") and self._sampled_at + SAMPLE_LOAD_S <= now() < self.deadline:
             self._sampled_at = now()
-            self._load = {shard: it.sample_load() for shard, it in list(self.serving.items())}
-        return {shard: load for shard, load in self._load.items() if load and shard in self.serving}
+            self._load = ShardNumbers()
+            for shard, assignment in list(self.serving.items()):
+                if (load := assignment.sample_load()) and shard in self.serving:
+                    self._load[shard] = load
+        return self._load
 
     def end(self, error: LeaseholdError | None) -> None:
         """Ends the membership for good. The first cause counts."""

@@ -2,9 +2,11 @@
 
 import asyncio
 import uuid
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Self
 
+from ._assignment import Assignment
 from ._channel import Message, failure
 from ._clock import now
 from ._errors import Lost
@@ -29,24 +31,33 @@ class PretendHolder:
     _member: Member
 
     def __init__(self, shard_count: int, grace: float) -> None:
-        self.frozen = False
         self._shard_count, self._grace = shard_count, grace
+        self._epochs: dict[int, int] = {}
+        self._quotas: dict[str, PretendQuota] = {}
+        self._granted: dict[int, Message] = {}
+        self._begin_membership()
+
+    def _begin_membership(self) -> None:
+        self.frozen = self._starting = False
+        self.last_assignments: dict[int, Assignment] = {}
         self._writer = str(uuid.uuid4())
         self._answers = 0
         self._claim: Message = {}
         self._claimed_at = 0.0
-        self._epochs: dict[int, int] = {}
         self._own: dict[int, int] = {}
         self._leaving: dict[int, float] = {}
         self._why: dict[int, str] = {}
         self._coming: set[int] = set()
         self._said: Message = {}
-        self._quotas: dict[str, PretendQuota] = {}
         self._waiting: dict[int, Message] = {}
-        self._granted: dict[int, Message] = {}
 
-    def attach(self, member: Member) -> Self:
+    def attach(self, member: Member, shards: Iterable[int] = ()) -> Self:
+        """Begins a membership, which is ready once `shards` are loaded or refused. Epochs and quotas carry over."""
+        self._begin_membership()
         self._member = member
+        for shard in shards:
+            self._starting = True
+            self._offer(shard)
         return self
 
     async def run(self) -> None:
@@ -60,11 +71,14 @@ class PretendHolder:
         return shard in self._own or shard in self._leaving
 
     def assign(self, shard: int) -> None:
+        self._offer(shard)
+        self._answer()
+
+    def _offer(self, shard: int) -> None:
         # The next odd number above the other process's epoch and the floor.
         self._own[shard] = self._epochs[shard] = (self._epochs.get(shard, 0) + 1) | 1
         self._coming.discard(shard)
         self._why.pop(shard, None)
-        self._answer()
 
     def revoke(self, shard: int) -> None:
         self._begin_leaving(shard)
@@ -99,6 +113,8 @@ class PretendHolder:
         self._leaving.pop(shard, None)
 
     def _read(self, message: Message) -> None:
+        if "have" in message:
+            message["have"] = set(message["have"])
         self._member.loop.call_soon(self._handle, message, now())
 
     def _handle(self, message: Message, sent_at: float) -> None:
@@ -125,12 +141,16 @@ class PretendHolder:
         for shard, floor in claim.get("fenced", {}).items():
             self._epochs[shard] = max(self._epochs[shard], floor)
             self._drop(shard)
+            if self._starting:
+                self._offer(shard)
         for shard in [*self._own] if claim.get("leave") else claim.get("refuse", ()):
             self._begin_leaving(shard)
-        for shard in self._leaving.keys() - claim["have"].keys():
+        for shard in self._leaving.keys() - claim["have"]:
             self._drop(shard)
         for line in self._granted.keys() - set(claim.get("reservations", ())):
             self._settle(line, None)
+        if self._starting and self._own.keys() <= self._member.serving.keys():
+            self._starting, self.last_assignments = False, dict(self._member.serving)
         if self.frozen and claim.get("leave"):
             self.thaw()
         self._answer()
@@ -138,15 +158,20 @@ class PretendHolder:
     def _answer(self) -> None:
         left = self._claim.get("leave") and not self._own and not self._leaving
         said = {"own": dict(self._own), "leaving": dict(self._leaving), "prepare": sorted(self._coming)}
-        truth = said | {"writer": self._writer, "member": self._writer, "why": dict(self._why), "left": left}
+        ready = not self._starting
+        truth = said | {
+            "writer": self._writer,
+            "member": self._writer,
+            "why": dict(self._why),
+            "left": left,
+            "ready": ready,
+        }
         if self.frozen or self._member.ended or truth == self._said:
             return
         self._said, self._answers = truth, self._answers + 1
         leaving = {shard: (end - self._claimed_at) * 1000 for shard, end in self._leaving.items()}
         answer = {"type": "shards", "answer": self._answers, "valid_ms": VALID_MS, "leaving": leaving}
-        self._reply(
-            self._claim["line"], truth | answer | {"shard_count": self._shard_count, "ready": True, "settled": True}
-        )
+        self._reply(self._claim["line"], truth | answer | {"shard_count": self._shard_count, "settled": ready})
         if left:
             self._member.end(None)
 

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Callable
 from importlib import metadata
 from pathlib import Path
 
@@ -21,6 +22,9 @@ MIN_PAUSE_S, MAX_PAUSE_S = 0.05, 5.0
 STABLE_S = 10.0
 STOP_S = 5.0
 POLL_S = 0.01
+# A holder answers every second, so one that is silent for this long is frozen. A new one may be slow to start.
+FROZEN_S, FROZEN_AT_START_S = 5.0, 20.0
+WATCH_S = 0.25
 
 
 def find_executor() -> str:
@@ -46,7 +50,7 @@ def _from_wheel() -> str | None:
 
 
 class HolderProcess:
-    """Starts `shard-executor hold`, and starts it again when it has ended."""
+    """Starts `shard-executor hold`, and starts it again when it has ended or is frozen."""
 
     def __init__(self) -> None:
         self._program = find_executor()
@@ -58,6 +62,21 @@ class HolderProcess:
         self._child: subprocess.Popen[bytes] | None = None
         self._started_at = -STABLE_S
         self._pause = 0.0
+        self._silence_left = FROZEN_AT_START_S
+
+    def heard(self) -> None:
+        """Notes a sign of life."""
+        self._silence_left = FROZEN_S
+
+    async def kill_when_frozen(self, may_replace: Callable[[], bool]) -> None:
+        """Runs until it is cancelled. It counts its own turns, so a pause of this process is not the holder's fault."""
+        while True:
+            await asyncio.sleep(WATCH_S)
+            self._silence_left -= WATCH_S
+            if self._silence_left <= 0 and may_replace() and self._child is not None and self.exit_code() is None:
+                log.warning("the holder does not answer, and is killed")
+                self._child.kill()
+                self._silence_left = FROZEN_AT_START_S
 
     def exit_code(self) -> int | None:
         """`None` unless the holder was started and has ended."""
@@ -71,7 +90,7 @@ class HolderProcess:
                 return
             log.warning("the holder ended with %s; starting another", self.exit_code())
             self._pause = 0.0 if lived > STABLE_S else min(max(2 * self._pause, MIN_PAUSE_S), MAX_PAUSE_S)
-        self._started_at = now()
+        self._started_at, self._silence_left = now(), FROZEN_AT_START_S
         self._make_folder()
         # Not asyncio's subprocess: that kills the child when the loop closes, and the holder must end last.
         self._child = subprocess.Popen(

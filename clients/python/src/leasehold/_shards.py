@@ -49,6 +49,7 @@ def join(managers: Addresses | None = None, *, handler: Handler[S], **options: U
 
     `managers` are `host:port`, in a list or separated by commas. Give `address`, where callers reach this process, or
     `name`. Raises `InvalidOption`. The `async with` raises `LeaseholdError` if the process cannot join.
+    After its end the same shards can join again, as a new member.
     """
     check_handler(handler)
     checked = for_holder({"managers": managers, **options}, handler)
@@ -63,6 +64,7 @@ class Shards(Generic[S]):
         self._options, self._connect = options, connect
         self._member = Member(self, handler)
         self._locator = Locator(self._member, options.get("name") or options["address"])
+        self._in_use = False
         self._leave_timer: asyncio.TimerHandle | None = None
 
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
@@ -191,10 +193,16 @@ class Shards(Generic[S]):
             raise LeaseholdError("SHARDING_NOT_READY", why)
 
     async def __aenter__(self) -> Self:
+        if self._in_use:
+            raise RuntimeError("these shards have joined already; end their `async with`, or call leasehold.join again")
+        if self._member.started:
+            # The service may have kept `quotas`.
+            quotas, self._member = self.quotas, Member(self, self.handler)
+            self._locator.member = quotas._member = self._member
+            self._member.quotas = quotas
         member = self._member
-        if member.started:
-            raise RuntimeError("these shards have joined once already; call leasehold.join again")
         self._connector = self._connect(member)
+        self._in_use = True
         member.start()
         self._running = asyncio.create_task(self._run())
         try:
@@ -244,4 +252,5 @@ class Shards(Generic[S]):
             try:
                 await asyncio.wait([self._running])
             finally:
+                self._in_use = False
                 await self._connector.close()

@@ -1,4 +1,4 @@
-"""Test a handler without a manager or a holder. The test plays the cluster; the rest is the production code.
+"""Test a service without a manager or a holder. The test plays the cluster; the rest is the production code.
 
 async with TestShards(Carts(), 16) as test:
     shard = test.shards.shard_of("tenant-42")
@@ -6,20 +6,24 @@ async with TestShards(Carts(), 16) as test:
     async with test.shards.enter("tenant-42") as cart:
         ...
     assert (await test.revoke(shard)).handed_over
+
+`without_manager` does the same for a whole application.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Generic, Self, TypeVar
 
 from ._assignment import Assignment, Stage
 from ._errors import LeaseholdError, LeaseOver, Lost, Over
 from ._handler import Handler, check_handler
 from ._lease import Lease
+from ._member import Member
 from ._pretend import PretendHolder, PretendQuota
 from ._shards import Shards
 
-__all__ = ["TestShards"]
+__all__ = ["TestShards", "without_manager"]
 
 S = TypeVar("S")
 
@@ -39,8 +43,15 @@ class TestShards(Generic[S]):
         self._holder = PretendHolder(shard_count, grace)
         self.shards: Shards[S] = Shards(handler, {"name": "test"}, self._holder.attach)
         """The shards to give to the code under test."""
-        self._member, self._timeout = self.shards._member, timeout
-        self._last: dict[int, Assignment] = {}
+        self._timeout = timeout
+
+    @property
+    def _member(self) -> Member:
+        return self.shards._member
+
+    @property
+    def _last(self) -> dict[int, Assignment]:
+        return self._holder.last_assignments
 
     async def __aenter__(self) -> Self:
         await self.shards.__aenter__()
@@ -159,3 +170,27 @@ class TestShards(Generic[S]):
     async def _until(self, condition: Callable[[], bool], what: str) -> None:
         if not await self._member.changes.until(condition, self._timeout):
             raise TimeoutError(f"{what} took longer than {self._timeout:g} s")
+
+
+@contextmanager
+def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterator[TestShards[S]]:
+    """Within the block, `shards` from `leasehold.join` join a pretend cluster, and start with every shard loaded.
+
+        with without_manager(service.shards) as test, TestClient(service.app) as client:
+            client.portal.call(test.revoke, 3)
+
+    Run the steps of `test` on the application's event loop. If nothing else joins, `async with test` does.
+    `shard_count` defaults to the option of `join`, or 16.
+    """
+    if not isinstance(shards, Shards):
+        raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")
+    if shards._in_use:
+        raise ValueError("shards have joined already; use without_manager before the application starts")
+    count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
+    test = TestShards(shards.handler, count, grace=shards._options.get("grace_ms", 10_000) / 1000)
+    test.shards, connect = shards, shards._connect
+    shards._connect = lambda member: test._holder.attach(member, range(count))
+    try:
+        yield test
+    finally:
+        shards._connect = connect
