@@ -10,7 +10,7 @@ import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { tmpdir } from "node:os";
 import { setTimeout as sleep } from "node:timers/promises";
-import { continueOnRead, Fenced, type Handler, join, type Lease, NotMine } from "leasehold";
+import { Fenced, type Handler, join, keyFromPath, type Lease, ShardMiddleware } from "leasehold";
 import pg from "pg";
 
 const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
@@ -31,8 +31,6 @@ const ADD = `WITH next AS (UPDATE like_shard SET position = position + 1
     WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
   INSERT INTO like_log SELECT $1, position, $2, $3, $4, $5 FROM next`;
 const READ = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
-/** How long a call waits for a shard that is moving. */
-const PATIENCE = { patienceMs: 2000 };
 
 class Posts {
   readonly fans = new Map<string, Set<string>>();
@@ -96,38 +94,32 @@ if ((await pool.query(COUNT, [shards.shardCount])).rowCount === 0) {
   throw new Error("the database belongs to a cluster with another shard count");
 }
 
-/** Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date. */
-function add(post: string, fan: string): Promise<string> {
-  return shards.enter(
-    post,
-    async ({ state, lease }) => {
-      await lease.write(() => fenced(ADD, lease, post, fan));
-      state.add(post, fan);
-      return `stored in ${lease}\n`;
-    },
-    PATIENCE,
-  );
-}
+const middleware = new ShardMiddleware(shards, { key: keyFromPath("/likes/{key}") });
 
-async function answer({ method, url = "" }: IncomingMessage, response: ServerResponse): Promise<unknown> {
+async function answer(request: IncomingMessage, response: ServerResponse): Promise<unknown> {
+  const { method, url = "" } = request;
   const [route, post, fan, ...more] = url.replace(/\?.*/, "").split("/").slice(1).map(decodeURIComponent);
   // A rollout waits for this before it stops the next process.
   if (route === "settled" && post === undefined) return response.writeHead(shards.settled ? 200 : 503).end();
   if (route !== "likes" || !post || more.length > 0) return response.writeHead(404).end();
-  if (method === "PUT" && fan) return response.end(await add(post, fan));
+  const { state, lease } = middleware.entry(request);
+  if (method === "PUT" && fan) {
+    // Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
+    await lease.write(() => fenced(ADD, lease, post, fan));
+    state.add(post, fan);
+    return response.end(`stored in ${lease}\n`);
+  }
   if (method !== "GET" || fan !== undefined) return response.writeHead(405).end();
-  const fans = await shards.enter(post, ({ state }) => [...(state.fans.get(post) ?? [])].sort(), PATIENCE);
+  const fans = [...(state.fans.get(post) ?? [])].sort();
   return response.setHeader("content-type", "application/json").end(JSON.stringify(fans));
 }
 
-const server = createServer((request, response) => {
-  answer(request, response).catch((error) => {
-    if (error instanceof NotMine) error.respond(response);
-    else if (error instanceof Fenced) response.writeHead(503).end("the post has a new owner; try again\n");
-    else response.writeHead(error instanceof URIError ? 400 : 500).end(`${error}\n`);
-  });
-});
-continueOnRead(server); // a request is refused before its body is sent, so a gateway can repeat it at the owner
+const server = createServer((request, response) =>
+  answer(request, response).catch((error) =>
+    response.writeHead(error instanceof URIError ? 400 : 500).end(`${error}\n`),
+  ),
+);
+middleware.attach(server);
 const colon = address.lastIndexOf(":");
 await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
 await shards.runUntilSignal(server); // drains while the server still answers, and then closes it

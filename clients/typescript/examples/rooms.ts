@@ -8,10 +8,9 @@
 
 import { EventEmitter, on, once } from "node:events";
 import { readFileSync } from "node:fs";
-import { createServer, type IncomingMessage } from "node:http";
-import type { Duplex } from "node:stream";
+import { createServer } from "node:http";
 import { promisify } from "node:util";
-import { type Entry, Fenced, type Handler, join, type Lease, NotMine } from "leasehold";
+import { type Entry, Fenced, type Handler, join, keyFromPath, type Lease, ShardMiddleware } from "leasehold";
 import pg from "pg";
 import { type WebSocket, WebSocketServer } from "ws";
 
@@ -27,7 +26,7 @@ const STORE = `WITH owner AS (SELECT FROM room_shard WHERE shard = $1 AND epoch 
   FROM owner ON CONFLICT (room, id) DO UPDATE SET id = $5 RETURNING number, id, body`;
 const BATCH = 100;
 const READ = `SELECT number, id, body FROM room_message WHERE room = $1 AND number > $2 ORDER BY number LIMIT ${BATCH}`;
-const CLOSE = { invalid: 1008, failed: 1011, moving: 1012 };
+const CLOSE = { invalid: 1008, failed: 1011 };
 
 interface Message {
   number: number;
@@ -115,9 +114,8 @@ async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: 
   room.connections++;
   const done = new AbortController();
   const close = (error: unknown): void => {
-    if (socket.readyState !== socket.OPEN) return;
-    if (lease.ending.aborted) socket.close(CLOSE.moving, "the room is moving");
-    else if (error instanceof SyntaxError) socket.close(CLOSE.invalid, "expected JSON with an id and a body");
+    if (socket.readyState !== socket.OPEN || lease.ending.aborted) return; // the middleware closes it with 1012
+    if (error instanceof SyntaxError) socket.close(CLOSE.invalid, "expected JSON with an id and a body");
     else {
       console.error(`room ${name}: ${error}`);
       socket.close(CLOSE.failed, "try again");
@@ -143,20 +141,8 @@ async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: 
 
 await pool.query(SCHEMA);
 const shards = await join(managers, { address, handler });
-const sockets = new WebSocketServer({ noServer: true, maxPayload: 16_384 });
-const ROUTE = /^\/rooms\/([^/?]{1,200})(?:\?after=(\d{1,9}))?$/;
-
-async function upgrade(request: IncomingMessage, socket: Duplex, head: Buffer): Promise<void> {
-  const [, segment, after = 0] = ROUTE.exec(request.url ?? "") ?? [];
-  if (!segment) throw new URIError("expected /rooms/NAME?after=NUMBER");
-  const name = decodeURIComponent(segment);
-  using entry = await shards.acquire(name, { patienceMs: 2000 }); // a hand-over waits until this function ends
-  if (socket.destroyed) return;
-  await new Promise((resolve) => {
-    socket.once("close", resolve); // after a failed handshake
-    sockets.handleUpgrade(request, socket, head, (opened) => resolve(chat(entry, name, Number(after), opened)));
-  });
-}
+const middleware = new ShardMiddleware(shards, { key: keyFromPath("/rooms/{key}") });
+const ROUTE = /^\/rooms\/[^/?]{1,200}(?:\?after=(\d{1,9}))?$/;
 
 const page = readFileSync(new URL("rooms.html", import.meta.url));
 const server = createServer(({ url = "" }, response) => {
@@ -164,16 +150,17 @@ const server = createServer(({ url = "" }, response) => {
   else if (ROUTE.test(url)) response.setHeader("content-type", "text/html; charset=utf-8").end(page);
   else response.writeHead(404).end();
 });
-server.on("upgrade", (request, socket, head) => {
-  socket.on("error", () => socket.destroy());
-  upgrade(request, socket, head).catch((error) => {
-    if (error instanceof NotMine) return error.refuseUpgrade(socket);
-    console.error(`${request.url}: ${error}`);
-    socket.end("HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n", () => socket.destroy());
-  });
+const sockets = new WebSocketServer({ server: middleware.attach(server), maxPayload: 16_384 });
+sockets.shouldHandle = ({ url = "" }) => ROUTE.test(url);
+sockets.on("connection", (socket, request) => {
+  const { key } = middleware.entry(request);
+  const after = Number(ROUTE.exec(request.url ?? "")?.[1] ?? 0);
+  // The last write may outlast the connection, so the loop has an entry of its own.
+  shards
+    .enter(key, (entry) => chat(entry, key, after, socket))
+    .catch((error) => console.error(`room ${key}: ${error}`));
 });
 const colon = address.lastIndexOf(":");
 await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
 await shards.runUntilSignal(server);
-for (const socket of sockets.clients) socket.terminate();
 await pool.end();

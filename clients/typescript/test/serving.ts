@@ -65,7 +65,7 @@ export async function read(head: Promise<IncomingMessage>) {
 type Answer = Awaited<ReturnType<typeof read>>;
 
 export function assertUnknown({ status, headers, body }: Answer): void {
-  assert.deepEqual([status, headers["leasehold-outcome"]], [504, "unknown"]);
+  assert.deepEqual([status, headers["leasehold-outcome"], headers.connection], [504, "unknown", "close"]);
   assert.deepEqual([JSON.parse(body).reason, JSON.parse(body).may_have_run], ["OUTCOME_UNKNOWN", true]);
 }
 

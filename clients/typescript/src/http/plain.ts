@@ -118,7 +118,8 @@ export class PlainExchange<S> extends Exchange<S> {
     for (const name of response.getHeaderNames()) if (!CORS_HEADER.test(name)) response.removeHeader(name);
     setHeaders(response, headers);
     if (body) response.setHeader("content-length", Buffer.byteLength(body));
-    if (this.isCut && !this.request.readableEnded) {
+    // The handler runs on. If it fails, Express destroys the socket, which must not carry another request by then.
+    if (this.isCut) {
       response.setHeader("connection", "close");
       response.once("close", () => this.request.destroy(aborted()));
     }
