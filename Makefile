@@ -270,7 +270,7 @@ screenshots: page-tools ## take the pictures of the page in docs/images
 	node tests/page/screenshots.mjs
 
 # The TypeScript package. BIN names a folder of binaries to use instead of building them.
-.PHONY: lint-node test-node npm test-npm test-rooms
+.PHONY: lint-node test-node test-node-cluster npm test-npm test-rooms
 NODE_TEST = scripts/node-env.sh node --test --test-reporter=spec
 lint-node: ## tsc and Biome on the TypeScript package, its examples and its tests; part of `make lint`
 	scripts/lint-node.sh
@@ -278,6 +278,9 @@ lint-node: ## tsc and Biome on the TypeScript package, its examples and its test
 test-node: ## the unit tests of the TypeScript package; part of `make test`
 	@scripts/node-env.sh
 	$(NODE_TEST) --test-timeout=120000 clients/typescript/build/test/*.test.js
+
+test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles
+	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs
 
 npm: ## pack the TypeScript package with both binaries into target/dist
 	scripts/npm-pack.sh

@@ -24,7 +24,7 @@ export class Call<S> implements OpenEntry<S> {
     this.#assignment = assignment;
     this.#scope = scope;
     assignment.calls.count++;
-    assignment.cost++;
+    assignment.addCost(1);
     scope?.add(assignment);
   }
 

@@ -7,6 +7,7 @@ import type { Host } from "./host.js";
 import { ShardLease } from "./lease.js";
 import { unscoped } from "./scope.js";
 import { Deferred, sharedController, within } from "./waiting.js";
+import type { WireInteger } from "./wire.js";
 
 /** The least time that `onLost` gets before the shard is released, even when the grace is used up. */
 const LOST_NOTICE_MS = 100;
@@ -47,6 +48,8 @@ export interface Past {
 
 export class Assignment<S> {
   readonly lease: Lease;
+  /** The epoch as answers give it, which is quick to compare. */
+  readonly offered: WireInteger;
   readonly past: Past;
   readonly ending = sharedController();
   readonly over = sharedController();
@@ -69,7 +72,9 @@ export class Assignment<S> {
   #timedDeadline = Number.POSITIVE_INFINITY;
   #stage: "new" | "onAssigned" | "a call" | "a task" | "onRevoked" = "new";
 
-  constructor(host: Host<S>, shard: number, epoch: bigint, prepared: { state: S } | undefined) {
+  constructor(host: Host<S>, shard: number, offered: WireInteger, prepared: { state: S } | undefined) {
+    const epoch = BigInt(offered);
+    this.offered = offered;
     this.#host = host;
     this.past = { floor: epoch, lost: false };
     this.lease = new ShardLease(host, this, shard, epoch);
@@ -107,6 +112,11 @@ export class Assignment<S> {
     for (const watcher of this.#watchers) this.#tellHandOver(watcher);
     this.ending.abort();
     return true;
+  }
+
+  addCost(cost: number): void {
+    this.cost += cost;
+    this.#host.unclaimed.add(this.lease.shard);
   }
 
   watch(watcher: Watcher): void {

@@ -2,21 +2,16 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { existsSync, lstatSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { lstatSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { describe, LeaseholdError } from "./errors.js";
+import { packagedExecutor } from "./installed.js";
 import { within } from "./waiting.js";
 
 /** The path of a Unix socket may have about 100 bytes. */
 const MAX_TMPDIR_BYTES = 60;
 const STOP_WITHIN_MS = 5000;
-
-function executor(): string {
-  const packaged = fileURLToPath(new URL("../libexec/shard-executor", import.meta.url));
-  return process.env.LEASEHOLD_EXECUTOR || (existsSync(packaged) ? packaged : "shard-executor");
-}
 
 export class ChildHolder {
   readonly socket: string;
@@ -37,7 +32,7 @@ export class ChildHolder {
   async start(): Promise<void> {
     if (this.#process && this.exit === undefined) return;
     this.#restoreFolder();
-    const program = executor();
+    const program = process.env.LEASEHOLD_EXECUTOR || packagedExecutor() || "shard-executor";
     const args = ["hold", "--child", "--socket", this.socket];
     try {
       const child = spawn(program, args, { detached: true, stdio: ["ignore", "ignore", "inherit"] });
@@ -46,9 +41,15 @@ export class ChildHolder {
       child.unref();
     } catch (error) {
       const advice =
-        "Install the package that `make npm` builds, or set LEASEHOLD_EXECUTOR to the path of shard-executor";
+        "Install the package that `make npm` builds, or set LEASEHOLD_EXECUTOR to the path of shard-executor. " +
+        "A bundle does not contain it: copy it from node_modules/leasehold/libexec";
       throw new LeaseholdError("NO_EXECUTOR", `cannot start ${program}: ${describe(error)}. ${advice}`);
     }
+  }
+
+  /** Returns whether a holder was running. */
+  kill(): boolean {
+    return this.#process?.kill("SIGKILL") ?? false;
   }
 
   /** Ends the holder, and removes its folder. */

@@ -8,6 +8,7 @@ import type { Handler, Logger } from "./handler.js";
 import { MAX_U32 } from "./lease.js";
 import type { Member, Setup } from "./member.js";
 import { Preparing } from "./preparing.js";
+import { ShardNumbers } from "./shard-numbers.js";
 import { Changes } from "./waiting.js";
 import type { Answer, Holdings } from "./wire.js";
 
@@ -27,6 +28,8 @@ export class Host<S> {
   readonly clock: Clock;
   /** The assignments that are not yet released. */
   readonly assignments = new Map<number, Assignment<S>>();
+  /** The shards of which the next claim may say something new. It looks at no others. */
+  readonly unclaimed = new Set<number>();
   validUntil = Number.NEGATIVE_INFINITY;
   graceMs = 0;
   writer = "";
@@ -38,7 +41,8 @@ export class Host<S> {
   #sets: Pick<Answer, "own" | "leaving"> = {};
   #listed = 0;
   #batchDue: NodeJS.Immediate | undefined;
-  #sample: { at: number; load: Holdings["load"] } = { at: Number.NEGATIVE_INFINITY, load: {} };
+  readonly #numbers = { have: new ShardNumbers(), calls: new ShardNumbers(), load: new ShardNumbers() };
+  #sampledAt = Number.NEGATIVE_INFINITY;
 
   constructor(member: Member<S>, setup: Setup<S>) {
     this.member = member;
@@ -60,19 +64,29 @@ export class Host<S> {
   apply(answer: Answer, sentAt: number): void {
     const { own = {}, leaving = {}, why = {} } = answer;
     this.#sets = { own, leaving };
-    this.#listed = Object.keys(own).length + Object.keys(leaving).length;
+    const owned = Object.values(own).length;
+    this.#listed = owned + Object.keys(leaving).length;
     this.writer = answer.writer ?? this.writer;
     this.validUntil = sentAt + answer.valid_ms;
-    for (const [shard, assignment] of this.assignments) {
-      const [epoch, leftMs, cause] = [own[shard], leaving[shard], why[shard]];
+    const { valid } = this;
+    let known = 0;
+    this.assignments.forEach((assignment, shard) => {
+      const epoch = own[shard];
+      const leftMs = leaving[shard];
+      if (epoch !== undefined) known++;
+      if (valid && assignment.admits && epoch === assignment.offered && leftMs === undefined) return;
+      const cause = why[shard];
+      this.unclaimed.add(shard);
       if (leftMs !== undefined) assignment.revoke(sentAt + leftMs);
       else if (epoch === undefined) assignment.end(isLoss(cause) ? cause : "LEASE_ENDED");
       else if (BigInt(epoch) !== assignment.lease.epoch) assignment.end(isLoss(cause) ? cause : "EPOCH_CHANGED");
       else assignment.check();
-    }
+    });
+    const offers = known === owned ? [] : shardsIn(own).filter((shard) => !this.assignments.has(shard));
+    const going = shardsIn(leaving);
+    for (const shard of [...offers, ...going]) this.unclaimed.add(shard);
     clearImmediate(this.#batchDue);
-    this.#beginBatch(this.#steps());
-    const { valid } = this;
+    this.#beginBatch(this.#steps(going, offers));
     this.#preparing.follow(valid ? (answer.prepare ?? []) : [], (shard) => valid && shard in own);
   }
 
@@ -95,6 +109,7 @@ export class Host<S> {
   }
 
   changed(shard: number): void {
+    this.unclaimed.add(shard);
     this.#changes.get(shard)?.notify();
     this.member.claimSoon();
   }
@@ -107,32 +122,33 @@ export class Host<S> {
   }
 
   holdings(): Holdings {
+    this.#sampleLoad();
     const holdings: Holdings = {
-      have: {},
+      ...this.#numbers,
       loading: [],
       refuse: {},
       fenced: {},
       prepared: [],
       prepare_failed: {},
-      calls: {},
-      load: this.#load(),
       failed_writes: Math.min(this.failedWrites, MAX_U32),
     };
-    for (const [shard, { lease, loaded, cost }] of this.assignments) {
-      holdings.have[shard] = lease.epoch;
-      if (!loaded) holdings.loading.push(shard);
-      if (cost > 0) holdings.calls[shard] = cost;
+    for (const shard of this.unclaimed) {
+      const assignment = this.assignments.get(shard);
+      holdings.have.set(shard, assignment?.lease.epoch);
+      holdings.calls.set(shard, assignment?.cost || undefined);
+      if (!assignment?.admits) holdings.load.set(shard, undefined);
+      const objects = this.#reportObjection(shard, holdings);
+      if (assignment && !assignment.loaded) holdings.loading.push(shard);
+      else if (!objects) this.unclaimed.delete(shard);
     }
-    this.#reportObjections(holdings);
     this.#preparing.report(holdings);
     return holdings;
   }
 
   /** Begins the hand-overs and loads that the last answer asks for, and pauses after each. */
-  *#steps(): Generator<void> {
-    const { own = {}, leaving = {} } = this.#sets;
-    for (const shard of Object.keys(leaving)) if (this.assignments.get(Number(shard))?.beginHandOver()) yield;
-    for (const shard of Object.keys(own)) if (this.#assign(Number(shard))) yield;
+  *#steps(going: number[], offers: number[]): Generator<void> {
+    for (const shard of going) if (this.assignments.get(shard)?.beginHandOver()) yield;
+    for (const shard of offers) if (this.#assign(shard)) yield;
   }
 
   #beginBatch(steps: Generator<void>): void {
@@ -147,45 +163,47 @@ export class Host<S> {
   #assign(shard: number): boolean {
     const offered = this.#sets.own?.[shard];
     if (offered === undefined || this.assignments.has(shard) || !this.valid) return false;
-    const epoch = BigInt(offered);
-    if (epoch <= (this.#past.get(shard)?.floor ?? -1n)) return false;
-    const assignment = new Assignment(this, shard, epoch, this.#preparing.take(shard));
+    if (BigInt(offered) <= (this.#past.get(shard)?.floor ?? -1n)) return false;
+    const assignment = new Assignment(this, shard, offered, this.#preparing.take(shard));
     this.assignments.set(shard, assignment);
+    this.unclaimed.add(shard);
     this.#past.set(shard, assignment.past);
     return true;
   }
 
-  /** Adds the shards that the holder still lists, although they were refused or must not be loaded again. */
-  #reportObjections(holdings: Holdings): void {
+  /** Adds a shard that the holder still lists, although it was refused or must not be loaded again. Says if it did. */
+  #reportObjection(shard: number, holdings: Holdings): boolean {
     const { own = {}, leaving = {} } = this.#sets;
-    const listed = [...Object.keys(own), ...Object.keys(leaving)].map(Number);
-    const maxLength = Math.ceil(MAX_REASONS_LENGTH / listed.length);
-    for (const shard of listed) {
-      const past = this.#past.get(shard);
-      if (!past) continue;
-      const { floor, lost, refusal } = past;
-      const offered = own[shard] === undefined ? undefined : BigInt(own[shard]);
-      if (refusal && (offered ?? refusal.epoch) === refusal.epoch) {
-        holdings.refuse[shard] = { epoch: refusal.epoch, why: refusal.why.slice(0, maxLength) };
-      } else if (lost || (offered !== undefined && offered <= floor && !this.assignments.has(shard))) {
-        holdings.fenced[shard] = floor;
-      }
-    }
+    const past = this.#past.get(shard);
+    if (!past || !(shard in own || shard in leaving)) return false;
+    const { floor, lost, refusal } = past;
+    const offered = own[shard] === undefined ? undefined : BigInt(own[shard]);
+    if (refusal && (offered ?? refusal.epoch) === refusal.epoch) {
+      const why = refusal.why.slice(0, Math.ceil(MAX_REASONS_LENGTH / this.#listed));
+      holdings.refuse[shard] = { epoch: refusal.epoch, why };
+    } else if (lost || (offered !== undefined && offered <= floor && !this.assignments.has(shard))) {
+      holdings.fenced[shard] = floor;
+    } else return false;
+    return true;
   }
 
-  #load(): Holdings["load"] {
-    if (!this.handler.load || this.clock() < this.#sample.at + SAMPLE_EVERY_MS) return this.#sample.load;
-    this.#sample = { at: this.clock(), load: {} };
+  #sampleLoad(): void {
+    if (!this.handler.load || this.clock() < this.#sampledAt + SAMPLE_EVERY_MS) return;
+    this.#sampledAt = this.clock();
     for (const [shard, assignment] of this.assignments) {
       if (!assignment.loaded || !assignment.admits || !assignment.check()) continue;
       try {
         const load = this.handler.load(assignment.loaded.state);
         checkCount("its result", load, MAX_U32);
-        this.#sample.load[shard] = load;
+        this.#numbers.load.set(shard, load);
       } catch (error) {
+        this.#numbers.load.set(shard, undefined);
         this.logger.error(`leasehold: ${assignment.lease}: load failed: ${inspect(error)}`);
       }
     }
-    return this.#sample.load;
   }
+}
+
+function shardsIn(set: object): number[] {
+  return Object.keys(set).map(Number);
 }

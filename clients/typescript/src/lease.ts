@@ -84,7 +84,7 @@ export class ShardLease<S> implements Lease {
 
   addCost(cost: number): void {
     checkCount("cost", cost, MAX_U32);
-    this.#assignment.cost += cost;
+    this.#assignment.addCost(cost);
   }
 
   toString(): string {

@@ -6,6 +6,7 @@ import { Connection } from "./connection.js";
 import { describe, LeaseholdError } from "./errors.js";
 import type { Member } from "./member.js";
 import { inUserTerms, type JoinOptions } from "./options.js";
+import { MAX_SILENCE_MS, Silence } from "./silence.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
 import { type Incoming, VERSION } from "./wire.js";
 
@@ -36,6 +37,7 @@ export class Link<S> {
   /** Bounds joining, and later leaving. */
   #limit: NodeJS.Timeout | undefined;
   #watchdog: NodeJS.Timeout | undefined;
+  #silence: Silence | undefined;
   #lastProblem = "it does not answer";
   #busy = false;
   #pauseMs = FIRST_PAUSE_MS;
@@ -66,11 +68,15 @@ export class Link<S> {
 
   /** Runs one connection to its end. */
   async #converse(): Promise<Error | undefined> {
-    if (this.#holder instanceof ChildHolder) await this.#holder.start();
+    if (this.#holder instanceof ChildHolder) {
+      if (this.#holder.exit) this.#silence?.reset();
+      await this.#holder.start();
+    }
     if (this.#outcome) return undefined;
     const silence = setTimeout(() => connection.socket.destroy(new Error("it does not answer")), HELLO_WITHIN_MS);
     const connection = new Connection(this.#holder.socket, (message) => {
       clearTimeout(silence);
+      this.#silence?.reset();
       this.#receive(connection, message);
     });
     this.#connection = connection;
@@ -156,9 +162,18 @@ export class Link<S> {
 
   #onJoined(): void {
     this.#joined = true;
+    if (!this.#outcome) this.#silence = new Silence(() => this.#onSilent());
     // A later holder must not join a cluster in which keys have other shards.
     this.#wire.shard_count = this.#member.shardCount;
     if (!this.#member.leaving) clearTimeout(this.#limit);
+  }
+
+  /** A new holder costs every shard, so a frozen one is killed only once they are lost anyway. */
+  #onSilent(): void {
+    const { logger, valid } = this.#member.host;
+    if (valid || !(this.#holder instanceof ChildHolder)) return;
+    this.#silence?.reset();
+    if (this.#holder.kill()) logger.warn(`leasehold: replacing a holder that was silent for over ${MAX_SILENCE_MS} ms`);
   }
 
   #onLeave(): void {
@@ -180,6 +195,7 @@ export class Link<S> {
     this.#outcome = { error };
     clearTimeout(this.#limit);
     clearTimeout(this.#watchdog);
+    this.#silence?.stop();
     void this.#member.end(error);
     this.#wakeUp.notify();
     const socket = this.#connection?.socket;

@@ -15,6 +15,8 @@ import type { Answer, Claim, Incoming } from "./wire.js";
 const MAX_UNANSWERED = 256;
 /** Changes are gathered in one claim for a millisecond per so many shards. */
 const SHARDS_PER_MS = 200;
+/** The same after an answer. The holder then waits for a claim, and each step of a drain with it. */
+const AWAITED_SHARDS_PER_MS = 4000;
 export const NOT_JOINED = "none";
 
 export interface Setup<S> {
@@ -71,10 +73,10 @@ export class Member<S> {
     this.reservations.loseSlots();
   }
 
-  claimSoon(): void {
+  claimSoon(shardsPerMs = SHARDS_PER_MS): void {
     if (this.#claimDue || this.#over) return;
     this.#claimDue = true;
-    const delayMs = Math.floor(this.host.size / SHARDS_PER_MS);
+    const delayMs = Math.floor(this.host.size / shardsPerMs);
     if (delayMs === 0) setImmediate(() => this.claim());
     else setTimeout(() => this.claim(), delayMs);
   }
@@ -141,6 +143,6 @@ export class Member<S> {
     this.host.apply(answer, sent.at);
     this.reservations.lose(answer.lost_reservations ?? []);
     if (this.holderReady && this.host.valid) this.joined.resolve();
-    this.claimSoon();
+    this.claimSoon(AWAITED_SHARDS_PER_MS);
   }
 }

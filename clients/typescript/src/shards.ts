@@ -1,16 +1,18 @@
 /** The service's handle to its shards. */
 
-import { xxh3 } from "@node-rs/xxhash";
 import { admit, admitLater } from "./admission.js";
 import { describe } from "./errors.js";
 import type { Awaitable, Lease } from "./handler.js";
+import { nativeXxh3 } from "./installed.js";
 import type { Member } from "./member.js";
 import { newKey } from "./new-key.js";
 import type { Owner } from "./not-mine.js";
 import type { Quotas } from "./quotas.js";
 import { ownerIn } from "./routing.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
+import { xxh3 } from "./xxh3.js";
 
+const hash = nativeXxh3() ?? xxh3;
 const UNFLUSHED = /^(leasehold_executor_unflushed_handovers_total(?:\{.*\})?) \d+$/m;
 
 /** One admitted call. A hand-over waits for it; a loss does not. */
@@ -84,7 +86,7 @@ export class Shards<State> implements AsyncDisposable {
   /** `xxh3_64(key) % shardCount`, of the key in UTF-8. It never changes. */
   shardOf(key: string): number {
     if (typeof key !== "string") throw new TypeError(`key: expected a string, got ${typeof key}`);
-    return Number(xxh3.xxh64(key) % BigInt(this.#member.shardCount));
+    return Number(hash(key) % BigInt(this.#member.shardCount));
   }
 
   get shardCount(): number {

@@ -1,5 +1,7 @@
 /** The lines of docs/holder.md. Epochs may exceed 2^53, so they never pass through a `number`. */
 
+import { ShardNumbers } from "./shard-numbers.js";
+
 export const VERSION = 1;
 export const MAX_LINE_BYTES = 8 * 1024 * 1024;
 
@@ -55,14 +57,14 @@ export type Incoming = Hello | Answer | Failure | Reply;
 
 /** The part of a claim that is about shards. */
 export interface Holdings {
-  have: ByShard<bigint>;
+  have: ShardNumbers;
   loading: number[];
   refuse: ByShard<{ epoch: bigint; why: string }>;
   fenced: ByShard<bigint>;
   prepared: number[];
   prepare_failed: ByShard<string>;
-  calls: ByShard<number>;
-  load: ByShard<number>;
+  calls: ShardNumbers;
+  load: ShardNumbers;
   failed_writes: number;
 }
 
@@ -93,6 +95,7 @@ export function decode(line: string): Incoming {
 
 /** Like `JSON.stringify`, with a `bigint` as a number, and without the lone surrogates that UTF-8 cannot carry. */
 export function encode(value: unknown): string {
+  if (value instanceof ShardNumbers) return value.encode();
   if (typeof value === "bigint") return value.toString();
   if (typeof value === "string") return JSON.stringify(value.toWellFormed());
   if (typeof value !== "object" || value === null || Array.isArray(value)) return JSON.stringify(value);

@@ -41,3 +41,19 @@ test("a shard that is taken back before its batch is never loaded", async (t) =>
   await holder.line("claim", ({ seen, have }) => seen === 3 && Object.keys(have).join() === "1022");
   assert.ok(!events.includes("assigned 1023@7"));
 });
+
+test("a step of a drain looks only at the leases that it changes, and still claims them all", async (t) => {
+  const { handler, logger } = recorder();
+  const holder = await new ScriptedHolder().listen(t);
+  const shards = await holder.join({ handler, logger });
+  await holder.answer({ own: each(7) });
+  await holder.line("claim", ({ have, loading }) => SHARDS - 1 in have && loading.length === 0);
+  for (const lease of shards.held()) lease.addCost(7);
+  await holder.answer({ own: each(7) });
+  const get = t.mock.fn(() => 7n);
+  for (const lease of shards.held().slice(1)) Object.defineProperty(lease, "epoch", { get });
+  const { 0: _, ...own } = each(7);
+  await holder.answer({ own, leaving: { 0: LONG_MS } });
+  const { have, calls } = await holder.line("claim", (claim) => !(0 in claim.have));
+  assert.deepEqual([have, calls, get.mock.callCount()], [own, own, 0]);
+});
