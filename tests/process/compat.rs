@@ -9,14 +9,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 #[rustfmt::skip]
+#[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/43c2e39/program.rs"]
 mod agents_program;
 mod format_3;
 #[rustfmt::skip]
+#[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b1b0871/program.rs"]
 mod moves_program;
 mod records;
 #[rustfmt::skip]
+#[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b796a97/program.rs"]
 mod shards_program;
 mod usage;
