@@ -275,6 +275,7 @@ impl<'a> Session<'a> {
     fn report_fitness(&self) {
         let silent = (self.health == Health::Silent).then_some("the application is silent");
         match (self.shards(), silent.or(self.unfit.as_deref())) {
+            (Some(shards), Some(why)) if self.health != Health::Speaking => shards.failed(why),
             (Some(shards), Some(why)) => shards.unfit(why),
             (Some(shards), None) => shards.fit(),
             (None, _) => {}

@@ -14,6 +14,8 @@ pub struct Progress {
     pub loading: BTreeMap<ShardId, u64>,
     /// Whether its lease has lapsed by its own clock.
     pub lapsed: bool,
+    /// Whether its application hangs or has ended, so that it loses its shards without a hand-over.
+    pub failed: bool,
     /// Whether it is stopping, and asks to be drained first (P5).
     pub stopping: bool,
     /// Whether it waits for [`Advice::settled`].
@@ -25,9 +27,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether the host neither stops, nor waits to settle, nor prepares.
+    /// Whether the host neither has failed, nor stops, nor waits to settle, nor prepares.
     pub(crate) fn is_at_rest(&self) -> bool {
-        !self.stopping && !self.awaits_settling && self.preparations.shards.is_empty()
+        !self.failed && !self.stopping && !self.awaits_settling && self.preparations.shards.is_empty()
     }
 }
 

@@ -2,7 +2,7 @@
 
 mod update;
 
-pub use update::{Difference, Pace, ShardRoute, Update};
+pub use update::{Difference, Failure, Pace, ShardRoute, Update};
 
 use crate::ids::{AgentId, ShardCount, ShardEpoch, ShardId};
 use crate::message::{Route, RoutingTable};

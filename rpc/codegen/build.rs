@@ -4,7 +4,7 @@
 
 use protox::prost_reflect::prost_types::field_descriptor_proto::Type;
 
-/// The fields of this message are generated as shared bytes, so that a manager encodes each once for all watchers. On the
+/// The large fields of this message are generated as shared bytes, so that a manager encodes each once for all watchers. On the
 /// wire, an embedded message and its bytes are the same.
 const PRE_ENCODED: &str = "WatchRoutingTableResponse";
 
@@ -12,7 +12,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let mut descriptors = protox::compile(include!("proto/files.rs"), ["proto"])?;
     let messages = descriptors.file.iter_mut().flat_map(|file| &mut file.message_type);
-    for field in messages.filter(|message| message.name() == PRE_ENCODED).flat_map(|message| &mut message.field) {
+    let fields = messages.filter(|message| message.name() == PRE_ENCODED).flat_map(|message| &mut message.field);
+    for field in fields.filter(|field| matches!(field.name(), "table" | "difference")) {
         field.set_type(Type::Bytes);
         field.type_name = None;
     }

@@ -164,8 +164,9 @@ impl Manager for ManagerClient {
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
         let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let call = move |request| async move { client.watch_routing_table(request).await };
+        let coalesce = pace == Pace::Coalesced;
         let message =
-            wire::WatchRoutingTableRequest { differences: true, coalesce: pace == Pace::Coalesced, members: true };
+            wire::WatchRoutingTableRequest { differences: true, coalesce, failures: !coalesce, members: true };
         let decoded = send(message, self.deadline, call).await?.map(|item| match item {
             Ok(answer) => decode::routing::update(answer).map(Into::into).map_err(unusable),
             Err(status) => Err(status::call_error(&status, true)),

@@ -3,7 +3,7 @@
 use crate::client::unusable;
 use crate::{encode, wire};
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, future};
+use futures::{StreamExt, TryStreamExt, future};
 use leasehold_model::InvalidValue;
 use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
@@ -48,12 +48,17 @@ impl SharedUpdate {
     }
 }
 
+/// Only the tables and differences.
+pub(crate) fn without_failures(updates: Updates) -> Updates {
+    updates.try_filter(|it| future::ready(!matches!(it.update(), Update::Failures(_)))).boxed()
+}
+
 /// Applies `updates` and yields whole tables. Updates that arrive together yield one table.
 ///
 /// The stream ends after its first error. A gap between revisions is one: open the watch again to get a fresh table.
 #[must_use]
 pub fn tables(updates: Updates) -> Routings {
-    let batches = stream::unfold(Some((updates.ready_chunks(MAX_BATCH), None)), |open| async move {
+    let batches = stream::unfold(Some((without_failures(updates).ready_chunks(MAX_BATCH), None)), |open| async move {
         let (mut batches, mut current) = open?;
         let mut received = Vec::new();
         let lost = batches.next().await?.into_iter().try_for_each(|update| update.map(|it| received.push(it)));
@@ -73,6 +78,7 @@ fn apply(current: &mut Option<Routing>, updates: &[SharedUpdate]) -> Result<(), 
             (Update::Table(table), _) => (*current, sum) = (Some(table.clone()), None),
             (Update::Difference(next), Some(sum)) => sum.append(next)?,
             (Update::Difference(first), None) => sum = Some(first.clone()),
+            (Update::Failures(_), _) => {}
         }
     }
     if let Some(sum) = sum {

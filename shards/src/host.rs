@@ -101,6 +101,7 @@ impl<H: Handler> Host<H> {
             let age = assignments.get(&shard).map_or(0, |assignment| assignment.began.elapsed().as_millis());
             progress.loading.entry(shard).or_insert(u64::try_from(age).unwrap_or(u64::MAX));
         }
+        progress.failed = self.member.failed.load(Ordering::Acquire);
         progress.awaits_settling = !self.member.settled.initialized();
         progress.preparations = self.preparing.report();
         progress.totals = claimed.iter().map(|(shard, _)| self.member.meter.total(shard)).collect();

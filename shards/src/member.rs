@@ -15,7 +15,7 @@ use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, watch};
@@ -38,6 +38,8 @@ pub(crate) struct Member {
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
+    /// Whether it is unfit because the process that does its work has failed.
+    pub(crate) failed: AtomicBool,
     /// Set when the first lease is live.
     pub(crate) joined: SetOnce<()>,
     /// Set when the leader has said that nothing more is on its way here.
@@ -95,6 +97,7 @@ impl Member {
             tunnel: OnceLock::new(),
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
+            failed: AtomicBool::new(false),
             joined: SetOnce::new(),
             settled: SetOnce::new(),
             meter: LoadMeter::default(),

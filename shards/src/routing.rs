@@ -49,6 +49,7 @@ fn take(member: &Member, managers: &Managers, update: &Update) -> Result<(), Cal
             member.set_routing(routing.clone());
             Ok(())
         }
+        Update::Failures(_) => Ok(()),
         Update::Difference(difference) => member
             .change_routing(difference)
             .map_err(|invalid| CallError::Unknown(format!("the answer is not usable: {invalid}"))),

@@ -7,6 +7,7 @@ use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -133,15 +134,22 @@ impl<H: Handler> Shards<H> {
 
     /// Says that this process cannot serve. Its shards are handed over in order, and it gets none until [`fit`](Self::fit).
     pub fn unfit(&self, why: impl fmt::Display) {
-        self.set_unfit(Some(why.to_string()));
+        self.set_unfit(Some(why.to_string()), false);
+    }
+
+    /// Like [`unfit`](Self::unfit), when the process that the shards are [delegated](Lease::delegate) to hangs or has
+    /// ended. Gateways also close their connections to it, and end the requests that wait for it.
+    pub fn failed(&self, why: impl fmt::Display) {
+        self.set_unfit(Some(why.to_string()), true);
     }
 
     /// Takes back [`unfit`](Self::unfit). A health check may call either as often as it likes.
     pub fn fit(&self) {
-        self.set_unfit(None);
+        self.set_unfit(None, false);
     }
 
-    fn set_unfit(&self, why: Option<String>) {
+    fn set_unfit(&self, why: Option<String>, failed: bool) {
+        self.host.member.failed.store(failed, Ordering::Release);
         self.host.member.unfit.send_if_modified(|current| std::mem::replace(current, why) != *current);
     }
 

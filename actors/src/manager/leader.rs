@@ -176,7 +176,7 @@ impl Leader {
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
-        let (published, publications) = watch::channel(Arc::new(Published::new(manager, state)));
+        let (published, publications) = watch::channel(Arc::new(Published::new(manager, state, Default::default())));
         let (ended, end) = watch::channel(None);
         let leader = Self {
             core,
@@ -319,7 +319,7 @@ impl Leader {
         self.metrics.members().published(state.members());
         membership::log_tunnels(self.published.borrow().state.members(), state.members());
         super::move_log::log_moves(&state, &changes.moves);
-        self.published.send_replace(Arc::new(Published::new(self.core.manager(), state)));
+        self.published.send_replace(Arc::new(Published::new(self.core.manager(), state, self.core.failures().clone())));
     }
 
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {

@@ -5,6 +5,7 @@
 
 use super::members::MembersReader;
 use futures::{StreamExt, stream};
+use leasehold_model::Revision;
 use leasehold_model::leader::Published;
 use leasehold_model::routing::{Pace, Update};
 use leasehold_rpc::routing::{SharedUpdate, Updates};
@@ -43,7 +44,7 @@ impl RoutingFeeds {
             let (update, differences) = feed.next(differences).await?;
             Some((update, (feed, differences)))
         });
-        stream::iter([table]).chain(later).map(Ok).boxed()
+        stream::iter([table]).chain(later).flat_map(|it| stream::iter(it.into_iter().flatten())).map(Ok).boxed()
     }
 
     fn feed(&self, pace: Pace) -> Arc<Feed> {
@@ -59,14 +60,17 @@ impl RoutingFeeds {
     }
 }
 
-type Differences = broadcast::Receiver<SharedUpdate>;
+/// A table or a difference, and the failures that go with it.
+type Step = [Option<SharedUpdate>; 2];
+type Differences = broadcast::Receiver<Step>;
 
 /// What the watchers of one pace share. The last one ends its task.
 struct Feed {
+    pace: Pace,
     head: Arc<Mutex<Head>>,
     members: MembersReader,
     /// The task has the only sender, so watches end when it does.
-    differences: broadcast::WeakSender<SharedUpdate>,
+    differences: broadcast::WeakSender<Step>,
     task: AbortHandle,
 }
 
@@ -74,7 +78,7 @@ struct Feed {
 struct Head {
     published: Arc<Published>,
     /// Its table, and when that was made.
-    table: Option<(SharedUpdate, Instant)>,
+    table: Option<(Step, Instant)>,
 }
 
 impl Feed {
@@ -83,11 +87,11 @@ impl Feed {
         let sender = broadcast::Sender::new(MAX_BEHIND);
         let differences = sender.downgrade();
         let task = tokio::spawn(send_differences(pace, published, members.clone(), Arc::clone(&head), sender));
-        Self { head, members, differences, task: task.abort_handle() }
+        Self { pace, head, members, differences, task: task.abort_handle() }
     }
 
     /// The next update of a watcher, and where it reads on. `None` once the leadership has ended.
-    async fn next(&self, mut differences: Differences) -> Option<(SharedUpdate, Differences)> {
+    async fn next(&self, mut differences: Differences) -> Option<(Step, Differences)> {
         match differences.recv().await {
             Ok(difference) => Some((difference, differences)),
             Err(RecvError::Lagged(_)) => self.subscribe(),
@@ -96,12 +100,14 @@ impl Feed {
     }
 
     /// The table, and the differences that follow it.
-    fn subscribe(&self) -> Option<(SharedUpdate, Differences)> {
+    fn subscribe(&self) -> Option<(Step, Differences)> {
         let mut head = lock(&self.head);
         let differences = self.differences.upgrade()?.subscribe();
         let recent = head.table.take().filter(|(_, made)| made.elapsed() < TABLE_REUSE);
-        let (table, made) =
-            recent.unwrap_or_else(|| (Update::Table(self.members.routing(&head.published)).into(), Instant::now()));
+        let (table, made) = recent.unwrap_or_else(|| {
+            let table = Update::Table(self.members.routing(&head.published));
+            ([Some(table.into()), failures(self.pace, &head.published, Revision(0))], Instant::now())
+        });
         head.table = Some((table.clone(), made));
         Some((table, differences))
     }
@@ -118,7 +124,7 @@ async fn send_differences(
     mut published: watch::Receiver<Arc<Published>>,
     members: MembersReader,
     head: Arc<Mutex<Head>>,
-    watchers: broadcast::Sender<SharedUpdate>,
+    watchers: broadcast::Sender<Step>,
 ) {
     while published.changed().await.is_ok() {
         let after = Arc::clone(&published.borrow_and_update());
@@ -127,17 +133,23 @@ async fn send_differences(
         if difference.revision == difference.base || (pace == Pace::Coalesced && difference.is_empty()) {
             continue;
         }
+        let failures = failures(pace, &after, difference.base);
         {
             let mut head = lock(&head);
             *head = Head { published: after, table: None };
             // An error means that no watcher has its table yet.
-            let _ = watchers.send(Update::Difference(difference).into());
+            let _ = watchers.send([Some(Update::Difference(difference).into()), failures]);
         }
         drop(before);
         if pace == Pace::Coalesced {
             sleep(COALESCE).await;
         }
     }
+}
+
+fn failures(pace: Pace, published: &Published, since: Revision) -> Option<SharedUpdate> {
+    let failures = (pace == Pace::AtOnce).then(|| published.failures.since(since))?;
+    (!failures.is_empty()).then(|| Update::Failures(failures).into())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

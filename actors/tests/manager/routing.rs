@@ -1,6 +1,6 @@
 //! What watchers of the routing table receive, and when.
 
-use crate::world::{Scripted, World, local};
+use crate::world::{LEASE, Scripted, World, local};
 use futures::{FutureExt, StreamExt};
 use leasehold_model::ExecutorName;
 use leasehold_model::routing::{Pace, Update};
@@ -133,6 +133,26 @@ async fn a_watch_of_differences_ends_with_the_leadership() {
         for mut updates in watchers {
             assert!(matches!(updates.next().now_or_never(), Some(None)));
         }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateways_hear_of_a_lapse_also_if_they_watch_anew_and_not_of_an_orderly_move() {
+    let failed = |updates: &mut Updates| {
+        let failures =
+            |it: SharedUpdate| if let Update::Failures(all) = it.update() { all.clone() } else { Vec::new() };
+        Vec::from_iter(waiting(updates).into_iter().flat_map(failures).map(|failure| failure.executor))
+    };
+    local(async {
+        let (w, e1, e2) = (World::new(8).await, Scripted::new(1), Scripted::new(2));
+        let (mut gateway, mut host) = (watcher(&w, Pace::AtOnce).await, watcher(&w, Pace::Coalesced).await);
+        w.join(&[&e1]).await;
+        w.join(&[&e2, &e1]).await;
+        assert!(w.owned(&e2) > 0 && failed(&mut gateway).is_empty());
+        w.live(&[&e1], 2 * LEASE).await;
+        assert_eq!((failed(&mut gateway), failed(&mut host)), (vec![e2.id], vec![]));
+        assert_eq!(failed(&mut watcher(&w, Pace::AtOnce).await), [e2.id]);
     })
     .await;
 }

@@ -5,6 +5,7 @@
 
 mod delivery;
 mod event;
+mod failures;
 mod fleet;
 mod followers;
 mod gateways;
@@ -25,6 +26,7 @@ mod views;
 
 pub use crate::compat::status::Overview;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
+pub use failures::Failures;
 pub use gateways::GatewayCall;
 pub use note::Note;
 pub(crate) use views::millis;
@@ -166,6 +168,7 @@ pub struct Leader {
     pass: pass::Pass,
     refused: hosts::Refused,
     handovers: handovers::Handovers,
+    failures: Failures,
     quotas: Allocator,
     /// When leases and passes need the timer.
     due: Tick,
@@ -205,6 +208,7 @@ impl Leader {
             pass: pass::Pass::default(),
             refused: hosts::Refused::default(),
             handovers: handovers::Handovers::default(),
+            failures: Failures::default(),
             due: Tick::NEVER,
             armed: Tick::NEVER,
             search: search::Search::default(),
@@ -486,6 +490,7 @@ impl Leader {
             return;
         }
         self.track_missing(now, &committed.state, &committed.changes);
+        self.record_failures(committed.state.revision, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
         self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
         self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));

@@ -25,6 +25,17 @@ pub enum Update {
     Table(Routing),
     /// Changes what the watcher has.
     Difference(Difference),
+    /// Follows the difference that has these failures, and each table. Only for [`Pace::AtOnce`].
+    Failures(Vec<Failure>),
+}
+
+/// An executor has lapsed or crashed. What was sent to it by a table before `revision` will get no useful answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Failure {
+    /// Which executor. It may still be registered, and may serve again later.
+    pub executor: ExecutorId,
+    /// The commit that took its shards.
+    pub revision: Revision,
 }
 
 /// A [`Route`] that names its executor by id, so that it means the same in every table.

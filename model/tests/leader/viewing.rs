@@ -314,7 +314,7 @@ fn a_routing_table_names_every_shards_owner_as_committed() {
     w.register(2);
     w.deregister(2);
     w.register(3);
-    let published = Published::new(w.core.manager(), Arc::clone(w.core.state()));
+    let published = Published::new(w.core.manager(), Arc::clone(w.core.state()), Default::default());
     let table = published.table();
     assert_eq!(*table, routing_table(&w.stored, ManagerId::from_u128(1)));
     assert!(Arc::ptr_eq(&table, &published.table()), "made once for all who use it");

@@ -38,6 +38,7 @@ pub(super) fn progress(wire: wire::Progress, claimed: usize) -> Decoded<Progress
         number: wire.number,
         loading: list("loading_shards", wire.loading_shards, any_shard)?.into_iter().zip(wire.loading_ms).collect(),
         lapsed: wire.lapsed,
+        failed: wire.failed,
         stopping: wire.stopping,
         awaits_settling: wire.awaits_settling,
         preparations: Preparations {

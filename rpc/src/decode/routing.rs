@@ -6,22 +6,27 @@ use super::{Decoded, Path, any_shard, at_most, cluster, executor_id, owner};
 use crate::bounds::MAX_LIST;
 use crate::wire;
 use leasehold_model::message::Route;
-use leasehold_model::routing::{Difference, ShardRoute, Update};
+use leasehold_model::routing::{Difference, Failure, ShardRoute, Update};
 use leasehold_model::{ExecutorId, InvalidValue, Revision, ShardId};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A table or a difference.
+/// A table, a difference or failures.
 pub(crate) fn update(wire: wire::WatchRoutingTableResponse) -> Decoded<Update> {
     match (wire.table.is_empty(), wire.difference.is_empty()) {
         (false, true) => routing(Some(embedded("table", &wire.table)?)).map(Update::Table),
         (true, false) => {
             difference(embedded("difference", &wire.difference)?).within("difference").map(Update::Difference)
         }
+        (true, true) if !wire.failures.is_empty() => list("failures", wire.failures, failure).map(Update::Failures),
         (true, true) => Err(InvalidValue::new("table", "absent", "a table or a difference")),
         (false, false) => Err(InvalidValue::new("difference", "present", "none beside a table")),
     }
+}
+
+fn failure(wire: wire::ExecutorFailure) -> Decoded<Failure> {
+    Ok(Failure { executor: executor_id(&wire.executor_id)?, revision: Revision::new(wire.revision)? })
 }
 
 fn embedded<M: Message + Default>(field: &str, bytes: &[u8]) -> Decoded<M> {

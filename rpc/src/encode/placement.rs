@@ -18,6 +18,7 @@ pub(super) fn progress(progress: Progress) -> wire::Progress {
         loading_shards,
         loading_ms,
         lapsed: progress.lapsed,
+        failed: progress.failed,
         stopping: progress.stopping,
         awaits_settling: progress.awaits_settling,
         prepare_slots: progress.preparations.slots,

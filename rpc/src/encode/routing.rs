@@ -5,7 +5,7 @@ use super::{cluster, owner};
 use crate::wire;
 use leasehold_model::ExecutorId;
 use leasehold_model::message::Route;
-use leasehold_model::routing::{Difference, ShardRoute, Update};
+use leasehold_model::routing::{Difference, Failure, ShardRoute, Update};
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -18,8 +18,13 @@ pub(crate) fn update(update: &Update, members: bool) -> wire::WatchRoutingTableR
             message.table = table.unwrap_or_default().encode_to_vec().into();
         }
         Update::Difference(changed) => message.difference = difference(changed, members).encode_to_vec().into(),
+        Update::Failures(failures) => message.failures = failures.iter().map(failure).collect(),
     }
     message
+}
+
+fn failure(failure: &Failure) -> wire::ExecutorFailure {
+    wire::ExecutorFailure { executor_id: failure.executor.as_bytes().to_vec(), revision: failure.revision.0 }
 }
 
 pub(crate) fn difference(difference: &Difference, members: bool) -> wire::RoutingDifference {

@@ -8,6 +8,7 @@ use super::services::{GrpcService, Services};
 use crate::bounds::MAX_TABLE;
 use crate::compat::whole_tables;
 use crate::manager::Manager;
+use crate::routing::without_failures;
 use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer, SERVICE_NAME};
 use crate::wire::membership_service_server::MembershipServiceServer;
@@ -155,9 +156,10 @@ impl ManagerService for Handlers {
         request: Request<wire::WatchRoutingTableRequest>,
     ) -> Result<Response<Self::WatchRoutingTableStream>, Status> {
         let slot = self.watches.take().map_err(|refusal| refused(&refusal))?;
-        let wire::WatchRoutingTableRequest { differences, coalesce, members } = request.into_inner();
+        let wire::WatchRoutingTableRequest { differences, coalesce, failures, members } = request.into_inner();
         let pace = if coalesce { Pace::Coalesced } else { Pace::AtOnce };
         let updates = self.api.watch_routing(pace).await.map_err(|error| status(&error))?;
+        let updates = if failures { updates } else { without_failures(updates) };
         let updates = if differences { updates } else { whole_tables(updates, members) };
         let answers = updates.map(move |update| {
             // The place is given back when the stream is dropped.

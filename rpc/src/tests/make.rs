@@ -127,6 +127,7 @@ fn progress(g: &mut Gen, claimed: usize) -> progress::Progress {
         number: u64::arbitrary(g),
         loading: some(g, |g| (ShardId::make(g), u64::arbitrary(g))).into_iter().collect(),
         lapsed: bool::arbitrary(g),
+        failed: bool::arbitrary(g),
         stopping: bool::arbitrary(g),
         awaits_settling: bool::arbitrary(g),
         preparations: progress::Preparations { slots: u32::arbitrary(g), within_ms: u64::arbitrary(g), shards },

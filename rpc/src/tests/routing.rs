@@ -153,7 +153,11 @@ fn a_malformed_difference_is_refused_by_field() {
     assert_eq!(field(|it| it.removed_gateways[0].clear()), "removed_gateways[0].gateway_id");
 
     let message = |table: &'static [u8], difference: &'static [u8]| {
-        let message = wire::WatchRoutingTableResponse { table: table.into(), difference: difference.into() };
+        let message = wire::WatchRoutingTableResponse {
+            table: table.into(),
+            difference: difference.into(),
+            failures: Vec::new(),
+        };
         decode::routing::update(message).unwrap_err().field
     };
     assert_eq!([message(b"", b""), message(b"\xff", b"")], ["table"; 2]);
@@ -237,7 +241,7 @@ async fn a_client_gets_the_same_table_whether_or_not_the_manager_sends_differenc
 async fn only_a_client_that_asks_for_differences_gets_them() {
     let mut client = ManagerServiceClient::new(serve(OneChange { differences: true }).await.inner);
     for (differences, members) in [(false, false), (false, true), (true, false), (true, true)] {
-        let request = wire::WatchRoutingTableRequest { differences, members, coalesce: false };
+        let request = wire::WatchRoutingTableRequest { differences, members, coalesce: false, failures: false };
         let messages = client.watch_routing_table(request).await.unwrap().into_inner();
         let whole: Vec<_> = messages.map_ok(|message| message.difference.is_empty()).try_collect().await.unwrap();
         assert_eq!(whole, [true, !differences]);

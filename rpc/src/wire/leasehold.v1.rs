@@ -1711,6 +1711,9 @@ pub struct Progress {
     /// The running total of calls and costs for each claimed shard, ascending by shard. Empty if it does not count.
     #[prost(uint64, repeated, tag = "10")]
     pub totals: ::prost::alloc::vec::Vec<u64>,
+    /// Its application hangs or has ended, so it loses its shards without a hand-over.
+    #[prost(bool, tag = "11")]
+    pub failed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Preparation {
@@ -2064,12 +2067,15 @@ pub struct WatchRoutingTableRequest {
     /// With `differences`: send at most one every 100 ms, and none that changes only the revision.
     #[prost(bool, tag = "2")]
     pub coalesce: bool,
+    /// With `differences` and without `coalesce`: also say which executors have lapsed or crashed.
+    #[prost(bool, tag = "3")]
+    pub failures: bool,
     /// Also send the gateways and the tunnel records.
     #[prost(bool, tag = "70")]
     pub members: bool,
 }
 /// Exactly one field is set.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchRoutingTableResponse {
     /// Replaces what the watcher has. It comes first, and again if the watcher falls behind.
     #[prost(bytes = "bytes", tag = "1")]
@@ -2077,6 +2083,19 @@ pub struct WatchRoutingTableResponse {
     /// Changes what the watcher has. Sent only on request.
     #[prost(bytes = "bytes", tag = "2")]
     pub difference: ::prost::bytes::Bytes,
+    /// Follows the difference that has these failures. The latest 4096 also follow each table. Sent only on request.
+    #[prost(message, repeated, tag = "3")]
+    pub failures: ::prost::alloc::vec::Vec<ExecutorFailure>,
+}
+/// An executor has lapsed or crashed. Close what was opened to it by a table before `revision`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExecutorFailure {
+    /// Which executor: 16 bytes. It may still be registered, and may serve again later.
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    /// The commit that took its shards.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
 }
 /// What changed between two routing tables of one manager process.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,6 +1,7 @@
 //! The routing table of a committed state.
 
 use crate::ids::{ExecutorId, ManagerId};
+use crate::leader::Failures;
 use crate::message::{Owner, Route, RoutingTable};
 use crate::state::{ClusterState, ShardState};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -13,14 +14,16 @@ pub struct Published {
     pub manager: ManagerId,
     /// The committed state.
     pub state: Arc<ClusterState>,
+    /// The latest failures up to that state.
+    pub failures: Failures,
     table: Mutex<Weak<RoutingTable>>,
 }
 
 impl Published {
     /// Publishes `state` in the name of `manager`.
     #[must_use]
-    pub const fn new(manager: ManagerId, state: Arc<ClusterState>) -> Self {
-        Self { manager, state, table: Mutex::new(Weak::new()) }
+    pub const fn new(manager: ManagerId, state: Arc<ClusterState>, failures: Failures) -> Self {
+        Self { manager, state, failures, table: Mutex::new(Weak::new()) }
     }
 
     /// The routing table of this state.
