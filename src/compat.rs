@@ -130,7 +130,7 @@ impl Cluster {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
-        Self::launch(plan, security, &[], &[]).await
+        Self::launch(plan, security, &[], &[], false).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod exchange;
+mod overflow;
 mod server;
 mod socket;
 #[cfg(test)]

@@ -1,15 +1,18 @@
 //! How a gateway forwards requests. It travels in [`crate::Loaded`], because [`crate::Route`] is released.
 
 use crate::key::{Default, Key};
-use crate::keys::key;
-use crate::kind::Kind;
+use crate::keys::{GATEWAY_GRPC, GATEWAY_HTTP, key};
+use crate::kind::{self, Kind};
 use crate::reader::Reader;
+use crate::sections::are_one_port;
 use crate::security;
-use leasehold_model::forwarding::{Scheme, Settings};
-use std::net::IpAddr;
+use leasehold_model::forwarding::{Keyless, Scheme, Settings};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 pub(crate) const ACCEPTED_PROXIES: &str = "IP addresses and ranges, such as 10.0.0.0/8";
+pub(crate) const ACCEPTED_ORIGINS: &str = "origins without a path or a wildcard, such as https://app.example.com";
+const API_PORT: u16 = 7493;
 
 key!(
     FORWARD,
@@ -25,6 +28,41 @@ key!(
     Kind::AgentTypes,
     unset "only the header Leasehold-Key" e.g. "path:/rooms/{key}",
     "Where a request without Leasehold-Key has its key. The first that is present counts."
+);
+key!(
+    KEYLESS,
+    "route.keyless",
+    Kind::OneOf(&["off", "any"]),
+    "off",
+    "With any, requests without a key go to any copy of the service, and the gateway's own routes move to listen.api."
+);
+key!(
+    API,
+    "listen.api",
+    Kind::Listen,
+    unset "port 7493 on the host of listen.http" e.g. "127.0.0.1:7493",
+    "With route.keyless: where /livez, /readyz, /metrics and /v1 are served."
+);
+key!(
+    CHECK_HOSTS,
+    "route.check_hosts",
+    Kind::OneOf(&["false", "true"]),
+    "false",
+    "Whether a new connection to a service with middleware is probed first, so that no stranger at its address gets a request."
+);
+key!(
+    CORS_ORIGINS,
+    "route.cors_origins",
+    Kind::AgentTypes,
+    unset "none" e.g. "https://app.example.com",
+    "Origins whose pages may read the gateway's own errors."
+);
+key!(
+    ACCESS_LOG,
+    "route.access_log",
+    Kind::OneOf(&["false", "true"]),
+    "false",
+    "Whether each forwarded request is logged, at level info."
 );
 key!(
     TRUSTED_PROXIES,
@@ -61,6 +99,10 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
         _ => None,
     });
     settings.keys = list(reader, &KEY, |entry| entry.parse().ok());
+    settings.keyless = keyless(reader);
+    settings.check_hosts = reader.value(&CHECK_HOSTS, kind::yes);
+    settings.cors_origins = list(reader, &CORS_ORIGINS, origin);
+    settings.access_log = reader.value(&ACCESS_LOG, kind::yes);
     let range = |entry: &str| entry.parse().ok().or_else(|| entry.parse::<IpAddr>().ok().map(Into::into));
     settings.trusted_proxies = list(reader, &TRUSTED_PROXIES, range);
     let printable = |text: &str| (!text.contains(char::is_control)).then(|| text.to_owned());
@@ -75,8 +117,39 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
             reader.warnings.push(format!("{} is not used: route.forward is not https", key.path));
         }
     }
-    [&KEY, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME].into_iter().for_each(|key| reader.show_unset(key, "", "unset"));
+    [&KEY, &CORS_ORIGINS, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME]
+        .into_iter()
+        .for_each(|key| reader.show_unset(key, "", "unset"));
     settings
+}
+
+fn keyless(reader: &mut Reader) -> Keyless {
+    let is_on = reader.value(&KEYLESS, |text| matches!(text, "off" | "any").then_some(text == "any"));
+    let [grpc, http] = [&GATEWAY_GRPC, &GATEWAY_HTTP].map(|key| reader.peek(key, kind::listen));
+    let beside = http.map(|http| SocketAddr::new(http.ip(), if http.port() == 0 { 0 } else { API_PORT }));
+    let api = reader.optional(&API, kind::listen).or(beside).filter(|_| is_on);
+    reader.show_unset(&API, api.map(|it| it.to_string()).unwrap_or_default(), "unset");
+    if reader.is_set(&API) && !is_on {
+        reader.warnings.push("listen.api is not used: route.keyless is off".to_owned());
+    }
+    let Some(api) = api else { return Keyless::Gateway };
+    if [grpc, http].into_iter().flatten().any(|other| are_one_port(api, other)) {
+        reader.contradiction(&API, format!("{api} is also listen.http or listen.grpc; give each its own port"));
+    }
+    Keyless::Any { api }
+}
+
+/// An origin as a browser writes it: in lower case, without a final slash or the default port.
+fn origin(text: &str) -> Option<String> {
+    let text = text.trim_end_matches('/').to_ascii_lowercase();
+    let (scheme, host) = text.split_once("://")?;
+    let host = match (scheme, host.rsplit_once(':')) {
+        ("http", Some((host, "80"))) | ("https", Some((host, "443"))) => host,
+        _ => host,
+    };
+    let is_plain =
+        |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));
+    (is_plain(scheme) && is_plain(host)).then(|| format!("{scheme}://{host}"))
 }
 
 fn list<T>(reader: &mut Reader, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> Vec<T> {
@@ -87,7 +160,16 @@ fn list<T>(reader: &mut Reader, key: &'static Key, parse: impl Fn(&str) -> Optio
 mod tests {
     use crate::tests::flags;
     use crate::{GatewayConfig, load};
-    use leasehold_model::forwarding::KeySource;
+    use leasehold_model::forwarding::{KeySource, Keyless};
+
+    #[test]
+    fn own_routes_move_to_a_port_beside_http_and_origins_are_read_as_browsers_write_them() {
+        let read = |other| load::<GatewayConfig>(&flags(&["route.keyless=any", other])).map(|it| it.forwarding);
+        assert_eq!(read("listen.http=0.0.0.0:80").unwrap().keyless, Keyless::Any { api: ([0; 4], 7493).into() });
+        assert!(read("listen.api=0.0.0.0:7491").unwrap_err().to_string().contains("its own port"));
+        let origins = read("route.cors_origins=https://App.test:443/, http://localhost:5173").unwrap().cors_origins;
+        assert_eq!(origins, ["https://app.test", "http://localhost:5173"]);
+    }
 
     #[test]
     fn forwarding_is_off_by_default_and_wrong_settings_are_named() {
@@ -101,6 +183,9 @@ mod tests {
             ("route.key=path:/a//{key}", "{key}"),
             ("route.key=header:a b", "header:NAME"),
             ("route.trusted_proxies=10.0.0.0/33", "ranges"),
+            ("route.cors_origins=*", "wildcard"),
+            ("route.cors_origins=https://a.test/app", "route.cors_origins"),
+            ("route.keyless=all", "any"),
             ("route.forward=https", "route.ca_file"),
         ] {
             let error = read(&[setting]).unwrap_err().to_string();

@@ -44,6 +44,8 @@ impl Key {
             format!("one or more of {}", leasehold_model::forwarding::ACCEPTED_KEYS)
         } else if *self == crate::forwarding::TRUSTED_PROXIES {
             crate::forwarding::ACCEPTED_PROXIES.to_owned()
+        } else if *self == crate::forwarding::CORS_ORIGINS {
+            crate::forwarding::ACCEPTED_ORIGINS.to_owned()
         } else {
             self.kind.accepted()
         }

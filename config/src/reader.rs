@@ -63,6 +63,11 @@ impl Reader {
         parsed
     }
 
+    /// The value of a key that is read, shown and complained of elsewhere.
+    pub(crate) fn peek<T>(&self, key: &Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+        parse(&self.layers.value(key)?.0)
+    }
+
     /// Whether somebody set the key.
     pub fn is_set(&self, key: &Key) -> bool {
         self.layers.value(key).is_some_and(|(text, source)| source != Source::Default && !text.is_empty())

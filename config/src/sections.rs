@@ -79,17 +79,18 @@ pub struct Listen {
 impl Listen {
     pub(crate) fn read(reader: &mut Reader, grpc: &'static Key, http: &'static Key) -> Self {
         let listen = Self { grpc: reader.listen(grpc), http: reader.listen(http) };
-        let same_port = listen.grpc.port() != 0 && listen.grpc.port() == listen.http.port();
-        let same_host = listen.grpc.ip() == listen.http.ip()
-            || listen.grpc.ip().is_unspecified()
-            || listen.http.ip().is_unspecified();
-        if same_port && same_host {
+        if are_one_port(listen.grpc, listen.http) {
             let arithmetic =
                 format!("{} and listen.grpc = {} are one port; give each its own", listen.http, listen.grpc);
             reader.contradiction(http, arithmetic);
         }
         listen
     }
+}
+
+pub(crate) fn are_one_port(one: SocketAddr, other: SocketAddr) -> bool {
+    let same_host = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    same_host && one.port() != 0 && one.port() == other.port()
 }
 
 /// `[limits]`: overload is refused, never taken in.

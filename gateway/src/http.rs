@@ -56,7 +56,7 @@ pub fn routes(
         .merge(operations)
         .fallback(|uri: Uri| async move {
             let detail = format!(
-                "{} is not served here; to reach your service, send Leasehold-Key or set route.key; invoke with POST /v1/agents/{{type}}/{{id}}/{{method}}, delete with DELETE \
+                "{} is not served here; to reach your service, send Leasehold-Key or set route.key or route.keyless; invoke with POST /v1/agents/{{type}}/{{id}}/{{method}}, delete with DELETE \
                      /v1/agents/{{type}}/{{id}}, find an owner with GET /v1/where/{{key}}, reserve with POST \
                      /v1/quotas/{{name}}/reservations",
                 uri.path()

@@ -2,6 +2,7 @@
 
 pub mod compat;
 pub mod cores;
+pub mod cors;
 pub mod early_answer;
 pub mod forward;
 pub mod http;
@@ -9,6 +10,7 @@ pub mod lookup;
 mod presence;
 pub mod problem;
 pub mod reservations;
+mod retry;
 pub mod router;
 #[cfg(test)]
 mod tests;

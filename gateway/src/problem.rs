@@ -6,13 +6,12 @@ use axum::response::{IntoResponse, Response};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId};
+pub(super) use leasehold_rpc::middleware::SHARD;
 use leasehold_rpc::status::{details, http_status, http_status_of, retry_after_secs};
 use leasehold_rpc::tunnel::headers;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// The agent's shard.
-pub(super) const SHARD: HeaderName = HeaderName::from_static("leasehold-shard");
 /// The epoch under which the shard is owned.
 pub(super) const EPOCH: HeaderName = HeaderName::from_static("leasehold-epoch");
 /// The executor that answered.

@@ -2,6 +2,7 @@
 
 use crate::ids::InvalidValue;
 use ipnet::IpNet;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -23,6 +24,28 @@ pub struct Settings {
     pub ca_file: Option<PathBuf>,
     /// The name in the services' certificates, if not the dialled host.
     pub server_name: Option<String>,
+    /// Where requests without a key go.
+    pub keyless: Keyless,
+    /// Whether new connections to a host with middleware are probed first.
+    pub check_hosts: bool,
+    /// The origins whose pages may read the gateway's errors, as browsers write them.
+    pub cors_origins: Vec<String>,
+    /// Whether each forwarded request is logged.
+    pub access_log: bool,
+}
+
+/// Where requests without a key go.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Keyless {
+    /// To the gateway's own routes.
+    #[default]
+    Gateway,
+    /// To any host that serves shards.
+    Any {
+        /// Where the gateway's own routes are served instead.
+        api: SocketAddr,
+    },
 }
 
 /// What a service speaks at its address.

@@ -25,6 +25,8 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 pub const UPGRADE: HeaderName = HeaderName::from_static("leasehold-upgrade");
 /// The only protocol that is upgraded to.
 pub const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
+/// The most headers in an answer.
+const MAX_HEADERS: usize = 1024;
 /// How long a service may go on sending after its caller has closed a WebSocket.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -49,7 +51,8 @@ impl Connection {
     /// # Errors
     /// The connection is broken.
     pub async fn start(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
-        let (sender, connection) = http1::handshake(TokioIo::new(ReadFirst(io))).await.map_err(io::Error::other)?;
+        let handshake = http1::Builder::new().max_headers(MAX_HEADERS).handshake(TokioIo::new(ReadFirst(io)));
+        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         // Its errors reach the request that they concern.
         tokio::spawn(connection.with_upgrades());
         Ok(Self(sender))

@@ -122,6 +122,18 @@ impl Platform {
             (Self::Portable, _) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
+
+    /// Keeps about `bytes` of unsent data in the kernel instead of megabytes, so that a writer sees a slow reader's progress.
+    ///
+    /// # Errors
+    /// The system cannot do that.
+    pub fn limit_unsent(self, stream: &tokio::net::TcpStream, bytes: u32) -> io::Result<()> {
+        match (self, socket2::SockRef::from(stream), bytes) {
+            #[cfg(target_os = "linux")]
+            (Self::Linux, socket, bytes) => socket.set_tcp_notsent_lowat(bytes),
+            (Self::Portable, ..) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
 }
 
 #[inline]

@@ -28,6 +28,9 @@ pub struct DevOptions {
     /// Where the gateway finds the key of a request without Leasehold-Key, such as path:/rooms/{key} (may be repeated)
     #[arg(long, value_name = "SOURCE", value_delimiter = ',', requires = "bare")]
     key: Vec<KeySource>,
+    /// Send requests without a key to any copy of your service. The gateway's own routes get another port
+    #[arg(long, requires = "bare")]
+    keyless: bool,
     /// How many shards
     #[arg(long, default_value_t = 64, value_parser = number::<u32>(1, 65_536))]
     shards: u32,
@@ -135,7 +138,7 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
     let cluster = tokio::select! {
-        cluster = Cluster::launch(&plan, &transport.security, &options.uses, &options.key) => cluster?,
+        cluster = Cluster::launch(&plan, &transport.security, &options.uses, &options.key, options.keyless) => cluster?,
         signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
     };
     for (name, definition) in quotas {
@@ -168,6 +171,8 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
     // Each names its cluster: others may run beside it, or be started later.
     let at = format!("--manager {}", manager.grpc);
     let url = format!("{scheme}://{}", gateway.http);
+    let api =
+        if gateway.api == gateway.http { String::new() } else { format!(", own routes {scheme}://{}", gateway.api) };
     let (running, to_try) = if *executors == 0 {
         // The manager is asked for the owner, because `--key` may forward every path of the gateway.
         (
@@ -190,7 +195,7 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
     format!(
         "Open {scheme}://{}/ to watch the cluster.\n\
          \n{running} (ready in {:.1} s)\n\
-         \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}\n  data     {}\n\
+         \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}{api}\n  data     {}\n\
          \nTry, in another terminal:\n\
          \n  {to_try}\n  {me} status {at}{config}\n\
          \nCtrl-C ends everything.",

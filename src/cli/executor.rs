@@ -162,7 +162,8 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
     }
     let mut signals = Signals::for_server()?;
     let gateway = GatewayProcess::from_loaded(&loaded).await?;
-    tracing::info!(grpc = %gateway.grpc, http = %gateway.http, "routing");
+    let api = (gateway.api != gateway.http).then(|| tracing::field::display(gateway.api));
+    tracing::info!(grpc = %gateway.grpc, http = %gateway.http, api, "routing");
     let signal = tokio::select! {
         signal = signals.recv() => signal,
         failure = gateway.rejected() => {

@@ -15,7 +15,7 @@ use crate::serve::manager::ManagerProcess;
 use executor::ExecutorThread;
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, Loaded, ManagerConfig, Sources, load};
 use leasehold_model::ExecutorName;
-use leasehold_model::forwarding::{KeySource, Scheme};
+use leasehold_model::forwarding::{KeySource, Keyless, Scheme};
 use leasehold_model::status::Detail;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
@@ -89,15 +89,16 @@ impl Cluster {
     /// # Errors
     /// Whatever part could not start, by name.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
-        Self::launch(plan, &Security::default(), &[], &[]).await
+        Self::launch(plan, &Security::default(), &[], &[], false).await
     }
 
-    /// `uses` are the methods that reserve quotas, and `keys` is the gateway's `route.key`.
+    /// `uses` are the methods that reserve quotas, and `keys` and `keyless` are the gateway's `route.key` and `route.keyless`.
     pub(crate) async fn launch(
         plan: &Plan,
         security: &Security,
         uses: &[QuotaUse],
         keys: &[KeySource],
+        keyless: bool,
     ) -> Result<Self, Failure> {
         let types = AgentTypes::new(shipped()).with_uses(uses).resolve_uses();
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
@@ -106,8 +107,8 @@ impl Cluster {
             Err(_) => Self::manager(plan, security, ANY_PORT, ANY_PORT).await?,
             Ok(manager) => manager,
         };
-        let gateway = match Self::gateway(&manager, security, keys, port(7490), port(7491)).await {
-            Err(_) => Self::gateway(&manager, security, keys, ANY_PORT, ANY_PORT).await?,
+        let gateway = match Self::gateway(&manager, security, keys, keyless, [7490, 7491, 7493].map(port)).await {
+            Err(_) => Self::gateway(&manager, security, keys, keyless, [ANY_PORT; 3]).await?,
             Ok(gateway) => gateway,
         };
         let mut cluster = Self { manager, gateway, executors: BTreeMap::new(), types };
@@ -141,8 +142,8 @@ impl Cluster {
         manager: &ManagerProcess,
         security: &Security,
         keys: &[KeySource],
-        grpc: SocketAddr,
-        http: SocketAddr,
+        keyless: bool,
+        [grpc, http, api]: [SocketAddr; 3],
     ) -> Result<GatewayProcess, Failure> {
         let config = configure::<GatewayConfig>(&[
             format!("route.managers={}", manager.grpc),
@@ -151,6 +152,8 @@ impl Cluster {
         ])?;
         let mut loaded = Loaded::from(config);
         (loaded.forwarding.scheme, loaded.forwarding.keys) = (Some(Scheme::Http), keys.to_vec());
+        loaded.forwarding.check_hosts = true;
+        loaded.forwarding.keyless = if keyless { Keyless::Any { api } } else { Keyless::Gateway };
         GatewayProcess::launch(&loaded, security).await
     }
 

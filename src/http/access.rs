@@ -1,5 +1,6 @@
 //! Applies the process's access rules to HTTP requests.
 
+use super::overflow::Admission;
 use crate::page;
 use axum::Router;
 use axum::body::HttpBody;
@@ -35,17 +36,36 @@ impl Guarded {
         Self { routes, forwarder: None, access: access.clone(), cores: None }
     }
 
-    /// A gateway's. Each request with a key goes to `forwarder`, which checks the caller itself.
+    /// A gateway's. `forwarder` takes the requests that it wants, and checks their callers itself.
     pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>, cores: Arc<Cores>) -> Self {
         // A check that cannot fail would still cost each call several allocations.
         let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
         Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores) }
     }
 
-    pub(super) async fn answer(&self, peer: &Peer, mut request: Request) -> Response {
-        if let Some(forwarder) = self.forwarder.as_ref().filter(|forwarder| forwarder.wants(&request)) {
-            return forwarder.answer(peer, request.map(Body::new)).await.into_response();
+    /// Whether forwarded requests may fill the port that probes use.
+    pub(super) fn needs_spare_connections(&self) -> bool {
+        self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())
+    }
+
+    pub(super) async fn answer(&self, peer: &Peer, admission: &Admission, request: Request) -> Response {
+        let Some(forwarder) = &self.forwarder else { return self.answer_itself(peer, request).await };
+        let (origin, forwards) = (forwarder.cross_origin(&request), forwarder.wants(&request));
+        let must_wait = !admission.has_place() && !forwarder.is_probe(&request);
+        let response = if must_wait && let Err(limit) = Box::pin(admission.wait()).await {
+            Forwarder::too_many_connections(limit).into_response()
+        } else if forwards {
+            forwarder.answer(peer, request.map(Body::new)).await.into_response()
+        } else {
+            self.answer_itself(peer, request).await
+        };
+        match origin {
+            Some(origin) if !forwards || Forwarder::is_own_error(&response) => origin.allow(response),
+            Some(_) | None => response,
         }
+    }
+
+    async fn answer_itself(&self, peer: &Peer, mut request: Request) -> Response {
         request.extensions_mut().insert(peer.clone());
         let Ok(response) = self.routes.clone().oneshot(request).await;
         response

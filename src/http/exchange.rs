@@ -1,6 +1,7 @@
 //! What holds for every request and answer, whatever the route.
 
 use super::Guarded;
+use super::overflow::Admission;
 use super::server::{SILENCE, Stop};
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
@@ -24,12 +25,13 @@ pub(super) struct Client {
     pub(super) routes: Guarded,
     pub(super) peer: Peer,
     pub(super) stop: Stop,
+    pub(super) admission: Admission,
     pub(super) had_request: AtomicBool,
 }
 
 /// Answers one request of `client`.
 pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<Response, Infallible> {
-    let Client { routes, peer, stop, had_request } = &*client;
+    let Client { routes, peer, stop, admission, had_request } = &*client;
     had_request.store(true, Ordering::Relaxed);
     if *stop.begun.borrow() {
         request.extensions_mut().insert(Stopping);
@@ -39,9 +41,10 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
     if let Some(unread) = &unread {
         request = request.map(|body| watched(body, stop.clone(), Arc::clone(unread)));
     }
-    let mut response = routes.answer(peer, request).await;
+    let mut response = routes.answer(peer, admission, request).await;
     // The connection ends after an unread body. A client that is not told would send its next request there.
-    let ends = *stop.begun.borrow() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
+    let ends =
+        *stop.begun.borrow() || !admission.has_place() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
     if is_http1 && ends && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

@@ -7,6 +7,7 @@
 //! | [`Closing::grace`] has passed | the remaining requests are cut off |
 
 use super::exchange::Client;
+use super::overflow::{Admission, Places, SPARE};
 use super::socket::Socket;
 use super::{Guarded, exchange};
 use crate::open_files;
@@ -37,6 +38,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// How long a client may be silent before or within a request. Proxies keep idle connections for less: usually 60 s.
 pub(super) const SILENCE: Duration = Duration::from_secs(75);
 
+/// Bytes that wait in the kernel to be sent on one connection.
+const MAX_UNSENT: u32 = 64 * 1024;
+
 /// How long a stopping server waits for TCP handshakes that are under way: several round trips of a local network.
 const HANDSHAKE: Duration = Duration::from_millis(10);
 
@@ -58,6 +62,11 @@ impl Closing {
     /// The same with another time for requests under way.
     pub(crate) const fn with_grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
+    }
+
+    /// When WebSockets are closed: as the port closes, so that their clients do not come back, and within the grace.
+    pub(crate) fn websockets_after(self) -> Duration {
+        self.linger.min(self.grace / 2)
     }
 }
 
@@ -95,7 +104,7 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListe
     })
 }
 
-/// Serves `routes` until `shutdown`. At most `connections` are open at once; further ones wait to be accepted.
+/// Serves `routes` until `shutdown`. At most `connections` are served at once; further ones wait.
 pub(crate) async fn serve(
     mut listener: TcpListener,
     routes: Guarded,
@@ -106,8 +115,9 @@ pub(crate) async fn serve(
     open_files::warn_if_too_few(connections);
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, linger: closing.linger };
-    let mut open =
-        Connections { routes, stop, limit: connections.max(1), tasks: JoinSet::new(), has_had_clients: false };
+    let places = Places::new(connections.max(1));
+    let limit = connections.max(1) + if routes.needs_spare_connections() { SPARE } else { 0 };
+    let mut open = Connections { routes, stop, places, limit, tasks: JoinSet::new(), has_had_clients: false };
     open.accept_until(shutdown, &mut listener).await;
     begin_stop.send_replace(true);
     let stopped = Instant::now();
@@ -144,6 +154,8 @@ pub(super) fn refuse_new_connections(listener: &TcpListener) -> bool {
 struct Connections {
     routes: Guarded,
     stop: Stop,
+    places: Arc<Places>,
+    /// How many are accepted.
     limit: usize,
     tasks: JoinSet<()>,
     has_had_clients: bool,
@@ -182,16 +194,17 @@ impl Connections {
     fn start(&mut self, stream: TcpStream) {
         // Without it a lone client waits for its delayed acknowledgement (44 ms). A socket that refuses still works.
         drop(stream.set_nodelay(true));
+        drop(Platform::current().limit_unsent(&stream, MAX_UNSENT));
         self.has_had_clients = true;
-        let from = stream.peer_addr().ok();
+        let arrival = Arrival { from: stream.peer_addr().ok(), admission: Admission::new(&self.places) };
         let (routes, stop, streams) = (self.routes.clone(), self.stop.clone(), Handle::current());
         let Some(cores) = &self.routes.cores else {
-            return drop(self.tasks.spawn(serve_connection(stream, from, routes, stop, streams)));
+            return drop(self.tasks.spawn(serve_connection(stream, arrival, routes, stop, streams)));
         };
         let stream = stream.into_std();
         let moved = async move {
             match stream.and_then(TcpStream::from_std) {
-                Ok(stream) => serve_connection(stream, from, routes, stop, streams).await,
+                Ok(stream) => serve_connection(stream, arrival, routes, stop, streams).await,
                 Err(error) => tracing::warn!(%error, "an HTTP connection cannot be served"),
             }
         };
@@ -209,10 +222,16 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
     }
 }
 
+/// What is known of a connection when it is accepted.
+pub(super) struct Arrival {
+    pub(super) from: Option<SocketAddr>,
+    pub(super) admission: Admission,
+}
+
 /// Serves one connection to its end. Its errors are the client's to report.
 pub(super) async fn serve_connection<T>(
     stream: T,
-    from: Option<SocketAddr>,
+    Arrival { from, admission }: Arrival,
     routes: Guarded,
     mut stop: Stop,
     streams: Handle,
@@ -226,22 +245,27 @@ pub(super) async fn serve_connection<T>(
     // A forwarded body that its service does not read must not stop the connection's other requests.
     server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     let stream = routes.access.accept(stream, from);
-    let client = Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), had_request: false.into() });
+    let client =
+        Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), admission, had_request: false.into() });
     let service = service_fn(|request: Request<Incoming>| {
         let client = Arc::clone(&client);
         // Boxed, so that its 5 KB are not copied again and again.
         early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
     });
     let (socket, closer) = Socket::new(stream);
-    let mut lingered = JoinSet::new();
-    lingered.spawn(async move { stop.lingered().await });
+    let mut closing = JoinSet::new();
+    closing.spawn(async move { stop.lingered().await });
+    if !client.admission.has_place() {
+        let client = Arc::clone(&client);
+        closing.spawn(async move { client.admission.unused().await });
+    }
     let serving = async {
         let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
         tokio::select! {
             biased;
             _ = &mut connection => return,
             // In a task of its own, so that it is not polled with each request.
-            _ = lingered.join_next() => {}
+            _ = closing.join_next() => {}
         }
         // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
         if client.had_request.load(Ordering::Relaxed) {

@@ -1,6 +1,7 @@
 //! The HTTP server. Tests of times use connections in memory, where paused time is exact.
 
-use super::server::{SILENCE, Stop, refuse_new_connections, serve_connection};
+use super::overflow::{Admission, Places};
+use super::server::{Arrival, SILENCE, Stop, refuse_new_connections, serve_connection};
 use super::socket::DRAIN_MOST;
 use super::*;
 use axum::body::{Body, Bytes};
@@ -101,7 +102,7 @@ impl Client {
             ready().route("/echo", post(|body: Bytes| async { body })).route("/slow", get(|| sleep(3 * LINGER)));
         let server = tokio::spawn(serve_connection(
             theirs,
-            None,
+            Arrival { from: None, admission: Admission::new(&Places::new(1)) },
             open(routes),
             Stop { begun, linger: LINGER },
             tokio::runtime::Handle::current(),

@@ -7,6 +7,7 @@ use crate::http::{Closing, Guarded, Operations};
 use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
+use futures::FutureExt;
 use leasehold_config::GatewayConfig;
 use leasehold_config::Loaded;
 use leasehold_gateway::cores::Cores;
@@ -15,7 +16,7 @@ use leasehold_gateway::http;
 use leasehold_gateway::reservations::ReservationClient;
 use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
-use leasehold_model::forwarding::Scheme;
+use leasehold_model::forwarding::{Keyless, Scheme};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::{Security, SecuritySettings};
@@ -35,6 +36,8 @@ pub struct GatewayProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    /// Where its own HTTP routes are served: at `http`, unless `route.keyless` is on.
+    pub api: SocketAddr,
     router: Router,
     dialer: Dialer,
     servers: Servers,
@@ -58,7 +61,14 @@ impl GatewayProcess {
             Cores::shared().map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let access = Access::for_gateway(security, grpc, http, tunnels.map(|tunnels| tunnels.listen));
+        let api_listener = if let Keyless::Any { api } = loaded.forwarding.keyless {
+            Some(bind("listen.api", api).await?)
+        } else {
+            None
+        };
+        let api = api_listener.as_ref().map_or(http, |(_, api)| *api);
+        let exposed = if http.ip().is_loopback() { api } else { http };
+        let access = Access::for_gateway(security, grpc, exposed, tunnels.map(|tunnels| tunnels.listen));
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
@@ -72,6 +82,7 @@ impl GatewayProcess {
             None => None,
         };
         let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
+        let mut servers = Servers::default();
         let forwarder = Forwarder::new(forward::Parts {
             router: router.clone(),
             dialer: dialer.clone(),
@@ -80,12 +91,12 @@ impl GatewayProcess {
             settings: loaded.forwarding.clone(),
             deadline,
             limit: config.limits.calls,
+            stop: servers.shutdown().then(move |()| tokio::time::sleep(closing.websockets_after())).boxed(),
         });
         if let Some(tunnels) = &tunnels {
             tunnels.set_forwarder(Arc::clone(&forwarder));
         }
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
-        let mut servers = Servers::default();
         let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
         let routes = http::routes(
             router.clone(),
@@ -97,9 +108,13 @@ impl GatewayProcess {
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
+        if let Some((listener, _)) = api_listener {
+            let routes = Guarded::new(routes.clone(), &access);
+            servers.serve("listen.api", crate::http::serve(listener, routes, connections, servers.shutdown(), closing));
+        }
         let routes = Guarded::forwarding(routes, &access, forwarder, cores);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
-        Ok(Self { grpc, http, router, dialer, servers, tunnels })
+        Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
     }
 
     /// Why nobody can call it any more, once that is so.

@@ -1,5 +1,7 @@
 //! The gateway as an HTTP intermediary, seen from the caller's socket and from the service.
 
+mod applications;
+
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process, free_address, refused, wait_for};
 use axum::Router;
@@ -103,16 +105,16 @@ async fn serve_tls(listener: tokio::net::TcpListener, certificates: Certificates
 struct Cluster {
     http: String,
     seen: Arc<Seen>,
-    _service: Shards<Named>,
-    _processes: Vec<Process>,
-    _runtime: Runtime,
+    service: Shards<Named>,
+    processes: Vec<Process>,
+    runtime: Runtime,
     _place: Place,
 }
 
 impl Cluster {
     fn start(way: Way, settings: &[&str]) -> Self {
         let (place, runtime) = (Place::new(), Runtime::new().unwrap());
-        let mut processes = vec![place.manager_with(&[])];
+        let mut processes = vec![place.manager_with(&["--set=cluster.shard_count=1"])];
         let (manager, tunnels, certificates) = (processes[0].address(), free_address(), Certificates::make("service"));
         let mut gateway = |own: &[String]| {
             let settings = own.iter().map(String::as_str).chain(settings.iter().copied()).flat_map(|it| ["--set", it]);
@@ -146,7 +148,7 @@ impl Cluster {
             }
             builder.start(handler).await.unwrap()
         });
-        Self { http, seen, _service: service, _processes: processes, _runtime: runtime, _place: place }
+        Self { http, seen, service, processes, runtime, _place: place }
     }
 
     /// Sends a head, given with `|` between its lines.

@@ -1,9 +1,10 @@
 //! One attempt to reach an owner: at its address, down a local tunnel, or through the gateway that holds its tunnel.
 
+use super::key::KEY;
 use super::services::Services;
 use crate::http::unauthorized;
 use crate::problem::{EXECUTOR, Problem};
-use crate::router::{Router, gateway_refused};
+use crate::router::{Host, Router, gateway_refused};
 use crate::tunnels::registry::Link;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
 use axum::response::IntoResponse;
@@ -11,16 +12,17 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::Credential;
 use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
-use leasehold_model::{Address, ExecutorId};
+use leasehold_model::{Address, ExecutorId, Revision};
 use leasehold_rpc::channel::{Channel, Dialer};
-use leasehold_rpc::http1::Continue;
+use leasehold_rpc::http1::{Connection, Continue};
+use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::security::{Denied, Security, TokenKind};
 use leasehold_rpc::tunnel::{Body, Serves};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Marks an answer as a gateway's own, and gives its reason. A service cannot set it.
-const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
+pub(super) const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
 /// Headers that the channel between gateways would change or act on, and the names under which they cross it.
 const RENAMED: [(&str, &str); 3] = [
     ("host", "leasehold-relayed-host"),
@@ -30,35 +32,74 @@ const RENAMED: [(&str, &str); 3] = [
 /// Channels to other gateways that are kept.
 const MAX_PEERS: usize = 256;
 
+/// The host that an attempt is for.
+#[derive(Clone)]
+pub(super) struct Destination {
+    pub(super) owner: Owner,
+    pub(super) has_tunnel: bool,
+    pub(super) host: Arc<Host>,
+    /// Of the table that named it.
+    pub(super) revision: Revision,
+}
+
+impl Destination {
+    /// Whether it has lapsed or crashed since it was chosen.
+    pub(super) fn has_failed(&self) -> bool {
+        self.host.has_failed_since(self.revision)
+    }
+
+    pub(super) fn failed(&self) -> impl Future<Output = ()> {
+        self.host.failed_since(self.revision)
+    }
+}
+
+/// How a request gets there.
+pub(super) enum Way<'a> {
+    Direct(&'a Services, Connection),
+    Tunnel,
+}
+
 pub(super) struct Hops {
     router: Router,
     dialer: Dialer,
     peers: Mutex<BTreeMap<Address, Channel>>,
     /// `None` unless `route.forward` is on.
-    pub(super) services: Option<Services>,
+    services: Option<Services>,
 }
 
 impl Hops {
-    pub(super) fn new(router: Router, dialer: Dialer, services: Option<Dialer>) -> Self {
-        Self { router, dialer: dialer.bulk(), peers: Mutex::default(), services: services.map(Services::new) }
+    pub(super) fn new(router: Router, dialer: Dialer, services: Option<Services>) -> Self {
+        Self { router, dialer: dialer.bulk(), peers: Mutex::default(), services }
     }
 
     pub(super) fn security(&self) -> &Security {
         self.dialer.security()
     }
 
-    /// Sends a caller's request to `owner`, through its tunnel if it `has_tunnel`.
+    pub(super) const fn reaches_addresses(&self) -> bool {
+        self.services.is_some()
+    }
+
+    /// Finds a way, and sends nothing of the request.
+    pub(super) async fn open(&self, to: &Destination, may_reuse: bool) -> Result<Way<'_>, CallError> {
+        match self.services.as_ref().filter(|_| !to.has_tunnel) {
+            Some(services) => Ok(Way::Direct(services, services.connect(to, may_reuse).await?)),
+            None => Ok(Way::Tunnel),
+        }
+    }
+
+    /// Sends a caller's request.
     pub(super) async fn send(
         &self,
-        owner: &Owner,
-        has_tunnel: bool,
+        to: &Destination,
+        way: Way<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
-        let Some(services) = self.services.as_ref().filter(|_| !has_tunnel) else {
-            return Box::pin(self.send_to_tunnel(owner, request)).await;
+        let Way::Direct(services, connection) = way else {
+            return Box::pin(self.send_to_tunnel(&to.owner, request)).await;
         };
         self.security().remove_credentials(request.headers_mut());
-        let mut response = services.send(&owner.address, request).await?;
+        let mut response = services.send(to, connection, request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)
     }
@@ -79,6 +120,10 @@ impl Hops {
         request.extensions_mut().remove::<Continue>().inspect(Continue::give);
         let headers = request.headers_mut();
         headers.remove(header::EXPECT);
+        // Room for headers is short. The other gateway needs one of these two, and names the member again.
+        if headers.contains_key(KEY) {
+            headers.remove(MEMBER);
+        }
         self.security().present_join_token(headers);
         headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
         RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
@@ -111,7 +156,7 @@ impl Hops {
         let link = self.router.tunnels().and_then(|tunnels| tunnels.get(executor));
         let link =
             link.ok_or_else(|| CallError::Unreachable("the executor has no tunnel at this gateway".to_owned()))?;
-        request.headers_mut().remove(EXECUTOR);
+        rename(request.headers_mut(), "leasehold-executor", "leasehold-member");
         self.send_down(link, request).await
     }
 

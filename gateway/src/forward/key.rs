@@ -9,8 +9,6 @@ use std::borrow::Cow;
 pub(super) const KEY: HeaderName = HeaderName::from_static("leasehold-key");
 /// What [`KEY`] cannot hold as it is.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
-/// The gateway's own, unless a request has [`KEY`].
-const OPERATIONS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 
 /// The first source that a request has, and each of its values there.
 struct Found<'a> {
@@ -34,16 +32,17 @@ fn find<'a>(sources: &'a [KeySource], uri: &'a Uri, headers: &'a HeaderMap) -> O
             // A browser sends one for each matching path, the most specific first.
             found(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1))
         }
-        KeySource::Path(prefix) => {
-            let mut segments = uri.path().split('/').skip(1);
-            let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| it == wanted || wanted == "*"));
-            found(Some(source), segments.take(1).filter(|it| matches && !it.is_empty()).map(str::as_bytes))
-        }
+        KeySource::Path(prefix) => found(Some(source), in_path(prefix, uri).map(str::as_bytes).into_iter()),
         _ => None,
     };
-    let sources = sources.iter().filter(|_| !OPERATIONS.contains(&uri.path()));
     found(None, headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes))
-        .or_else(|| sources.filter_map(in_source).next())
+        .or_else(|| sources.iter().find_map(in_source))
+}
+
+fn in_path<'a>(prefix: &[String], uri: &'a Uri) -> Option<&'a str> {
+    let mut segments = uri.path().split('/').skip(1);
+    let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| it == wanted || wanted == "*"));
+    segments.next().filter(|it| matches && !it.is_empty())
 }
 
 pub(super) fn is_present(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> bool {
@@ -51,9 +50,8 @@ pub(super) fn is_present(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) 
 }
 
 /// The request's key, decoded as a web framework would decode that place.
-pub(super) fn read(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> Result<String, InvalidValue> {
-    let Found { source, first, count } =
-        find(sources, uri, headers).unwrap_or(Found { source: None, first: b"", count: 0 });
+pub(super) fn read(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> Result<Option<String>, InvalidValue> {
+    let Some(Found { source, first, count }) = find(sources, uri, headers) else { return Ok(None) };
     let (field, decoded): (&str, Cow<'_, [u8]>) = match source {
         Some(KeySource::Header(name)) => (name, first.into()),
         Some(KeySource::Query(name)) => {
@@ -71,7 +69,18 @@ pub(super) fn read(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> Res
         return Err(InvalidValue::new(field, format!("{count} values"), "one key"));
     }
     let key = String::from_utf8(decoded.into_owned()).ok().filter(|key| !key.is_empty());
-    key.ok_or_else(|| InvalidValue::new(field, String::from_utf8_lossy(first), "a key in percent-encoded UTF-8"))
+    key.map(Some)
+        .ok_or_else(|| InvalidValue::new(field, String::from_utf8_lossy(first), "a key in percent-encoded UTF-8"))
+}
+
+/// The path with `{key}` in place of the key. Whoever knows a key that was made at random may have access by it.
+pub(super) fn path_without_key(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> String {
+    let key = read(sources, uri, headers).ok().flatten();
+    let is_key = |segment: &str| {
+        key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()))
+            || sources.iter().any(|it| matches!(it, KeySource::Path(prefix) if in_path(prefix, uri) == Some(segment)))
+    };
+    Vec::from_iter(uri.path().split('/').map(|segment| if is_key(segment) { "{key}" } else { segment })).join("/")
 }
 
 /// The value of [`KEY`] for `key`.
@@ -90,10 +99,7 @@ mod tests {
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());
         let key = |uri: &str, header: (&str, &str)| {
             let request = Request::get(uri).header(header.0, header.1).body(()).unwrap();
-            let is_present = is_present(&sources, request.uri(), request.headers());
-            is_present.then(|| {
-                read(&sources, request.uri(), request.headers()).unwrap_or_else(|it| format!("bad {}", it.field))
-            })
+            read(&sources, request.uri(), request.headers()).unwrap_or_else(|it| Some(format!("bad {}", it.field)))
         };
         let none = ("accept", "*/*");
         for (uri, header, expected) in [
@@ -107,8 +113,6 @@ mod tests {
             ("/?room=", none, Some("bad room")),
             ("/v1/eu/rooms/%FF", none, Some("bad path")),
             ("/", ("cookie", "xsid=1; sid=\"a%20b\"; sid=c"), Some("a b")),
-            ("/readyz", ("cookie", "sid=a"), None),
-            ("/readyz", ("leasehold-key", "a"), Some("a")),
         ] {
             assert_eq!(key(uri, header).as_deref(), expected, "{uri} {header:?}");
         }

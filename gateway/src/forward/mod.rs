@@ -1,40 +1,51 @@
-//! Forwards HTTP requests that have a key to the service that owns it: to its address, or down its tunnel.
+//! Forwards HTTP requests to the service that owns their key: to its address, or down its tunnel.
 //!
 //! | an attempt ends | the request is repeated |
 //! | --- | --- |
-//! | not sent, or refused by the library's `NotMine` | until its deadline |
-//! | without an answer | only if it is a GET or a HEAD, or has an `Idempotency-Key` |
-//! | with any other answer | never |
+//! | not sent, or with a refusal of its own shard | until its deadline |
+//! | without an answer, or with one that is withheld | once, if it is a GET or a HEAD, or has an `Idempotency-Key` |
+//! | with a refusal of another shard, or any other answer | never |
 //!
 //! A request is not repeated once more than 64 KiB of its body were sent. So a body that may be longer waits for `100 Continue`.
 
-mod bodies;
+mod access_log;
+mod call;
+mod download;
 mod head;
 mod hop;
 mod key;
+mod owners;
+mod probe;
+mod replay;
 mod services;
+#[cfg(test)]
+mod tests;
+mod verdict;
 mod websocket;
 
-use crate::http::{IDEMPOTENCY_KEY, text, within};
-use crate::problem::{EXECUTOR, Problem, SHARD};
-use crate::router::Router;
-use axum::http::{HeaderMap, Method, Request, Response, StatusCode, header, request};
+use crate::cors::CrossOrigin;
+use crate::http::{text, within};
+use crate::problem::{EXECUTOR, Problem};
+use crate::retry::{Deadline, Retrier, Target, Unanswered};
+use crate::router::{Router, RouterSettings};
+use access_log::Visit;
+use axum::http::{HeaderMap, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;
-use bodies::Replay;
+use call::Forwarded;
+use download::Download;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use head::Sender;
-use hop::Hops;
+use hop::{Destination, Hops};
+use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use key::KEY;
-use leasehold_model::ShardCount;
-use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::follow::ExecutorKind;
-use leasehold_model::forwarding::Settings;
-use leasehold_model::message::{Owner, Route};
-use leasehold_model::routing::shard_of_key;
-use leasehold_rpc::backoff::Backoff;
+use leasehold_model::forwarding::{Keyless, Settings};
+use leasehold_model::{ExecutorId, InvalidValue};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
+use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::security::HeldTokens;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
@@ -43,19 +54,16 @@ use leasehold_rpc::tunnel::Body;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use replay::Replay;
+use services::Services;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
 use websocket::Handshake;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-/// No attempt begins so late that it could still be connecting at the deadline: its outcome would count as unknown. The
-/// margin is twice the slowest attempt that was not delivered, and at most this.
-const MAX_MARGIN: Duration = Duration::from_millis(1500);
-
 const FORWARDING_IS_OFF: &str = "call the owner, or set route.forward at this gateway";
+const NO_LEADER: &str = "this gateway finds no leader among the managers";
+
+type Stop = Shared<BoxFuture<'static, ()>>;
 
 /// What a [`Forwarder`] is made of.
 pub struct Parts {
@@ -73,6 +81,8 @@ pub struct Parts {
     pub deadline: Duration,
     /// How many requests may wait for their answers.
     pub limit: u32,
+    /// When WebSockets are closed, so that their clients go to another gateway.
+    pub stop: BoxFuture<'static, ()>,
 }
 
 /// Forwards the requests of one gateway.
@@ -82,8 +92,8 @@ pub struct Forwarder {
     settings: Settings,
     hops: Hops,
     deadline: Duration,
-    limit: u32,
-    places: Semaphore,
+    retrier: Retrier,
+    stop: Stop,
     outcomes: Family<[(&'static str, &'static str); 1], Counter>,
     /// The usual outcome's counter.
     answered: OnceLock<Counter>,
@@ -99,30 +109,74 @@ enum Port {
     },
 }
 
+/// An answer whose body is still to come.
+struct Answer {
+    response: Response<Body>,
+    /// `None` unless this gateway has chosen the owner.
+    from: Option<Destination>,
+    /// How long its caller may read nothing. `None` if the caller is a gateway, which watches its own.
+    patience: Option<Duration>,
+}
+
 impl Forwarder {
     /// # Panics
     /// Outside a tokio runtime.
     #[must_use]
-    pub fn new(Parts { router, dialer, services, access, settings, deadline, limit }: Parts) -> Arc<Self> {
-        let (hops, places) = (Hops::new(router.clone(), dialer, services), Semaphore::new(limit as usize));
+    pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop }: Parts) -> Arc<Self> {
+        let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
+        let (hops, stop) = (Hops::new(router.clone(), dialer, services), stop.shared());
+        let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let (outcomes, answered) = Default::default();
-        Arc::new(Self { router, access, settings, hops, deadline, limit, places, outcomes, answered })
+        Arc::new(Self { router, access, settings, hops, deadline, retrier, stop, outcomes, answered })
     }
 
-    /// Whether a request has a key, and so is one to forward.
+    /// Whether the gateway's own routes are on the port that forwards.
+    #[must_use]
+    pub fn shares_port(&self) -> bool {
+        self.settings.keyless == Keyless::Gateway
+    }
+
+    /// Whether a request is for the gateway's own health or metrics, whatever `route.key` says.
+    #[must_use]
+    pub fn is_probe<B>(&self, request: &Request<B>) -> bool {
+        let has_path = matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics");
+        has_path && self.shares_port() && !request.headers().contains_key(KEY)
+    }
+
+    /// Whether a request is one to forward.
     #[must_use]
     pub fn wants<B>(&self, request: &Request<B>) -> bool {
-        key::is_present(&self.settings.keys, request.uri(), request.headers())
+        let has_key = || key::is_present(&self.settings.keys, request.uri(), request.headers());
+        !self.shares_port() || (has_key() && !self.is_probe(request))
     }
 
     /// The same at the tunnel port, whose own requests `route.key` must not catch.
     pub(crate) fn wants_at_tunnel_port<B>(request: &Request<B>) -> bool {
-        request.headers().contains_key(KEY)
+        request.headers().contains_key(KEY) || request.headers().contains_key(MEMBER)
+    }
+
+    /// `None` unless the request comes from one of `route.cors_origins`.
+    #[must_use]
+    pub fn cross_origin<B>(&self, request: &Request<B>) -> Option<Box<CrossOrigin>> {
+        CrossOrigin::of(&self.settings.cors_origins, request)
+    }
+
+    /// Whether an answer of [`Self::answer`] is a gateway's error, and not the service's.
+    #[must_use]
+    pub fn is_own_error<B>(response: &Response<B>) -> bool {
+        response.headers().contains_key(hop::FAILURE)
+    }
+
+    /// The answer to a request whose connection is beyond `limit`.
+    #[must_use]
+    pub fn too_many_connections(limit: usize) -> Response<Body> {
+        let (resource, limit) = ("connections".to_owned(), limit as u64);
+        hop::failure(Problem::refused(&Refusal::Overloaded { resource, used: limit, limit }).may_have_run(false))
     }
 
     /// Adds the metric `forwarded_requests`.
     pub fn register_metrics(&self, registry: &mut Registry) {
-        registry.register("forwarded_requests", "Requests with a key, by outcome", self.outcomes.clone());
+        registry.register("forwarded_requests", "Forwarded requests, by outcome", self.outcomes.clone());
     }
 
     /// Answers a request at the gateway's HTTP port: with the owner's answer, or with a problem.
@@ -138,11 +192,14 @@ impl Forwarder {
 
     async fn answer_at(&self, port: Port, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
+        let mut visit = Visit::begin(&self.settings, peer, &head);
         let (rule, from_gateway) = match port {
             Port::Http => (Rule::Caller, false),
             Port::Tunnels { from_gateway } => (self.access.at_tunnel_port(Rule::Caller, from_gateway), from_gateway),
         };
         if let Err(denied) = self.access.check("a request with Leasehold-Key", rule, peer, &head.headers) {
+            visit.failed(denied.reason());
+            visit.answered(StatusCode::UNAUTHORIZED);
             return hop::denied(denied);
         }
         // The first gateway watches the caller's token. A new join token must not cut what it relays.
@@ -150,29 +207,38 @@ impl Forwarder {
         let (handshake, body) = Handshake::of(&mut head).map_or((None, body), |(it, upload)| (Some(it), upload));
         let request = Request::from_parts(head, if body.is_end_stream() { body } else { held.clone().guard(body) });
         let outcome = |outcome| self.outcomes.get_or_create(&[("outcome", outcome)]).clone();
-        match self.forward(port, peer, request, handshake.is_some()).await {
-            Ok(response) => {
+        match self.forward((port, peer), request, handshake.is_some(), &mut visit).await {
+            Ok(Answer { response, from, patience }) => {
                 self.answered.get_or_init(|| outcome("answered")).inc();
-                let response = response.map(|body| held.guard(body));
-                handshake.into_iter().fold(response, |response, handshake| handshake.answer(response))
+                let upgrades = response.headers().contains_key(UPGRADE);
+                visit.answered(if upgrades { StatusCode::SWITCHING_PROTOCOLS } else { response.status() });
+                let response = response.map(|body| match (Download::new(body, from, visit), patience) {
+                    (download, Some(patience)) => held.guard(download.cut_when_unread(patience)),
+                    (download, None) => held.guard(Body::new(download)),
+                });
+                handshake.into_iter().fold(response, |response, it| it.answer(response, self.stop.clone()))
             }
             Err(problem) => {
                 outcome(problem.reason()).inc();
-                hop::failure(problem)
+                visit.failed(problem.reason());
+                let response = hop::failure(problem);
+                visit.answered(response.status());
+                response
             }
         }
     }
 
     async fn forward(
         &self,
-        port: Port,
-        peer: &Peer,
+        (port, peer): (Port, &Peer),
         request: Request<Body>,
         is_websocket: bool,
-    ) -> Result<Response<Body>, Problem> {
+        visit: &mut Visit,
+    ) -> Result<Answer, Problem> {
         let (mut head, body) = request.into_parts();
-        let key = key::read(&self.settings.keys, &head.uri, &head.headers)?;
-        let within = within(&head.headers)?.unwrap_or(self.deadline);
+        let sources = if port == Port::Http { &self.settings.keys[..] } else { &[] };
+        let key = key::read(sources, &head.uri, &head.headers)?;
+        let (deadline, body) = self.deadline(within(&head.headers)?, body);
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
         let waits = head::lists(&head.headers, header::EXPECT, "100-continue");
         let sender = self.sender(port, peer, &head.headers, relayed_for.is_some());
@@ -185,31 +251,51 @@ impl Forwarder {
         }
         head::prepare(&mut head, peer, sender)?;
         if !head::count_hop(&mut head) {
-            return Ok(StatusCode::NO_CONTENT.into_response().map(Body::new));
+            return Ok(Answer {
+                response: StatusCode::NO_CONTENT.into_response().map(Body::new),
+                from: None,
+                patience: None,
+            });
         }
-        // The service and the next gateway find it there, wherever the caller had it.
-        head.headers.entry(KEY).or_insert_with(|| key::encoded(&key));
+        if let Some(key) = &key {
+            // The service and the next gateway find it there, wherever the caller had it.
+            head.headers.entry(KEY).or_insert_with(|| key::encoded(key));
+        } else if port != Port::Http && relayed_for.is_none() {
+            return Err(InvalidValue::new("leasehold-key", "absent", "a key in percent-encoded UTF-8").into());
+        }
         if is_websocket {
             head.headers.insert(UPGRADE, WEBSOCKET);
             head.headers.remove(header::CONTENT_LENGTH);
         }
-        let _place = self.places.try_acquire().map_err(|_| {
-            let (resource, limit) = ("forwarded requests".to_owned(), self.limit.into());
-            Problem::refused(&Refusal::Overloaded { resource, used: limit, limit })
-        })?;
-        let mut response = match relayed_for {
-            // G10: what a gateway has forwarded goes down a local tunnel or nowhere.
-            Some(executor) => {
-                let passed = Box::pin(timeout(within, self.hops.pass_on(executor, Request::from_parts(head, body))));
-                passed.await.map_err(|_| CallError::Unknown(format!("no answer within {within:?}")))??
+        let (mut response, from) = if let Some(executor) = relayed_for {
+            (Box::pin(self.pass_on(executor, Request::from_parts(head, body), &deadline)).await?, None)
+        } else {
+            let mut call = Forwarded::new(self, port, key.as_deref(), Replay::new(head, body, waits), visit);
+            let answer = self.retrier.run(&mut call, &deadline).await;
+            let (mut response, from) = answer.map_err(|ended| self.problem(port, &ended))?;
+            response.headers_mut().remove(MEMBER);
+            if !is_websocket {
+                response.headers_mut().remove(UPGRADE);
             }
-            None => self.route(port, &key, &mut Replay::new(head, body, waits), within).await?,
+            (response, Some(from))
         };
         head::clean(&mut response);
-        if !is_websocket && relayed_for.is_none() {
-            response.headers_mut().remove(UPGRADE);
+        let patience = (sender != Sender::Gateway).then(|| deadline.within().max(download::MIN_PATIENCE));
+        Ok(Answer { response, from, patience })
+    }
+
+    /// F4: the default deadline starts anew with each part of the upload. One that the caller has `given` does not.
+    fn deadline(&self, given: Option<Duration>, upload: Body) -> (Deadline, Body) {
+        let mut deadline = Deadline::after(given.unwrap_or(self.deadline));
+        if given.is_some() || upload.is_end_stream() {
+            return (deadline, upload);
         }
-        Ok(response.map(|body| bodies::cut_when_unread(body, within)))
+        let restart = deadline.restarter();
+        let moving = move |frame| {
+            restart();
+            frame
+        };
+        (deadline, Body::new(upload.map_frame(moving)))
     }
 
     fn sender(&self, port: Port, peer: &Peer, headers: &HeaderMap, is_relayed: bool) -> Sender {
@@ -225,111 +311,32 @@ impl Forwarder {
         }
     }
 
-    /// Tries the key's owner until it answers, repeating is not safe, or the time is up.
-    async fn route(
+    /// G10: what a gateway has forwarded goes down a local tunnel or nowhere. That gateway decides on repeats.
+    async fn pass_on(
         &self,
-        port: Port,
-        key: &str,
-        request: &mut Replay,
-        within: Duration,
-    ) -> Result<Response<Body>, Problem> {
-        let (deadline, mut tables) = (Instant::now() + within, self.router.subscribe());
-        let (mut backoff, mut may_have_run) = (Backoff::new(FIRST_PAUSE, LONGEST_PAUSE), false);
-        let (idempotent, mut margin) = (is_idempotent(&request.head), Duration::ZERO);
-        loop {
-            tables.mark_unchanged();
-            let began = Instant::now();
-            let attempt = self.attempt(port, key, request.request(), idempotent);
-            let error = match timeout_at(deadline, attempt).await {
-                Ok(Ok(response)) if response.status() == StatusCode::EXPECTATION_FAILED && request.stop_expecting() => {
-                    CallError::Unreachable("the service does not know `Expect: 100-continue`".to_owned())
-                }
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => error,
-                Err(_) => CallError::Unknown(format!("the owner did not answer within {within:?}")),
-            };
-            may_have_run |= matches!(error, CallError::Unknown(_));
-            let repeat = match &error {
-                CallError::Unreachable(_) => {
-                    margin = (2 * began.elapsed()).clamp(margin, MAX_MARGIN);
-                    true
-                }
-                CallError::Unknown(_) => idempotent,
-                CallError::Refused(why) => {
-                    matches!(why, Refusal::HandoffInProgress { .. } | Refusal::ShardUnassigned { .. })
-                }
-            };
-            // A service that waited for its shard before it refused has made the pause already.
-            let again_at = Instant::now().max(began + backoff.next(rand::random()));
-            if !repeat || again_at + margin >= deadline || !request.rewind() {
-                let problem = Problem::failed(&error).may_have_run(may_have_run);
-                let redirects = port == Port::Http && matches!(error, CallError::Refused(Refusal::WrongOwner { .. }));
-                return Err(if redirects { problem.with_advice(FORWARDING_IS_OFF) } else { problem });
-            }
-            self.router.refresh();
-            // A new table ends the pause early.
-            drop(timeout_at(again_at, tables.changed()).await);
-        }
-    }
-
-    async fn attempt(
-        &self,
-        port: Port,
-        key: &str,
+        executor: ExecutorId,
         request: Request<Body>,
-        idempotent: bool,
+        deadline: &Deadline,
     ) -> Result<Response<Body>, CallError> {
-        let mut tables = self.router.subscribe();
-        let (owner, has_tunnel) = self.owner(port, key)?;
-        let moved = async {
-            while tables.changed().await.is_ok() {
-                if self.owner(port, key).is_ok_and(|(now, _)| now.executor != owner.executor) {
-                    return true;
-                }
-            }
-            false
-        };
-        let response = tokio::select! {
-            biased;
-            response = self.hops.send(&owner, has_tunnel, request) => response?,
-            true = moved, if idempotent => {
-                return Err(CallError::Unknown(format!("{} lost the shard before it answered", owner.name)));
-            }
-        };
-        let refused = matches!(response.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE);
-        if let Some(shard) = refused.then(|| response.headers().get(SHARD)).flatten() {
-            let (name, shard) = (owner.name, String::from_utf8_lossy(shard.as_bytes()));
-            return Err(CallError::Unreachable(format!(
-                "{name} does not serve shard {shard} now; if that is not the shard of {key:?}, the service reads another key"
-            )));
-        }
+        let table = self.router.routing().map(|(routing, _)| routing.table);
+        let owners = table.as_ref().map_or(&[][..], |table| &table.owners);
+        let owner = owners.binary_search_by_key(&executor, |it| it.executor).ok().map(|at| owners[at].clone());
+        let place = self.retrier.places.take(&Target { shard: None, owner, may_burst: owners.len() == 1 })?;
+        let late = || CallError::Unknown(format!("no answer within {:?}", deadline.within()));
+        let response = deadline.limit(Box::pin(self.hops.pass_on(executor, request))).await.ok_or_else(late)??;
+        place.answered();
         Ok(response)
     }
 
-    /// The key's owner, and whether it has a tunnel. Callers are redirected to an owner that is not forwarded to.
-    fn owner(&self, port: Port, key: &str) -> Result<(Owner, bool), CallError> {
-        let no_table = || CallError::Unreachable("the gateway has no routing table yet".to_owned());
-        let (routing, _) = self.router.routing().ok_or_else(no_table)?;
-        let table = &routing.table;
-        let count = u32::try_from(table.routes.len()).ok().and_then(|count| ShardCount::new(count).ok());
-        let shard = shard_of_key(key, count.ok_or_else(no_table)?);
-        let why = || format!("`shard-manager explain {shard}` says why");
-        Err(CallError::Refused(match table.owner(shard) {
-            Some((owner, _)) if routing.members.tunnels.contains_key(&owner.executor) => {
-                return Ok((owner.clone(), true));
-            }
-            Some((owner, _)) if self.hops.services.is_some() && port == Port::Http => {
-                // The address of any other is its gRPC port.
-                let is_service = kind_of(owner.executor) == ExecutorKind::Follower;
-                return if is_service { Ok((owner.clone(), false)) } else { Err(hop::runs_agents()) };
-            }
-            Some((owner, _)) => Refusal::WrongOwner { shard, owner: Some(owner.clone()), revision: table.revision },
-            None if table.routes[shard.index()] == Route::Unassigned => Refusal::ShardUnassigned { shard, why: why() },
-            None => Refusal::HandoffInProgress { shard, why: why() },
-        }))
+    fn problem(&self, port: Port, ended: &Unanswered) -> Problem {
+        let error = ended.error();
+        let problem = Problem::failed(&error).may_have_run(ended.attempts.may_have_run);
+        if port == Port::Http && matches!(error, CallError::Refused(Refusal::WrongOwner { .. })) {
+            problem.with_advice(FORWARDING_IS_OFF)
+        } else if ended.out_of_time && self.router.lacks_leader() {
+            problem.with_advice(NO_LEADER)
+        } else {
+            problem
+        }
     }
-}
-
-fn is_idempotent(head: &request::Parts) -> bool {
-    matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY)
 }

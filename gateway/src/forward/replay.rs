@@ -1,4 +1,4 @@
-//! The streamed bodies of a forwarded request and its answer.
+//! A forwarded request with its streamed body, which can be sent again.
 
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
@@ -6,7 +6,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Request, header};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use leasehold_rpc::http1::{Continue, UPGRADE};
 use leasehold_rpc::tunnel::{Body, headers};
@@ -14,13 +13,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// Bytes of a request's body that are kept, so that it can be sent again.
 const KEPT: usize = 64 * 1024;
-/// Bytes of an answer that fit the buffers of a connection.
-const SHORT_ANSWER: u64 = 16 * 1024;
 /// How long a body waits for `100 Continue`. Not every server sends it.
 const CONTINUE_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -33,6 +29,7 @@ pub(super) struct Replay {
     expects: bool,
     /// Lets the body of the last attempt go on.
     proceed: Option<Continue>,
+    repeatable: bool,
 }
 
 #[derive(Clone)]
@@ -50,12 +47,18 @@ impl Replay {
     /// If the caller `waits` for `100 Continue`, it gets that only when the service has sent it.
     pub(super) fn new(head: Parts, body: Body, waits: bool) -> Self {
         if body.is_end_stream() {
-            return Self { head, recording: None, expects: false, proceed: None };
+            return Self { head, recording: None, expects: false, proceed: None, repeatable: true };
         }
         let length = head.headers.get(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
         let expects = !head.headers.contains_key(UPGRADE) && (waits || length.is_none_or(|it| it > KEPT as u64));
         let recording = Recording { unread: body, kept: Some(Vec::new()), attempt: 0 };
-        Self { head, recording: Some(Shared(Arc::new(Mutex::new(recording)))), expects, proceed: None }
+        Self {
+            head,
+            recording: Some(Shared(Arc::new(Mutex::new(recording)))),
+            expects,
+            proceed: None,
+            repeatable: true,
+        }
     }
 
     /// The whole request, at first or after a successful [`Self::rewind`].
@@ -81,7 +84,12 @@ impl Replay {
             let mut recording = shared.lock();
             recording.attempt += 1;
             recording.kept.is_some()
-        })
+        }) && self.repeatable
+    }
+
+    /// Makes [`Self::rewind`] fail.
+    pub(super) fn forbid_repeats(&mut self) {
+        self.repeatable = false;
     }
 
     /// Sends later attempts without `Expect`. Returns whether earlier ones had it.
@@ -147,35 +155,4 @@ impl HttpBody for Reader {
         let recording = self.shared.lock();
         self.start.is_none() && recording.attempt == self.attempt && recording.unread.is_end_stream()
     }
-}
-
-/// The same body, which fails once its reader has taken nothing for `patience`. That frees its place in the tunnel,
-/// or its connection to the service.
-pub(super) fn cut_when_unread(mut body: Body, patience: Duration) -> Body {
-    // The server takes a short one at once.
-    if body.is_end_stream() || body.size_hint().upper().is_some_and(|bytes| bytes <= SHORT_ANSWER) {
-        return body;
-    }
-    // A body that nobody polls cannot see the time, so a task feeds it. `None` marks the true end.
-    let (sender, mut frames) = mpsc::channel(1);
-    tokio::spawn(async move {
-        loop {
-            let frame = tokio::select! {
-                biased;
-                frame = body.frame() => frame,
-                () = sender.closed() => return,
-            };
-            let last = !matches!(frame, Some(Ok(_)));
-            if sender.send_timeout(frame, patience).await.is_err() || last {
-                return;
-            }
-        }
-    });
-    let frames = futures::stream::poll_fn(move |cx| {
-        frames.poll_recv(cx).map(|sent| match sent {
-            Some(frame) => frame.map(|frame| frame.map_err(BoxError::from)),
-            None => Some(Err("the answer was not read in time".into())),
-        })
-    });
-    Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
 }

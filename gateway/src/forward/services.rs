@@ -1,12 +1,15 @@
 //! Connections to the services that have no tunnel. Idle ones are kept for a moment.
 
+use super::hop::Destination;
+use super::probe;
 use crate::cores::{LANES, lane};
 use axum::http::{HeaderValue, Request, Response, header};
 use hyper::body::Body as _;
-use leasehold_model::Address;
+use leasehold_model::ExecutorId;
 use leasehold_model::error::CallError;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{Connection, UPGRADE};
+use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::tunnel::Body;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -19,26 +22,37 @@ const IDLE: Duration = Duration::from_millis(1500);
 /// Idle connections to one service, in one lane.
 const MAX_IDLE: usize = 1024;
 
-/// By address, the most recently used last.
-type Idle = BTreeMap<Address, Vec<(Connection, Instant)>>;
+/// By member, since addresses are reused; the most recently used last.
+type Idle = BTreeMap<ExecutorId, Vec<(Connection, Instant)>>;
 
 pub(super) struct Services {
     dialer: Dialer,
+    /// `route.check_hosts`.
+    checks_hosts: bool,
     idle: [Arc<Mutex<Idle>>; LANES],
 }
 
 impl Services {
-    pub(super) fn new(dialer: Dialer) -> Self {
+    pub(super) fn new(dialer: Dialer, checks_hosts: bool) -> Self {
         let idle: [_; LANES] = Default::default();
         idle.iter().for_each(|idle| drop(tokio::spawn(close_old(Arc::downgrade(idle)))));
-        Self { dialer, idle }
+        Self { dialer, checks_hosts, idle }
+    }
+
+    pub(super) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
+        match may_reuse.then(|| self.take(to.owner.executor)).flatten() {
+            Some(connection) => Ok(connection),
+            None => Box::pin(probe::open_checked(&self.dialer, to)).await,
+        }
     }
 
     pub(super) async fn send(
         &self,
-        address: &Address,
+        to: &Destination,
+        mut connection: Connection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
+        let (member, address) = (to.owner.executor, &to.owner.address);
         if !request.headers().contains_key(header::HOST) {
             request.headers_mut().insert(header::HOST, address.as_str().try_into().expect("an address is ASCII"));
         }
@@ -47,34 +61,33 @@ impl Services {
         if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
             request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        let mut connection = match self.take(address) {
-            Some(connection) => connection,
-            None => Box::pin(self.dialer.open_http1(address)).await?,
-        };
         let response = connection.send(request).await?;
+        if self.checks_hosts && response.headers().get(MEMBER) == Some(&to.host.member) {
+            probe::note_mark(&self.dialer, to);
+        }
         if connection.is_idle() {
-            keep(&self.idle[lane()], address, connection);
+            keep(&self.idle[lane()], member, connection);
         } else {
-            let (idle, address) = (Arc::clone(&self.idle[lane()]), address.clone());
-            tokio::spawn(async move { connection.idle().await.then(|| keep(&idle, &address, connection)) });
+            let idle = Arc::clone(&self.idle[lane()]);
+            tokio::spawn(async move { connection.idle().await.then(|| keep(&idle, member, connection)) });
         }
         Ok(response)
     }
 
-    fn take(&self, address: &Address) -> Option<Connection> {
+    fn take(&self, member: ExecutorId) -> Option<Connection> {
         let mut idle = lock(&self.idle[lane()]);
-        let connections = idle.get_mut(address)?;
+        let connections = idle.get_mut(&member)?;
         let recent = std::iter::from_fn(|| connections.pop()).take_while(|(_, since)| since.elapsed() < IDLE);
         recent.map(|(connection, _)| connection).find(Connection::is_idle)
     }
 }
 
-fn keep(idle: &Mutex<Idle>, address: &Address, connection: Connection) {
+fn keep(idle: &Mutex<Idle>, member: ExecutorId, connection: Connection) {
     let (kept, mut idle) = ((connection, Instant::now()), lock(idle));
-    match idle.get_mut(address) {
+    match idle.get_mut(&member) {
         Some(connections) if connections.len() < MAX_IDLE => connections.push(kept),
         Some(_) => {}
-        None => drop(idle.insert(address.clone(), vec![kept])),
+        None => drop(idle.insert(member, vec![kept])),
     }
 }
 

@@ -1,13 +1,23 @@
 //! The caller's end of a WebSocket. Beyond it, the two directions are the bodies of a request and its answer.
 
+use super::Stop;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::BodyExt;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use leasehold_rpc::http1::{UPGRADE, WEBSOCKET, read_body, write_body};
+use leasehold_rpc::http1::{UPGRADE, WEBSOCKET, read_body};
 use leasehold_rpc::tunnel::Body;
-use tokio::io::ReadHalf;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// A close frame with the code 1012, which tells a client to connect again.
+const SERVICE_RESTART: [u8; 4] = [0x88, 2, 0x03, 0xf4];
+/// How long the caller's reply to it may take to reach the service.
+const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A caller that waits for 101.
 pub(super) struct Handshake {
@@ -24,7 +34,7 @@ impl Handshake {
     }
 
     /// Turns the service's acceptance into 101, and carries its bytes from then on. Any other answer stays as it is.
-    pub(super) fn answer(self, mut response: Response<Body>) -> Response<Body> {
+    pub(super) fn answer(self, mut response: Response<Body>, stop: Stop) -> Response<Body> {
         if response.headers_mut().remove(UPGRADE).is_none() {
             return response;
         }
@@ -33,17 +43,108 @@ impl Handshake {
         response.headers_mut().insert(header::UPGRADE, WEBSOCKET);
         let download = std::mem::take(response.body_mut());
         tokio::spawn(async move {
-            if let Err(error) = self.carry(download).await {
+            if let Err(error) = self.carry(download, stop).await {
                 tracing::debug!(%error, "a WebSocket broke");
             }
         });
         response
     }
 
-    async fn carry(self, download: Body) -> std::io::Result<()> {
-        let (reader, writer) = tokio::io::split(TokioIo::new(self.upgrade.await.map_err(std::io::Error::other)?));
+    async fn carry(self, download: Body, stop: Stop) -> io::Result<()> {
+        let (reader, writer) = tokio::io::split(TokioIo::new(self.upgrade.await.map_err(io::Error::other)?));
         // If the upload has ended already, so has the download.
         drop(self.reader.send(reader));
-        write_body(download, writer).await
+        pass_on(download, writer, stop).await
+    }
+}
+
+/// Writes what the service sends. If the service fails or the gateway stops, it closes the WebSocket between two frames.
+async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut stop: Stop) -> io::Result<()> {
+    let (mut frames, mut stopping) = (Frames::default(), false);
+    while !(stopping && frames.may_close()) {
+        let chunk = tokio::select! {
+            biased;
+            () = &mut stop, if !stopping => {
+                stopping = true;
+                continue;
+            }
+            chunk = download.frame() => chunk,
+        };
+        let chunk = match chunk {
+            Some(Ok(chunk)) => chunk.into_data().unwrap_or_default(),
+            Some(Err(_)) if frames.may_close() => break,
+            Some(Err(error)) => return Err(io::Error::other(error)),
+            None => return caller.shutdown().await,
+        };
+        let mut length = 0;
+        while length < chunk.len() && !(stopping && frames.may_close()) {
+            length += frames.advance(&chunk[length..]);
+        }
+        caller.write_all(&chunk[..length]).await?;
+        caller.flush().await?;
+    }
+    caller.write_all(&SERVICE_RESTART).await?;
+    caller.flush().await?;
+    // The service ends the download when it has the caller's reply.
+    drop(timeout(CLOSE_PATIENCE, async { while let Some(Ok(_)) = download.frame().await {} }).await);
+    drop(download);
+    caller.shutdown().await
+}
+
+/// Finds the ends of the frames that a server sends (RFC 6455, section 5.2).
+#[derive(Default)]
+struct Frames {
+    /// The start of a header.
+    header: Vec<u8>,
+    /// Bytes of the payload that are still to come.
+    missing: u64,
+    closed: bool,
+}
+
+impl Frames {
+    fn may_close(&self) -> bool {
+        self.header.is_empty() && self.missing == 0 && !self.closed
+    }
+
+    /// Takes in one or more of `bytes`, all of one frame. Returns how many.
+    fn advance(&mut self, bytes: &[u8]) -> usize {
+        if self.missing > 0 {
+            let taken = self.missing.min(bytes.len() as u64);
+            self.missing -= taken;
+            return taken as usize;
+        }
+        self.header.push(bytes[0]);
+        self.missing = match self.header[1..] {
+            [short @ ..126] => short.into(),
+            [126, high, low] => u16::from_be_bytes([high, low]).into(),
+            [_, a, b, c, d, e, f, g, h] => u64::from_be_bytes([a, b, c, d, e, f, g, h]),
+            _ => return 1,
+        };
+        self.closed |= self.header[0] == SERVICE_RESTART[0];
+        self.header.clear();
+        1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::{FutureExt, StreamExt, stream};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_closes_between_two_frames_wherever_it_falls() {
+        let frame = |header: &[u8], length| [header, &vec![0x88; length]].concat();
+        let frames =
+            [frame(&[0x82, 0], 0), frame(&[0x82, 126, 0, 130], 130), frame(&[0x82, 127, 0, 0, 0, 0, 0, 0, 1, 0], 256)];
+        let all = frames.concat();
+        for at in 1..all.len() {
+            let second = Duration::from_secs(1);
+            let chunks = stream::iter([all[..at].to_vec(), all[at..].to_vec()])
+                .then(move |chunk| tokio::time::sleep(2 * second).map(|()| io::Result::Ok(chunk)));
+            let (download, mut written) = (Body::new(axum::body::Body::from_stream(chunks)), Vec::new());
+            pass_on(download, &mut written, tokio::time::sleep(3 * second).boxed().shared()).await.unwrap();
+            let end = [2, 136, 402].into_iter().find(|end| *end >= at).unwrap();
+            assert_eq!(written, [&all[..end], &SERVICE_RESTART].concat(), "at {at}");
+        }
     }
 }

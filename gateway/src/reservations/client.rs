@@ -1,16 +1,17 @@
 //! Asks the leader about a reservation, and repeats the request through a failover until the caller's deadline.
 
+use crate::retry::{Call, Deadline, Repeat, Retrier, Target};
+use crate::router::policy::Outcome;
+use crate::router::{Attempts, RouterSettings};
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{MAX_PATIENCE, ReservationAction, ReservationRequest, ReservationState};
 use leasehold_model::refusal::Class;
-use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
 /// How long the leader may take for a request, beside the time that it waits in line.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -20,7 +21,7 @@ const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 /// One connection to the leader, and a bound on the requests under way.
 struct Lane {
     managers: Managers,
-    room: Semaphore,
+    retrier: Retrier,
 }
 
 /// A gateway's way to the reservations that the leader keeps.
@@ -28,7 +29,6 @@ pub struct ReservationClient {
     opening: Lane,
     /// Requests that wait for a slot must not hold up those that free one.
     closing: Lane,
-    limit: u32,
     stop: Shared<BoxFuture<'static, ()>>,
 }
 
@@ -45,62 +45,90 @@ impl ReservationClient {
     /// asks again after `stop`.
     #[must_use]
     pub fn new(dial: impl Fn() -> Managers, limit: u32, stop: impl Future<Output = ()> + Send + 'static) -> Self {
-        let lane =
-            |deadline| Lane { managers: dial().deadline(deadline).cancellable(), room: Semaphore::new(limit as usize) };
-        Self {
-            opening: lane(MAX_PATIENCE + ANSWER_WITHIN),
-            closing: lane(ANSWER_WITHIN),
-            limit,
-            stop: stop.boxed().shared(),
-        }
+        let bounds = RouterSettings { waiting_most: limit as usize, ..RouterSettings::with_calls(limit as usize) };
+        let lane = |deadline| Lane {
+            managers: dial().deadline(deadline).cancellable(),
+            retrier: Retrier::new("requests about reservations in the gateway", &bounds),
+        };
+        Self { opening: lane(MAX_PATIENCE + ANSWER_WITHIN), closing: lane(ANSWER_WITHIN), stop: stop.boxed().shared() }
     }
 
     pub(super) async fn send(
         &self,
-        mut request: ReservationRequest,
+        request: ReservationRequest,
         deadline: Instant,
     ) -> Result<ReservationState, Failure> {
         let lane = if matches!(request.action, ReservationAction::Open { .. }) { &self.opening } else { &self.closing };
-        let _room = lane.room.try_acquire().map_err(|_| self.overloaded())?;
-        let (began, mut may_have_run) = (Instant::now(), false);
-        let last_moment = deadline - TIME_TO_ANSWER.min((deadline - began) / 2);
-        let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
-        loop {
-            let left = last_moment.saturating_duration_since(Instant::now());
-            if let ReservationAction::Open { waited, patience, .. } = &mut request.action {
-                (*waited, *patience) = (began.elapsed(), left.min(MAX_PATIENCE));
-            }
-            let late = |_| Err(CallError::Unknown("the manager did not answer within the deadline".to_owned()));
-            let error = match timeout_at(deadline, lane.managers.reserve(request.clone())).await.unwrap_or_else(late) {
-                Ok(state) => return Ok(state),
-                Err(error) => error,
-            };
-            let pause = match &error {
-                // The leader has looked for the key, so no earlier attempt has reserved anything.
-                CallError::Refused(Refusal::QuotaExhausted(exhausted)) => {
-                    may_have_run = false;
-                    (exhausted.waited && left > MAX_PATIENCE).then_some(Duration::ZERO)
-                }
-                CallError::Refused(refusal) if refusal.class() != Class::Retry => None,
-                CallError::Refused(_) | CallError::Unreachable(_) | CallError::Unknown(_) => {
-                    may_have_run |= matches!(error, CallError::Unknown(_));
-                    Some(backoff.next(rand::random()))
-                }
-            };
-            match pause.filter(|pause| Instant::now() + *pause < last_moment) {
-                Some(_) if self.stop.clone().now_or_never().is_some() => {
-                    let why = "this gateway is stopping; repeat the request at another".to_owned();
-                    return Err(Failure { error: CallError::Unreachable(why), may_have_run });
-                }
-                Some(Duration::ZERO) => {}
-                Some(pause) => sleep(pause).await,
-                None => return Err(Failure { error, may_have_run }),
-            }
+        let deadline = Deadline::after(deadline.saturating_duration_since(Instant::now()));
+        let mut call =
+            LeaderCall { managers: &lane.managers, request, stop: &self.stop, is_repeat: false, can_wait_on: false };
+        let answer = lane.retrier.run(&mut call, &deadline).await;
+        answer.map_err(|ended| Failure { error: ended.error(), may_have_run: ended.attempts.may_have_run })
+    }
+}
+
+/// A request about a reservation as the retry policy sees it.
+struct LeaderCall<'a> {
+    managers: &'a Managers,
+    request: ReservationRequest,
+    stop: &'a Shared<BoxFuture<'static, ()>>,
+    is_repeat: bool,
+    /// Whether the caller has more time than the last attempt could wait.
+    can_wait_on: bool,
+}
+
+impl LeaderCall<'_> {
+    fn is_stopped(&self) -> bool {
+        self.is_repeat && self.stop.clone().now_or_never().is_some()
+    }
+}
+
+impl Call for LeaderCall<'_> {
+    type Way = ();
+    type Answer = ReservationState;
+
+    /// The leader knows a reservation by its key or its id.
+    fn repeats_after_unknown(&self) -> u32 {
+        u32::MAX
+    }
+
+    fn locate(&mut self) -> (Target, Result<(), Outcome>) {
+        let stopping = || Outcome::Unreachable("this gateway is stopping; repeat the request at another".to_owned());
+        (Target::default(), if self.is_stopped() { Err(stopping()) } else { Ok(()) })
+    }
+
+    async fn attempt(&mut self, (): (), deadline: &Deadline) -> Result<ReservationState, Outcome> {
+        let (within, remaining) = (deadline.within(), deadline.remaining());
+        let left = remaining.saturating_sub(TIME_TO_ANSWER.min(within / 2));
+        self.can_wait_on = left > MAX_PATIENCE;
+        if let ReservationAction::Open { waited, patience, .. } = &mut self.request.action {
+            (*waited, *patience) = (within - remaining, left.min(MAX_PATIENCE));
+        }
+        let late = || Outcome::Unknown("the manager did not answer within the deadline".to_owned());
+        Ok(deadline.limit(self.managers.reserve(self.request.clone())).await.ok_or_else(late)??)
+    }
+
+    /// The leader has looked for the key, so no earlier attempt has reserved anything.
+    fn is_settled_by(&self, outcome: &Outcome) -> bool {
+        matches!(outcome, Outcome::Refused(Refusal::QuotaExhausted(_)))
+    }
+
+    fn repeat(&mut self, outcome: &Outcome, _: &Attempts, _: Duration) -> Repeat {
+        let Outcome::Refused(refusal) = outcome else {
+            return if self.is_stopped() { Repeat::Never } else { Repeat::After(Duration::ZERO) };
+        };
+        match (refusal, refusal.class()) {
+            (Refusal::QuotaExhausted(exhausted), _) if exhausted.waited && self.can_wait_on => Repeat::AtOnce,
+            (Refusal::QuotaExhausted(_), _) | (_, Class::Rejected | Class::Fatal) => Repeat::Never,
+            (_, Class::Retry) => Repeat::After(Duration::ZERO),
         }
     }
 
-    fn overloaded(&self) -> Failure {
-        let (resource, limit) = ("requests about reservations in the gateway".to_owned(), self.limit.into());
-        Failure { error: Refusal::Overloaded { resource, used: limit, limit }.into(), may_have_run: false }
+    async fn rerouted(&self) {
+        self.stop.clone().await;
+    }
+
+    fn repeating(&mut self, _: &Outcome) {
+        self.is_repeat = true;
     }
 }

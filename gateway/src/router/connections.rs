@@ -10,7 +10,6 @@ use leasehold_rpc::invoker::Invoker;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Makes connections to executors.
 pub trait ExecutorDialer: Send + Sync + 'static {
@@ -34,10 +33,6 @@ where
 struct Cached {
     lanes: [Option<Arc<dyn Invoker>>; LANES],
     used: u64,
-    /// Whether the last attempt there to end was given no answer.
-    silent: bool,
-    /// One place, for a call that waits for it while all others are taken.
-    apart: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -98,26 +93,6 @@ impl Connections {
         }
     }
 
-    /// Notes whether `owner` gave an attempt any answer.
-    pub(super) fn heard(&self, owner: &Owner, answered: bool) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = cache.by_address.get_mut(&owner.address) {
-            cached.silent = !answered;
-        }
-    }
-
-    /// Whether `owner` gave the last attempt that ended there no answer: calls of it will have to wait.
-    pub(super) fn is_silent(&self, owner: &Owner) -> bool {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        cache.by_address.get(&owner.address).is_some_and(|cached| cached.silent)
-    }
-
-    /// The place of a call that waits for `owner` alone, if it is free.
-    pub(super) fn place_apart(&self, owner: &Owner) -> Option<OwnedSemaphorePermit> {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(&cache.by_address.get(&owner.address)?.apart).try_acquire_owned().ok()
-    }
-
     fn executor(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         cache.uses += 1;
@@ -137,9 +112,8 @@ impl Connections {
                 cache.by_address.remove(&oldest);
             }
         }
-        let apart = Arc::new(Semaphore::new(1));
         let lanes = std::array::from_fn(|at| (at == lane()).then(|| Arc::clone(&executor)));
-        cache.by_address.insert(address.clone(), Cached { lanes, used, silent: false, apart });
+        cache.by_address.insert(address.clone(), Cached { lanes, used });
         Ok(executor)
     }
 }

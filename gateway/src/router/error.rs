@@ -3,7 +3,7 @@
 use super::policy::Outcome;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
-use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN};
+use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{Address, AgentId, ShardId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ impl Attempts {
         self.tried.iter().map(|tried| tried.times).sum()
     }
 
-    pub(super) fn note(&mut self, owner: Option<&Owner>, outcome: &Outcome) {
+    pub(crate) fn note(&mut self, owner: Option<&Owner>, outcome: &Outcome) {
         self.may_have_run = outcome.may_have_run() || (self.may_have_run && !outcome.settles());
         if let Outcome::Refused(refusal) = outcome {
             self.last_refusal = Some(refusal.clone());
@@ -211,7 +211,7 @@ pub(super) fn for_caller(error: RouterError) -> CallError {
 }
 
 /// For services that speak [`CallError`]: what may have run is unknown, however the last attempt ended. A deadline under which nothing can have run becomes the last refusal, or says that
-/// the shard has no owner.
+/// the owner is unreachable or that there is none.
 impl From<RouterError> for CallError {
     fn from(error: RouterError) -> Self {
         let text = error.to_string();
@@ -222,6 +222,9 @@ impl From<RouterError> for CallError {
             RouterError::Refused { refusal, .. } => Self::Refused(refusal),
             RouterError::DeadlineExceeded { attempts: Attempts { last_refusal: Some(refusal), .. }, .. } => {
                 Self::Refused(refusal)
+            }
+            RouterError::DeadlineExceeded { attempts: Attempts { last_heard: Some((UNREACHABLE, _)), .. }, .. } => {
+                Self::Unreachable(text)
             }
             RouterError::DeadlineExceeded { shard: Some(shard), .. } => {
                 Self::Refused(Refusal::ShardUnassigned { shard, why: text })

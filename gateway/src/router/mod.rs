@@ -13,6 +13,7 @@
 mod call;
 mod connections;
 mod error;
+mod hosts;
 mod metrics;
 pub mod policy;
 mod request;
@@ -24,6 +25,7 @@ pub use call::MayHaveRun;
 pub use connections::ExecutorDialer;
 pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
 pub(crate) use error::{TUNNEL_FAILED, gateway_refused};
+pub(crate) use hosts::Host;
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
 pub(crate) use request::fresh_key;
@@ -31,22 +33,23 @@ pub(crate) use request::fresh_key;
 pub use request::{Request, deleted};
 pub use table::Located;
 
+use crate::retry::Retrier;
 use crate::tunnels::registry::Registry;
 use async_trait::async_trait;
-use call::Call;
+use call::AgentCall;
 use connections::Connections;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Invocation, InvocationAnswer, RoutingTable};
 use leasehold_model::refusal::Class;
-use leasehold_model::{AgentId, ClusterName};
+use leasehold_model::{AgentId, ClusterName, ExecutorId};
 use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The router's bounds. All have defaults that suit every lease profile.
@@ -117,9 +120,7 @@ struct Shared {
     tables: Arc<table::Tables>,
     connections: Connections,
     metrics: Arc<RouterMetrics>,
-    admitted: Semaphore,
-    /// Places of calls that wait for an owner.
-    waiting: Arc<Semaphore>,
+    retrier: Retrier,
     _tasks: table::Tasks,
 }
 
@@ -145,17 +146,8 @@ impl Router {
         let (tables, tasks) = table::start(managers, &settings, Arc::clone(&metrics));
         tables.refresh();
         let connections = Connections::new(dialer, settings.connections_most);
-        let [admitted, waiting] = [settings.calls_most, settings.waiting_most]
-            .map(|most| Semaphore::new(most.clamp(1, Semaphore::MAX_PERMITS)));
-        Self(Arc::new(Shared {
-            settings,
-            tables,
-            connections,
-            metrics,
-            admitted,
-            waiting: Arc::new(waiting),
-            _tasks: tasks,
-        }))
+        let retrier = Retrier::new("calls under way in the router", &settings);
+        Self(Arc::new(Shared { settings, tables, connections, metrics, retrier, _tasks: tasks }))
     }
 
     /// Where calls of `agent` go by the table in use; `None` while no table was ever heard.
@@ -181,6 +173,15 @@ impl Router {
         let received = self.0.tables.received.notified();
         self.0.tables.refresh();
         received.await;
+    }
+
+    pub(crate) fn host(&self, id: ExecutorId) -> Arc<Host> {
+        self.0.tables.hosts.get(id)
+    }
+
+    /// Whether the last request for a table found no leader.
+    pub(crate) fn lacks_leader(&self) -> bool {
+        self.0.tables.lacks_leader()
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterName> {
@@ -268,18 +269,9 @@ impl Router {
         doubt: &MayHaveRun,
     ) -> Result<InvocationAnswer, RouterError> {
         let mut counted = Counted { metrics: &self.0.metrics, began: Instant::now(), outcome: "abandoned" };
-        let ended = match self.0.admitted.try_acquire() {
-            Ok(_admitted) => Call::new(&self.0, request, within.min(WITHIN_MOST), doubt).run().await,
-            Err(_) => Err(self.overloaded()),
-        };
+        let ended = AgentCall::new(&self.0, request, doubt).run(within.min(WITHIN_MOST)).await;
         counted.outcome = ended_as(&ended);
         ended
-    }
-
-    fn overloaded(&self) -> RouterError {
-        let limit = u64::try_from(self.0.settings.calls_most).unwrap_or(u64::MAX);
-        let refusal = Refusal::Overloaded { resource: "calls under way in the router".into(), used: limit, limit };
-        RouterError::Refused { refusal, attempts: Attempts::default() }
     }
 }
 

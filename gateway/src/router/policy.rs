@@ -2,7 +2,7 @@
 
 use leasehold_model::ExecutorId;
 use leasehold_model::backoff::{doubled, jittered};
-use leasehold_model::error::Refusal;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use std::time::Duration;
 
@@ -33,6 +33,16 @@ pub enum Outcome {
     NoOwner,
     /// No table was ever heard.
     NoTable,
+}
+
+impl From<CallError> for Outcome {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(refusal) => Self::Refused(refusal),
+            CallError::Unreachable(why) => Self::Unreachable(why),
+            CallError::Unknown(why) => Self::Unknown(why),
+        }
+    }
 }
 
 impl Outcome {

@@ -5,20 +5,20 @@
 //! they hear to [`Tables::accept`]. While no manager answers the last table stays: it is advisory anyway.
 
 use super::RouterSettings;
+use super::hosts::Hosts;
 use super::metrics::RouterMetrics;
 use super::policy::back_off;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use leasehold_model::backoff::doubled;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, RoutingTable};
-use leasehold_model::routing::Pace;
 use leasehold_model::routing::{Heard, judge, shard_of};
+use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{Address, AgentId, ClusterName, ExecutorId, ShardCount, ShardEpoch, ShardId};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::routing::Routings;
-use leasehold_rpc::routing::tables;
+use leasehold_rpc::routing::{Routings, Updates, tables};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -69,6 +69,7 @@ pub(super) struct Tables {
     pub(super) rejected: watch::Sender<Option<Refusal>>,
     /// Why there is no first table, if a certificate is the cause.
     pub(super) certificate_refused: watch::Sender<Option<CallError>>,
+    pub(super) hosts: Hosts,
     wanted: Notify,
     /// Told each time that `routing` is set.
     pub(super) received: Notify,
@@ -95,6 +96,10 @@ impl Tables {
         self.routing.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(super) fn lacks_leader(&self) -> bool {
+        self.away.load(Ordering::Relaxed)
+    }
+
     /// Whether `executor` is reached through a tunnel.
     pub(super) fn is_tunnelled(&self, executor: ExecutorId) -> bool {
         let routing = self.routing.read().unwrap_or_else(PoisonError::into_inner);
@@ -103,7 +108,7 @@ impl Tables {
 
     /// Without a manager the table cannot show that a tunnel moved. This then gives `named` and each other gateway in turn.
     pub(super) fn gateway_to_try(&self, named: &Address, turn: u32) -> Option<Address> {
-        let stale = self.away.load(Ordering::Relaxed) || !self.watched.load(Ordering::Relaxed);
+        let stale = self.lacks_leader() || !self.watched.load(Ordering::Relaxed);
         let (routing, _) = self.routing().filter(|_| stale)?;
         let others = routing.members.gateways.iter().map(|(_, it)| &it.address).filter(|other| *other != named);
         std::iter::once(named).chain(others).cycle().nth(turn as usize).cloned()
@@ -166,8 +171,10 @@ impl Tables {
                     judgement = Heard::News;
                 }
             }
-            if judgement == Heard::News {
-                *known = Some(Arc::clone(&heard));
+            if judgement == Heard::News
+                && let Some(before) = known.replace(Arc::clone(&heard))
+            {
+                self.hosts.follow(&before, &heard);
             }
             if !judgement.is_of_no_use() && known.as_ref().is_some_and(|known| known.revision == heard.revision) {
                 *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some((routing, Instant::now()));
@@ -224,6 +231,7 @@ pub(super) fn start(
         routing: RwLock::default(),
         rejected: watch::Sender::new(None),
         certificate_refused: watch::Sender::new(None),
+        hosts: Hosts::default(),
         wanted: Notify::new(),
         received: Notify::new(),
         metrics,
@@ -299,7 +307,7 @@ impl Follower {
         // Since when, and how often, the credentials were refused without a watch in between.
         let mut refused = None;
         loop {
-            match self.managers.watch_routing(Pace::AtOnce).await.map(tables) {
+            match self.managers.watch_routing(Pace::AtOnce).await.map(|updates| tables(self.noting_failures(updates))) {
                 Ok(stream) => {
                     refused = None;
                     self.tables.rejected.send_replace(None);
@@ -324,6 +332,15 @@ impl Follower {
             sleep(back_off(failures, self.settings.watch_first, self.settings.watch_most, rand::random())).await;
             failures = failures.saturating_add(1);
         }
+    }
+
+    fn noting_failures(&self, updates: Updates) -> Updates {
+        let tables = Arc::clone(&self.tables);
+        Box::pin(updates.inspect_ok(move |update| {
+            if let Update::Failures(failures) = update.update() {
+                failures.iter().for_each(|failure| tables.hosts.note(*failure));
+            }
+        }))
     }
 
     /// Tries the next manager. The refusal is final once each has had its turn.

@@ -2,6 +2,7 @@
 
 mod calls;
 mod limits;
+mod outcomes;
 mod tables;
 
 use super::*;

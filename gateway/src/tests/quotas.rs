@@ -115,3 +115,20 @@ async fn a_reservation_that_no_leader_answers_says_whether_it_may_be_held() {
         assert_eq!(answer.header("idempotency-key").is_some(), held);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn may_have_run_false_is_never_wrong_for_a_reservation() {
+    let errors = [
+        CallError::Unknown("reset".into()),
+        CallError::Unreachable("away".into()),
+        Refusal::StoreUnavailable { why: "full".into() }.into(),
+        Refusal::UnknownExecutor.into(),
+    ];
+    for (number, timeout) in (0..64).flat_map(|number| ["5ms", "30ms", "3s"].map(|timeout| (number, timeout))) {
+        let script = [number % 4, number / 4 % 4, number / 16];
+        let scene = with_leader(script.map(|at| Err(errors[at].clone())).into()).await;
+        let answer = scene.post(RESERVATIONS, &[("Leasehold-Timeout", timeout)], "").await;
+        let ran = script.iter().take(scene.manager.asked.lock().unwrap().len()).any(|at| *at == 0);
+        assert_eq!(answer.problem()["may_have_run"], ran, "{script:?} {timeout}");
+    }
+}

@@ -27,7 +27,16 @@ const KIB: usize = 1024;
 fn forwarder(world: &World, host: &str, router: Router) -> Arc<Forwarder> {
     let (dialer, access) = (world.dialer(host), Access::new(Role::Gateway, &world.security));
     let (settings, deadline) = (Default::default(), 30 * SECOND);
-    Forwarder::new(Parts { router, dialer, services: None, access, settings, deadline, limit: 64 })
+    Forwarder::new(Parts {
+        router,
+        dialer,
+        services: None,
+        access,
+        settings,
+        deadline,
+        limit: 64,
+        stop: std::future::pending().boxed(),
+    })
 }
 
 struct Gateway {
@@ -168,10 +177,10 @@ async fn g10_a_forwarded_request_is_not_forwarded_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn case_57_unread_answers_end_at_their_deadline_and_block_no_relay() {
+async fn case_57_unread_answers_end_after_a_minute_and_block_no_relay() {
     let ([g1, g2], _) = start(&World::default()).await;
     let unread = join_all((0..64).map(|_| g2.send(Request::get("/large"), ()))).await;
-    sleep(29 * SECOND).await;
+    sleep(59 * SECOND).await;
     assert_eq!(timeout(SECOND / 20, g2.ask(Request::post("/"), "small")).await.unwrap(), "200 small");
     settle().await;
     assert_eq!(g1.tunnels.metric("open_calls"), 64);
@@ -215,7 +224,7 @@ async fn requests_that_wait_for_a_vanished_gateway_are_known_not_to_have_run() {
     let world = World::default();
     let ([_g1, g2], _) = start(&world).await;
     world.fault("g2", "g1", Fault::Drop);
-    for answer in join_all((0..60).map(|_| g2.ask(Request::post("/"), ""))).await {
+    for answer in join_all((0..48).map(|_| g2.ask(Request::post("/"), ""))).await {
         assert!(answer.starts_with("503") && answer.contains("\"may_have_run\":false"), "{answer}");
     }
 }

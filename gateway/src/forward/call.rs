@@ -1,0 +1,156 @@
+//! A forwarded request as the retry policy sees it.
+
+use super::access_log::Visit;
+use super::hop::Destination;
+use super::owners::Owners;
+use super::replay::Replay;
+use super::{Forwarder, Port, verdict};
+use crate::http::IDEMPOTENCY_KEY;
+use crate::retry::{Call, Deadline, Repeat, Target};
+use crate::router::Attempts;
+use crate::router::policy::Outcome;
+use axum::http::{Method, Response, StatusCode};
+use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::{ExecutorId, ShardId};
+use leasehold_rpc::middleware::MEMBER;
+use leasehold_rpc::tunnel::Body;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a request stays away from a host that has failed under it. The host may lose its shards in several commits.
+const AVOID_FAILED: Duration = Duration::from_secs(3);
+
+pub(super) struct Forwarded<'a> {
+    forwarder: &'a Forwarder,
+    port: Port,
+    key: Option<&'a str>,
+    request: Replay,
+    visit: &'a mut Visit,
+    shard: Option<ShardId>,
+    /// Who was chosen last.
+    owner: Option<ExecutorId>,
+    /// Who has failed under it, and when.
+    failed: Option<(ExecutorId, Instant)>,
+    may_have_run: bool,
+}
+
+impl<'a> Forwarded<'a> {
+    pub(super) fn new(
+        forwarder: &'a Forwarder,
+        port: Port,
+        key: Option<&'a str>,
+        request: Replay,
+        visit: &'a mut Visit,
+    ) -> Self {
+        Self { forwarder, port, key, request, visit, shard: None, owner: None, failed: None, may_have_run: false }
+    }
+
+    fn owners(&self) -> Option<Owners> {
+        let (routing, _) = self.forwarder.router.routing()?;
+        Owners::new(routing, self.forwarder.hops.reaches_addresses() && self.port == Port::Http)
+    }
+
+    fn destination(&mut self, owners: &Owners) -> Result<Destination, CallError> {
+        let tried = self.owner.take();
+        let owner = match self.shard {
+            Some(shard) => owners.of(shard)?,
+            None => owners.any(&self.forwarder.retrier.places, tried)?,
+        };
+        self.owner = Some(owner.executor);
+        let (host, revision) = (self.forwarder.router.host(owner.executor), owners.routing.table.revision);
+        let avoids = self.failed.is_some_and(|(id, at)| id == owner.executor && at.elapsed() < AVOID_FAILED);
+        if avoids || host.has_failed_since(revision) {
+            return Err(CallError::Unreachable(format!("{} has lapsed or crashed", owner.name)));
+        }
+        Ok(Destination { owner: owner.clone(), has_tunnel: owners.has_tunnel(owner), host, revision })
+    }
+
+    /// Sets `sent` before anything of the request can leave.
+    async fn send(&mut self, to: &Destination, sent: &mut bool) -> Result<Response<Body>, CallError> {
+        // The last try must not meet a pooled connection that the service is just closing.
+        let way = self.forwarder.hops.open(to, !self.may_have_run).await?;
+        let mut request = self.request.request();
+        request.headers_mut().insert(MEMBER, to.host.member.clone());
+        *sent = true;
+        self.forwarder.hops.send(to, way, request).await
+    }
+}
+
+impl Call for Forwarded<'_> {
+    type Way = Destination;
+    type Answer = (Response<Body>, Destination);
+
+    /// F2: a request that kills its owner must not go on to kill them all.
+    fn repeats_after_unknown(&self) -> u32 {
+        let head = &self.request.head;
+        u32::from(matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY))
+    }
+
+    fn locate(&mut self) -> (Target, Result<Destination, Outcome>) {
+        let Some(owners) = self.owners() else {
+            let why = self.forwarder.router.not_ready().unwrap_or("the gateway has no routing table yet");
+            return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
+        };
+        self.shard = self.key.map(|key| owners.shard_of(key));
+        self.visit.located(self.shard);
+        let to = self.destination(&owners);
+        let owner = to.as_ref().ok().map(|to| to.owner.clone());
+        (Target { shard: self.shard, owner, may_burst: owners.routing.table.owners.len() == 1 }, to.map_err(Into::into))
+    }
+
+    async fn attempt(&mut self, to: Destination, deadline: &Deadline) -> Result<Self::Answer, Outcome> {
+        self.visit.attempted(&to.owner);
+        let (name, mut sent) = (&to.owner.name, false);
+        let ended = {
+            let sending = pin!(self.send(&to, &mut sent));
+            tokio::select! {
+                biased;
+                ended = deadline.limit(sending) => ended,
+                () = to.failed() => None,
+            }
+        };
+        let Some(response) = ended.transpose()? else {
+            let why = if to.has_failed() {
+                self.failed = Some((to.owner.executor, Instant::now()));
+                format!("{name} lapsed or crashed before it answered")
+            } else {
+                format!("{name} did not answer within {:?}", deadline.within())
+            };
+            return Err(if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) });
+        };
+        if response.status() == StatusCode::EXPECTATION_FAILED && self.request.stop_expecting() {
+            return Err(Outcome::Unreachable("the service does not know `Expect: 100-continue`".to_owned()));
+        }
+        let Some(verdict) = verdict::of(&response, &to, self.shard) else { return Ok((response, to)) };
+        // F1: this cannot be mended by sending the request again, whatever its method.
+        if verdict == verdict::Verdict::RefusedAnotherShard {
+            self.request.forbid_repeats();
+        }
+        Err(Box::pin(verdict.explain(response, &to.owner, self.shard)).await)
+    }
+
+    fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, _: Duration) -> Repeat {
+        self.may_have_run = attempts.may_have_run;
+        let passes = |refusal: &Refusal| {
+            use Refusal::{HandoffInProgress, ShardUnassigned, ShardingNotReady};
+            matches!(refusal, HandoffInProgress { .. } | ShardUnassigned { .. } | ShardingNotReady { .. })
+        };
+        if matches!(outcome, Outcome::Refused(refusal) if !passes(refusal)) || !self.request.rewind() {
+            return Repeat::Never;
+        }
+        self.forwarder.router.refresh();
+        Repeat::After(Duration::ZERO)
+    }
+
+    async fn rerouted(&self) {
+        let mut tables = self.forwarder.router.subscribe();
+        let is_news = |owners: Owners| match self.key {
+            Some(key) => owners.of(owners.shard_of(key)).is_ok_and(|owner| Some(owner.executor) != self.owner),
+            None => false,
+        };
+        while !self.owners().is_some_and(is_news) {
+            tables.changed().await.expect("the sender lives as long as the router");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The body of a service's answer on its way to the caller. When it is cut, it fails, and so never looks complete.
+
+use super::access_log::Visit;
+use super::hop::Destination;
+use axum::BoxError;
+use axum::body::{Bytes, HttpBody};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, SizeHint};
+use leasehold_rpc::tunnel::Body;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The least time that a caller may read nothing of an answer.
+pub(super) const MIN_PATIENCE: Duration = Duration::from_secs(60);
+/// Bytes of an answer that fit the buffers of a connection.
+const SHORT_ANSWER: u64 = 16 * 1024;
+/// The most bytes that are passed on in one piece, so that a slow caller's progress shows.
+const PIECE: usize = 32 * 1024;
+/// Pieces that wait for the caller.
+const QUEUED: usize = 4;
+
+/// An answer that fails when its owner lapses or crashes (F6). Its request is logged when it ends.
+pub(super) struct Download {
+    body: Body,
+    /// `None` if another gateway watches the owner.
+    from: Option<Destination>,
+    /// Made when the body first has to wait. Most never do.
+    failed: Option<BoxFuture<'static, ()>>,
+    visit: Visit,
+}
+
+impl Download {
+    pub(super) fn new(body: Body, from: Option<Destination>, visit: Visit) -> Self {
+        Self { body, from, failed: None, visit }
+    }
+
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(cx).map_err(Into::into);
+        let Some(from) = &self.from else { return frame };
+        if !from.has_failed() {
+            if frame.is_ready() {
+                return frame;
+            }
+            let failed = self.failed.get_or_insert_with(|| {
+                let from = from.clone();
+                async move { from.failed().await }.fuse().boxed()
+            });
+            ready!(failed.poll_unpin(cx));
+        }
+        Poll::Ready(Some(Err(format!("{} has lapsed or crashed", from.owner.name).into())))
+    }
+
+    /// The same body, which also fails once its reader has taken nothing for `patience` (F4). That frees its place in the
+    /// tunnel, or its connection to the service.
+    pub(super) fn cut_when_unread(self, patience: Duration) -> Body {
+        // The server takes a short one at once.
+        if self.is_end_stream() || self.size_hint().upper().is_some_and(|bytes| bytes <= SHORT_ANSWER) {
+            return Body::new(self);
+        }
+        // A body that nobody polls cannot see the time, so a task feeds it.
+        let (sender, mut frames) = mpsc::channel(QUEUED);
+        tokio::spawn(self.feed(sender, patience));
+        let frames = futures::stream::poll_fn(move |cx| {
+            frames.poll_recv(cx).map(|sent| sent.unwrap_or_else(|| Some(Err("the answer was not read in time".into()))))
+        });
+        Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
+    }
+
+    /// Sends `None` at the true end.
+    async fn feed(mut self, sender: mpsc::Sender<Option<Result<Frame<Bytes>, BoxError>>>, patience: Duration) {
+        let mut rest = Bytes::new();
+        loop {
+            let mut frame = if rest.is_empty() {
+                tokio::select! {
+                    biased;
+                    frame = self.frame() => frame,
+                    () = sender.closed() => return,
+                }
+            } else {
+                Some(Ok(Frame::data(std::mem::take(&mut rest))))
+            };
+            let data = frame.as_mut().and_then(|frame| frame.as_mut().ok()?.data_mut());
+            if let Some(data) = data.filter(|data| data.len() > PIECE) {
+                rest = data.split_off(PIECE);
+            }
+            let is_last = !matches!(frame, Some(Ok(_)));
+            match sender.send_timeout(frame, patience).await {
+                Ok(()) if !is_last => {}
+                Err(mpsc::error::SendTimeoutError::Timeout(_)) => return self.visit.failed("NOT_READ"),
+                Ok(()) | Err(mpsc::error::SendTimeoutError::Closed(_)) => return,
+            }
+        }
+    }
+}
+
+impl HttpBody for Download {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = ready!(self.poll_body(cx));
+        match &frame {
+            Some(Ok(frame)) => self.visit.passed_on(frame.data_ref().map_or(0, Bytes::len)),
+            Some(Err(_)) => self.visit.failed("BROKEN"),
+            None => {}
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,7 @@
+//! The forwarder in virtual time, judged by what scripted services saw.
+
+mod limits;
+mod members;
+mod repeats;
+mod streams;
+mod world;

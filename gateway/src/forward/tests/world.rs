@@ -1,0 +1,265 @@
+//! Three hosts with one shard each, on an in-memory network.
+
+use crate::forward::{Forwarder, Parts};
+use crate::router::{Router, RouterSettings};
+use async_trait::async_trait;
+use axum::http::{HeaderName, Request, Response, StatusCode, request};
+use axum::response::IntoResponse;
+use futures::{FutureExt, StreamExt, stream};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use leasehold_model::error::CallError;
+use leasehold_model::forwarding::Settings;
+use leasehold_model::membership::Routing;
+use leasehold_model::message::{Owner, Route, RoutingTable};
+use leasehold_model::routing::{Failure, Pace, Update, shard_of_key};
+use leasehold_model::{Address, ExecutorId, ManagerId, Revision, ShardCount, ShardEpoch};
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::managers::Managers;
+use leasehold_rpc::middleware::{MEMBER, OUTCOME, PROBE_PATH, SHARD};
+use leasehold_rpc::routing::Updates;
+use leasehold_rpc::server::{Access, Peer};
+use leasehold_rpc::tunnel::Body;
+use serde_json::Value;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use std::{future, io};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_stream::wrappers::WatchStream;
+
+pub const SECOND: Duration = Duration::from_secs(1);
+pub const LIMIT: usize = 64;
+
+/// What a host does with a request.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Act {
+    /// Reads the body, and answers after so many seconds.
+    Answer(u32),
+    /// Sends the head, and so many MiB of a body that does not end.
+    Stream(usize),
+    ManyHeaders,
+    /// Refuses the key's shard for this reason, after so many seconds.
+    Refuse(&'static str, u32),
+    RefuseAnotherShard,
+    NoShard,
+    Withhold,
+    Crash,
+    Hang,
+    /// Closes a connection that was used before, and else answers.
+    CloseIfReused,
+}
+
+/// What listens at a host's address.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub enum Server {
+    #[default]
+    Member,
+    /// The member, behind middleware that answers the probes.
+    Guarded,
+    AnotherMember,
+    Stranger,
+    Nobody,
+}
+
+#[derive(Default)]
+pub struct Host {
+    pub server: Server,
+    /// The last is repeated. Without any it answers.
+    pub script: Vec<Act>,
+    /// How often application code ran.
+    pub runs: usize,
+    pub probes: usize,
+}
+
+#[derive(Clone)]
+struct Manager(watch::Sender<(RoutingTable, Vec<Failure>, bool)>);
+
+#[async_trait]
+impl leasehold_rpc::manager::Manager for Manager {
+    async fn routing(&self) -> Result<Routing, CallError> {
+        let (table, _, leads) = self.0.borrow().clone();
+        if leads { Ok(Arc::new(table).into()) } else { Err(CallError::Unreachable("away".into())) }
+    }
+
+    async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
+        let updates = WatchStream::new(self.0.subscribe()).flat_map(|(table, failed, _)| {
+            stream::iter([Update::Table(Arc::new(table).into()), Update::Failures(failed)])
+        });
+        Ok(updates.map(|update| Ok(update.into())).boxed())
+    }
+}
+
+fn owner(number: usize) -> Owner {
+    let (name, address) = (format!("h{number}").parse().unwrap(), format!("h{number}:1").parse().unwrap());
+    Owner { executor: ExecutorId::from_u128(number as u128 + 1).into_follower(), name, address }
+}
+
+pub fn owned_by(host: u32) -> Route {
+    Route::Owned(host, ShardEpoch::new(1).unwrap())
+}
+
+fn shard_of(key: &str) -> u32 {
+    shard_of_key(key, ShardCount::new(3).unwrap()).0
+}
+
+pub fn request(method: &str, shard: u32) -> request::Builder {
+    let key = (0..100).map(|number| format!("k{number}")).find(|key| shard_of(key) == shard).unwrap();
+    Request::builder().method(method).header("leasehold-key", key)
+}
+
+type Hosts = Arc<[Mutex<Host>; 3]>;
+
+#[derive(Clone)]
+pub struct World {
+    forwarder: Arc<Forwarder>,
+    manager: Manager,
+    hosts: Hosts,
+}
+
+impl World {
+    pub async fn new(change: impl FnOnce(&mut Settings)) -> Self {
+        let (owners, routes) = ((0..3).map(owner).collect(), (0..3).map(owned_by).collect());
+        let (cluster, manager) = ("test".parse().unwrap(), ManagerId::from_u128(1));
+        let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
+        let (manager, hosts) = (Manager(watch::Sender::new((table, Vec::new(), true))), Hosts::default());
+        let (asked, reached) = (manager.clone(), Arc::clone(&hosts));
+        let managers = Managers::over(&["m:1".parse().unwrap()], move |_| Arc::new(asked.clone()));
+        let no_agents = |_: &Address| Err(CallError::Unreachable("no agents".into()));
+        let dialer = Dialer::with_connector(move |to| future::ready(connect(Arc::clone(&reached), &to)));
+        let mut settings = Settings::default();
+        change(&mut settings);
+        let forwarder = Forwarder::new(Parts {
+            router: Router::new(managers, Arc::new(no_agents), RouterSettings::default()),
+            services: Some(dialer.clone()),
+            dialer,
+            access: Access::default(),
+            settings,
+            deadline: 30 * SECOND,
+            limit: LIMIT as u32,
+            stop: future::pending().boxed(),
+        });
+        sleep(SECOND).await;
+        Self { forwarder, manager, hosts }
+    }
+
+    /// Host 0 follows `script`.
+    pub async fn scripted(script: &[Act]) -> Self {
+        let world = Self::new(|_| ()).await;
+        world.host(0).script = script.to_vec();
+        world
+    }
+
+    pub fn host(&self, number: usize) -> MutexGuard<'_, Host> {
+        self.hosts[number].lock().unwrap()
+    }
+
+    pub fn runs(&self) -> [usize; 3] {
+        [0, 1, 2].map(|number| self.host(number).runs)
+    }
+
+    /// Gives shard 0 another route, in order or because a host has `failed`.
+    pub fn reroute(&self, route: Route, failed: Option<usize>) {
+        self.manager.0.send_modify(|(table, failures, _)| {
+            (table.revision, table.routes[0]) = (table.revision.next(), route);
+            failures.extend(failed.map(|host| Failure { executor: owner(host).executor, revision: table.revision }));
+        });
+    }
+
+    pub fn lose_leader(&self) {
+        self.manager.0.send_modify(|(.., leads)| *leads = false);
+    }
+
+    pub async fn send(&self, request: request::Builder, body: axum::body::Body) -> Response<Body> {
+        self.forwarder.answer(&Peer::default(), request.body(Body::new(body)).unwrap()).await
+    }
+
+    /// Sends a request now. Gives its status, and its problem if it has one.
+    pub fn ask(&self, request: request::Builder) -> impl Future<Output = (u16, Value)> + use<> {
+        let world = self.clone();
+        let answer = tokio::spawn(async move {
+            let (head, body) = world.send(request, ().into()).await.into_parts();
+            let body = body.collect().await.unwrap().to_bytes();
+            (head.status.as_u16(), serde_json::from_slice(&body).unwrap_or_default())
+        });
+        answer.map(Result::unwrap)
+    }
+}
+
+fn connect(hosts: Hosts, to: &Address) -> io::Result<tokio::io::DuplexStream> {
+    let number = (0..3).find(|number| owner(*number).address == *to).unwrap();
+    let server = hosts[number].lock().unwrap().server;
+    if server == Server::Nobody {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    let ((near, far), used) = (tokio::io::duplex(1 << 20), Mutex::new(false));
+    let service = hyper::service::service_fn(move |request| {
+        let (hosts, reused) = (Arc::clone(&hosts), std::mem::replace(&mut *used.lock().unwrap(), true));
+        async move { answer(&hosts[number], (number, server), request, reused).await }
+    });
+    tokio::spawn(
+        hyper::server::conn::http1::Builder::new().serve_connection(hyper_util::rt::TokioIo::new(far), service),
+    );
+    Ok(near)
+}
+
+async fn answer(
+    host: &Mutex<Host>,
+    (number, server): (usize, Server),
+    request: Request<Incoming>,
+    reused: bool,
+) -> io::Result<axum::response::Response> {
+    let id = owner(if server == Server::AnotherMember { 9 } else { number }).executor.to_string();
+    let act = {
+        let (mut host, is_probe) = (host.lock().unwrap(), request.uri() == PROBE_PATH);
+        host.probes += usize::from(is_probe);
+        match server {
+            Server::Stranger => {
+                host.runs += usize::from(!is_probe);
+                return Ok(request.headers().clone().into_response());
+            }
+            Server::Guarded if is_probe => return Ok(StatusCode::UNAUTHORIZED.into_response()),
+            _ if request.headers()[MEMBER] != id => {
+                return Ok((StatusCode::MISDIRECTED_REQUEST, [(MEMBER, id)]).into_response());
+            }
+            _ if is_probe => return Ok((StatusCode::NO_CONTENT, [(MEMBER, id)]).into_response()),
+            Server::Member | Server::Guarded | Server::AnotherMember | Server::Nobody => {}
+        }
+        let act =
+            if host.script.len() > 1 { host.script.remove(0) } else { *host.script.first().unwrap_or(&Act::Answer(0)) };
+        if act == Act::CloseIfReused && reused {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        host.runs += usize::from(!matches!(act, Act::Refuse(..) | Act::NoShard));
+        act
+    };
+    Ok(([(MEMBER, id)], perform(act, request).await?).into_response())
+}
+
+async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::response::Response> {
+    let shard = request.headers().get("leasehold-key").map_or(0, |key| shard_of(key.to_str().unwrap()));
+    Ok(match act {
+        Act::Answer(seconds) => {
+            request.into_body().collect().await.map_err(io::Error::other)?;
+            sleep(seconds * SECOND).await.into_response()
+        }
+        Act::CloseIfReused => ().into_response(),
+        Act::Stream(mib) => {
+            let chunks = stream::iter([io::Result::Ok(vec![0; mib << 20])]).chain(stream::pending());
+            axum::body::Body::from_stream(chunks).into_response()
+        }
+        Act::ManyHeaders => {
+            axum::response::AppendHeaders(vec![(HeaderName::from_static("set-cookie"), "a=b"); 1000]).into_response()
+        }
+        Act::Refuse(reason, seconds) => {
+            sleep(seconds * SECOND).await;
+            let problem = serde_json::json!({"reason": reason, "why": "it is loading here"}).to_string();
+            (StatusCode::SERVICE_UNAVAILABLE, [(SHARD, shard)], problem).into_response()
+        }
+        Act::RefuseAnotherShard => (StatusCode::MISDIRECTED_REQUEST, [(SHARD, shard + 1)]).into_response(),
+        Act::NoShard => (StatusCode::SERVICE_UNAVAILABLE, [(SHARD, "none")]).into_response(),
+        Act::Withhold => (StatusCode::GATEWAY_TIMEOUT, [(OUTCOME, "unknown")]).into_response(),
+        Act::Crash => return Err(io::ErrorKind::ConnectionReset.into()),
+        Act::Hang => future::pending().await,
+    })
+}

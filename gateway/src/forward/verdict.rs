@@ -1,0 +1,90 @@
+//! Tells a service's own answers from what its middleware says to the gateway.
+
+use super::hop::Destination;
+use crate::router::policy::Outcome;
+use axum::http::{Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use leasehold_model::ShardId;
+use leasehold_model::error::Refusal;
+use leasehold_model::message::Owner;
+use leasehold_rpc::middleware::{MEMBER, NONE, OUTCOME, SHARD, UNKNOWN};
+use leasehold_rpc::tunnel::Body;
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A refusal's body only explains it, so it is read for this long and up to this many bytes.
+const BODY_PATIENCE: Duration = Duration::from_millis(100);
+const MAX_BODY: usize = 4096;
+
+/// Why an answer is not for the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Another member has the owner's address, and ran nothing.
+    Stranger,
+    /// The request's own shard was refused before anything ran.
+    Refused(ShardId),
+    /// The host has no shard for a new key, and ran nothing.
+    NoShard,
+    /// The handler was running, and may have changed its own key already.
+    RefusedAnotherShard,
+    /// The lease ended while the request ran.
+    Withheld,
+}
+
+/// `None` for an answer of the service. `shard` is that of the request's key.
+pub(super) fn of(response: &Response<Body>, to: &Destination, shard: Option<ShardId>) -> Option<Verdict> {
+    let headers = response.headers();
+    match response.status() {
+        StatusCode::GATEWAY_TIMEOUT => (headers.get(OUTCOME)? == UNKNOWN).then_some(Verdict::Withheld),
+        StatusCode::MISDIRECTED_REQUEST if !headers.contains_key(SHARD) => {
+            (headers.get(MEMBER)? != to.host.member).then_some(Verdict::Stranger)
+        }
+        StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE => Some(match (headers.get(SHARD)?, shard) {
+            (refused, _) if refused == NONE => Verdict::NoShard,
+            (refused, Some(shard)) if *refused == shard.to_string() => Verdict::Refused(shard),
+            _ => Verdict::RefusedAnotherShard,
+        }),
+        _ => None,
+    }
+}
+
+impl Verdict {
+    /// The outcome of the attempt, with its cause.
+    pub(super) async fn explain(self, response: Response<Body>, owner: &Owner, shard: Option<ShardId>) -> Outcome {
+        let Owner { name, address, .. } = owner;
+        match self {
+            Self::Stranger => Outcome::Unreachable(format!("another process than {name} answers at {address}")),
+            Self::Refused(shard) => Outcome::Refused(refusal(response.into_body(), owner, shard).await),
+            Self::NoShard => Outcome::Unreachable(format!("{name} serves no shard for a new key")),
+            Self::Withheld => Outcome::Unknown(format!("{name} lost the shard while the request ran")),
+            Self::RefusedAnotherShard => {
+                let refused = String::from_utf8_lossy(response.headers()[SHARD].as_bytes());
+                let own = shard.map_or("has no key".to_owned(), |shard| format!("has a key on shard {shard}"));
+                Outcome::Unknown(format!(
+                    "{name} refused shard {refused}, but the request {own}: its handler enters another key. \
+                     Check route.key, and reach other keys through the gateway"
+                ))
+            }
+        }
+    }
+}
+
+/// The fields of a `NotMine` that name its cause.
+#[derive(Default, Deserialize)]
+struct Cause {
+    reason: String,
+    why: Option<String>,
+}
+
+async fn refusal(body: Body, owner: &Owner, shard: ShardId) -> Refusal {
+    let body = timeout(BODY_PATIENCE, Limited::new(body, MAX_BODY).collect()).await.ok().and_then(Result::ok);
+    let Cause { reason, why } = body.and_then(|it| serde_json::from_slice(&it.to_bytes()).ok()).unwrap_or_default();
+    let name = &owner.name;
+    let why = why.map_or_else(|| format!("{name} does not serve it now"), |why| format!("{name} says: {why}"));
+    match reason.as_str() {
+        "SHARDING_NOT_READY" => Refusal::ShardingNotReady { executor: name.to_string() },
+        "SHARD_UNASSIGNED" => Refusal::ShardUnassigned { shard, why },
+        _ => Refusal::HandoffInProgress { shard, why },
+    }
+}

@@ -1,0 +1,48 @@
+//! How long a call may take.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) struct Deadline {
+    within: Duration,
+    began: Instant,
+    /// When the call last made progress, if that puts the deadline off.
+    progress: Option<Arc<Mutex<Instant>>>,
+}
+
+impl Deadline {
+    pub(crate) fn after(within: Duration) -> Self {
+        Self { within, began: Instant::now(), progress: None }
+    }
+
+    /// Returns a function that starts the time anew.
+    pub(crate) fn restarter(&mut self) -> impl Fn() + Send + use<> {
+        let progress = Arc::clone(self.progress.insert(Arc::new(Mutex::new(self.began))));
+        move || *progress.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now()
+    }
+
+    /// The whole time that the call was given.
+    pub(crate) const fn within(&self) -> Duration {
+        self.within
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
+        self.end().saturating_duration_since(Instant::now())
+    }
+
+    /// `None` if the deadline comes first.
+    pub(crate) async fn limit<T>(&self, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
+        loop {
+            let result = timeout_at(self.end(), &mut work).await.ok();
+            if result.is_some() || self.remaining().is_zero() {
+                return result;
+            }
+        }
+    }
+
+    fn end(&self) -> Instant {
+        let progress = self.progress.as_ref().map(|at| *at.lock().unwrap_or_else(PoisonError::into_inner));
+        progress.unwrap_or(self.began) + self.within
+    }
+}

@@ -1,0 +1,190 @@
+//! The one retry policy of agent calls, forwarded requests and reservations (F3).
+//!
+//! ```text
+//! locate ─▶ take a place ─▶ attempt ─▶ answer
+//!   ▲                          │ refused, not sent, or unknown
+//!   └────────── pause ◀── may it be repeated, and is there time?
+//! ```
+//!
+//! A [`Call`] says where it goes and what it may repeat. Deadline, pauses, limits and `may_have_run` are decided here.
+
+mod deadline;
+mod places;
+
+pub(crate) use deadline::Deadline;
+pub(crate) use places::{Places, Target};
+
+use crate::router::policy::{self, Outcome};
+use crate::router::{Attempts, RouterSettings};
+use leasehold_model::error::{CallError, Refusal};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The most time that is allowed for an attempt beyond the slowest refusal so far.
+const MAX_SLACK: Duration = Duration::from_millis(500);
+/// The least such time, unless that is more than a tenth of the call's.
+const MIN_SLACK: Duration = Duration::from_millis(100);
+
+/// One request of any kind.
+pub(crate) trait Call {
+    /// What [`Self::attempt`] needs to reach the target.
+    type Way;
+    type Answer;
+
+    /// How often it may be sent again after an unknown outcome.
+    fn repeats_after_unknown(&self) -> u32;
+
+    /// Where the next attempt goes, or why none can be made now.
+    fn locate(&mut self) -> (Target, Result<Self::Way, Outcome>);
+
+    /// Makes one attempt, which ends by the deadline.
+    async fn attempt(&mut self, way: Self::Way, deadline: &Deadline) -> Result<Self::Answer, Outcome>;
+
+    /// Whether `outcome` proves for this kind of call that no earlier attempt has run.
+    fn is_settled_by(&self, _outcome: &Outcome) -> bool {
+        false
+    }
+
+    /// Whether another attempt can help. `attempts` includes `outcome`.
+    fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, remaining: Duration) -> Repeat;
+
+    /// Resolves when the next attempt would go elsewhere. That ends a pause.
+    async fn rerouted(&self);
+
+    /// Another attempt follows `outcome`.
+    fn repeating(&mut self, _outcome: &Outcome) {}
+}
+
+/// What a [`Call`] wants after an attempt without an answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Repeat {
+    /// The outcome is final.
+    Never,
+    /// Too little time is left.
+    TooLate,
+    AtOnce,
+    /// After the back-off, and no sooner than this.
+    After(Duration),
+}
+
+/// Why a call has no answer.
+#[derive(Debug)]
+pub(crate) struct Unanswered {
+    pub(crate) last: Outcome,
+    pub(crate) out_of_time: bool,
+    pub(crate) attempts: Attempts,
+}
+
+impl Unanswered {
+    /// How the last attempt ended.
+    pub(crate) fn error(&self) -> CallError {
+        match self.last.clone() {
+            Outcome::Refused(refusal) => refusal.into(),
+            Outcome::Unreachable(why) => CallError::Unreachable(why),
+            Outcome::Unknown(why) => CallError::Unknown(why),
+            Outcome::TimedOut | Outcome::Moved => CallError::Unknown(self.attempts.to_string()),
+            Outcome::NoOwner | Outcome::NoTable => CallError::Unreachable(self.attempts.to_string()),
+        }
+    }
+
+    fn overloaded(refusal: Refusal, attempts: Attempts) -> Self {
+        Self { last: Outcome::Refused(refusal), out_of_time: false, attempts }
+    }
+}
+
+/// Runs the calls of one kind.
+pub(crate) struct Retrier {
+    pub(crate) places: Places,
+    first_pause: Duration,
+    longest_pause: Duration,
+}
+
+/// What the attempts of one call have shown so far.
+#[derive(Default)]
+struct History {
+    attempts: Attempts,
+    unknown_outcomes: u32,
+    pauses: u32,
+    /// How long the last attempt took.
+    took: Duration,
+    was_refused: bool,
+    /// The longest that an attempt took before a pause, since the call was last rerouted.
+    slowest: Duration,
+}
+
+impl Retrier {
+    /// `resource` names these calls in an `OVERLOADED`.
+    pub(crate) fn new(resource: &'static str, settings: &RouterSettings) -> Self {
+        let places = Places::new(resource, settings.calls_most, settings.waiting_most);
+        Self { places, first_pause: settings.back_off_first, longest_pause: settings.back_off_most }
+    }
+
+    /// Tries until there is an answer, repeating is useless or unsafe, or the time is up.
+    pub(crate) async fn run<C: Call>(&self, call: &mut C, deadline: &Deadline) -> Result<C::Answer, Unanswered> {
+        let (mut target, mut way) = call.locate();
+        let mut place = self.places.take(&target).map_err(|full| Unanswered::overloaded(full, Attempts::default()))?;
+        let mut history = History::default();
+        loop {
+            let began = Instant::now();
+            let last = match async { call.attempt(way?, deadline).await }.await {
+                Ok(answer) => {
+                    place.answered();
+                    return Ok(answer);
+                }
+                Err(outcome) => outcome,
+            };
+            (history.took, history.was_refused) = (began.elapsed(), matches!(last, Outcome::Refused(_)));
+            history.unknown_outcomes += u32::from(last.may_have_run());
+            history.attempts.note(target.owner.as_ref(), &last);
+            history.attempts.may_have_run &= !call.is_settled_by(&last);
+            let repeat = call.repeat(&last, &history.attempts, deadline.remaining());
+            if repeat == Repeat::Never || history.unknown_outcomes > call.repeats_after_unknown() {
+                return Err(Unanswered { last, out_of_time: false, attempts: history.attempts });
+            }
+            // What may have run goes on without room to wait: its caller could not safely repeat it.
+            if let Some(full) = place.wait().err().filter(|_| !history.attempts.may_have_run) {
+                return Err(Unanswered::overloaded(full, history.attempts));
+            }
+            let goes_on = match repeat {
+                Repeat::Never | Repeat::TooLate => false,
+                Repeat::AtOnce => true,
+                Repeat::After(least) => Box::pin(self.pause(call.rerouted(), least, &mut history, deadline)).await,
+            };
+            if !goes_on || deadline.remaining().is_zero() {
+                return Err(Unanswered { last, out_of_time: true, attempts: history.attempts });
+            }
+            call.repeating(&last);
+            (target, way) = call.locate();
+            place.move_to(&target);
+        }
+    }
+
+    /// Backs off. Returns whether there is time for another attempt.
+    ///
+    /// An attempt that the deadline cuts off would turn a sure refusal into an unknown outcome. So near the deadline, a
+    /// call that has surely not run waits only for another owner.
+    async fn pause(
+        &self,
+        rerouted: impl Future<Output = ()>,
+        least: Duration,
+        history: &mut History,
+        deadline: &Deadline,
+    ) -> bool {
+        let back_off = policy::back_off(history.pauses, self.first_pause, self.longest_pause, rand::random());
+        history.pauses = history.pauses.saturating_add(1);
+        history.slowest = history.slowest.max(history.took);
+        let slack = history.slowest.clamp(MIN_SLACK.min(deadline.within() / 10), MAX_SLACK);
+        let margin = if history.attempts.may_have_run { Duration::ZERO } else { history.slowest + slack };
+        // An owner that waited before it refused has made the pause already.
+        let waited = if history.was_refused { history.took } else { Duration::ZERO };
+        let (wish, remaining) = (back_off.saturating_sub(waited).max(least), deadline.remaining());
+        let pause = policy::pause(wish, remaining.saturating_sub(margin), self.first_pause);
+        // The caller keeps the same deadline, and must still hear the refusal.
+        let last_wait = remaining.saturating_sub(self.first_pause);
+        if timeout(pause.unwrap_or(last_wait), rerouted).await.is_err() {
+            return pause.is_some();
+        }
+        (history.slowest, history.pauses) = (Duration::ZERO, 0);
+        true
+    }
+}
