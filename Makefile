@@ -110,6 +110,12 @@ test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packa
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)
 
+.PHONY: test-apps
+test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restarted, killed and frozen; SHORT=1 for a part
+	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(CARGO) build --locked --bins)
+	tests/apps/prepare.sh
+	target/apps/python/bin/python -B -m pytest -q tests/apps $(if $(SHORT),-m short)
+
 .PHONY: test-upgrade
 # The release that `make test-upgrade` starts from: 0.1.0.
 UPGRADE_FROM = b796a97

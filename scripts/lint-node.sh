@@ -1,8 +1,8 @@
 #!/bin/sh
-# Runs tsc (as part of the build) and Biome on all TypeScript and JavaScript in clients/ and tests/clients/.
+# Runs tsc (as part of the build) and Biome on all TypeScript and JavaScript in the folders below.
 # `--write` formats them.
 set -eu
 cd -P "$(dirname "$0")/.."
 package=clients/typescript
 exec scripts/node-env.sh $package/node_modules/.bin/biome check --error-on-warnings --config-path=$package/lint.json "$@" \
-  clients tests/clients
+  clients tests/clients tests/apps examples/applications

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs ruff on every Python file that ruff.toml does not exempt, and mypy on those of them that are not tests.
+# examples/applications needs other packages, so `make test-apps` checks its types: `lint-python.sh ENVIRONMENT FILE…`.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 
@@ -13,17 +14,25 @@ if [[ ! -e $tools/installed ]]; then
   touch "$tools/installed"
 fi
 
+# A checked file may import and call exempt ones. Other packages come from the environment `$1`.
+check_types() {
+  "$tools/bin/python" -m mypy --strict --allow-untyped-calls --follow-imports=silent \
+    --python-executable="$1/bin/python" --cache-dir="$(dirname "$1")/mypy" "${@:2}"
+}
+if (($# > 0)); then
+  check_types "$@"
+  exit
+fi
+
 found=$("$tools/bin/ruff" check --show-files)
 files=() sources=()
 while read -r file; do
   file=${file#"$PWD"/}
   [[ $file == *.py || $file == *.pyi ]] || continue
   files+=("$file")
-  [[ /$file == */tests/* ]] || sources+=("$file")
+  [[ /$file == */tests/* || $file == examples/applications/* ]] || sources+=("$file")
 done <<<"$found"
 
 ((${#files[@]} == 0)) || "$tools/bin/ruff" check "${files[@]}"
-# A checked file may import and call exempt ones. Other packages come from the environment of the examples.
 scripts/python-env.sh
-((${#sources[@]} == 0)) || "$tools/bin/python" -m mypy --strict --allow-untyped-calls --follow-imports=silent \
-  --python-executable=target/python/bin/python --cache-dir=target/mypy "${sources[@]}"
+((${#sources[@]} == 0)) || check_types target/python "${sources[@]}"

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Makes target/python: a virtual environment that imports leasehold from clients/python/src, with the pinned packages
-# of its examples and tests. It does nothing if that is up to date.
+# of its examples and tests. It does nothing if that is up to date. `python-env.sh FOLDER REQUIREMENTS` makes another.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 
-readonly venv=target/python requirements=clients/python/requirements-dev.txt
-mkdir -p target
+readonly venv=${1:-target/python} requirements=${2:-clients/python/requirements-dev.txt}
+mkdir -p "$(dirname "$venv")"
 exec 9>"$venv.lock"
 if command -v flock >/dev/null; then flock --wait 600 9; fi
 

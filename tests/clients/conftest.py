@@ -14,10 +14,7 @@ def world(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     world = World(tmp_path_factory.mktemp("w"), request.param)
     yield world
     try:
-        print(f"logs and the journal are in {world.folder}")
-        for log in sorted(world.folder.glob("*.log")):
-            if "manager" not in log.name and (lines := log.read_text().splitlines()):
-                print(log.name, *lines[-LOG_TAIL:], sep="\n  ")
+        world.print_logs(LOG_TAIL)
         print(*world.journal.callbacks()[-LOG_TAIL:], sep="\n")
     finally:
         world.end()

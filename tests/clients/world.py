@@ -208,8 +208,8 @@ class World:
         self.manager, self.manager_http = self.serve("manager", "shard-manager", "serve", *basics, *times, *settings)
         self.shards = shards
 
-    def gateway(self) -> str:
-        settings = (f"route.managers={self.manager}", "route.forward=http", "route.key=path:/keys/{key}")
+    def gateway(self, *others: str, key: str = "path:/keys/{key}") -> str:
+        settings = (f"route.managers={self.manager}", "route.forward=http", f"route.key={key}", *others)
         return self.serve("gateway", "shard-executor", "route", *settings)[1]
 
     def sidecar(self) -> tuple[Child, str]:
@@ -289,6 +289,12 @@ class World:
     def key_of(self, shard: int) -> str:
         keys = (f"key-{number}" for number in range(100 * self.shards))
         return next(key for key in keys if self.get(f"/v1/where/{key}")["shard"] == shard)
+
+    def print_logs(self, tail: int) -> None:
+        print(f"logs and the journal are in {self.folder}")
+        for log in sorted(self.folder.glob("*.log")):
+            if "manager" not in log.name and (lines := log.read_text().splitlines()):
+                print(log.name, *lines[-tail:], sep="\n  ")
 
     def end(self) -> None:
         # The loop also reaches the processes that it adopts.
