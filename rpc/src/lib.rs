@@ -42,6 +42,8 @@ pub mod middleware;
 #[doc(hidden)]
 pub mod platform;
 pub mod probe;
+#[doc(hidden)]
+pub mod request_key;
 pub mod routing;
 pub mod security;
 #[cfg(feature = "server")]

@@ -1,0 +1,89 @@
+//! Reads a request's key. Gateways and the library's layer must find the same one.
+
+use hyper::Uri;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use leasehold_model::InvalidValue;
+use leasehold_model::forwarding::KeySource;
+use percent_encoding::percent_decode;
+use std::borrow::Cow;
+
+/// Holds a key in percent-encoded UTF-8.
+pub const KEY: HeaderName = HeaderName::from_static("leasehold-key");
+
+/// A key as a request has it.
+#[derive(Debug)]
+pub struct EncodedKey<'a> {
+    /// `None` for [`KEY`].
+    source: Option<&'a KeySource>,
+    first: &'a [u8],
+    count: usize,
+}
+
+impl<'a> EncodedKey<'a> {
+    /// The key in the header [`KEY`].
+    #[must_use]
+    pub fn in_header(headers: &'a HeaderMap) -> Option<Self> {
+        Self::among(None, headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes))
+    }
+
+    /// The key at `source`.
+    #[must_use]
+    pub fn at(source: &'a KeySource, uri: &'a Uri, headers: &'a HeaderMap) -> Option<Self> {
+        let value_of = |name: &str, pair: &'a [u8]| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=");
+        match source {
+            KeySource::Header(name) if KEY == name.as_str() => Self::in_header(headers),
+            KeySource::Header(name) => {
+                Self::among(Some(source), headers.get_all(name).into_iter().map(HeaderValue::as_bytes))
+            }
+            KeySource::Query(name) => {
+                Self::among(Some(source), uri.query()?.split('&').filter_map(|pair| value_of(name, pair.as_bytes())))
+            }
+            KeySource::Cookie(name) => {
+                let pairs =
+                    headers.get_all(header::COOKIE).into_iter().flat_map(|it| it.as_bytes().split(|b| *b == b';'));
+                // A browser sends one for each matching path, the most specific first.
+                Self::among(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1))
+            }
+            KeySource::Path(prefix) => Self::among(Some(source), in_path(prefix, uri).map(str::as_bytes).into_iter()),
+            _ => None,
+        }
+    }
+
+    fn among(source: Option<&'a KeySource>, mut values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+        Some(Self { source, first: values.next()?, count: 1 + values.count() })
+    }
+
+    /// Decodes the key as a web framework would decode its place.
+    ///
+    /// # Errors
+    /// It is empty, not UTF-8, or given more than once.
+    pub fn decode(self) -> Result<String, InvalidValue> {
+        let Self { source, first, count } = self;
+        let (field, decoded): (&str, Cow<'_, [u8]>) = match source {
+            Some(KeySource::Header(name)) => (name, first.into()),
+            Some(KeySource::Query(name)) => {
+                let spaced: Vec<_> = first.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+                (name, percent_decode(&spaced).collect())
+            }
+            Some(KeySource::Cookie(name)) => {
+                let unquoted = first.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+                (name, percent_decode(unquoted.unwrap_or(first)).into())
+            }
+            Some(_) => ("path", percent_decode(first).into()),
+            None => ("leasehold-key", percent_decode(first).into()),
+        };
+        if count > 1 {
+            return Err(InvalidValue::new(field, format!("{count} values"), "one key"));
+        }
+        let key = String::from_utf8(decoded.into_owned()).ok().filter(|key| !key.is_empty());
+        key.ok_or_else(|| InvalidValue::new(field, String::from_utf8_lossy(first), "a key in percent-encoded UTF-8"))
+    }
+}
+
+/// The segment after `prefix`, as it is in the path.
+#[must_use]
+pub fn in_path<'a>(prefix: &[String], uri: &'a Uri) -> Option<&'a str> {
+    let mut segments = uri.path().split('/').skip(1);
+    let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| it == wanted || wanted == "*"));
+    segments.next().filter(|it| matches && !it.is_empty())
+}
