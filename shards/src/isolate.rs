@@ -1,5 +1,6 @@
 //! Runs the service's code where it can delay neither the lease nor other shards (E7).
 
+use crate::scope;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -22,7 +23,7 @@ pub(crate) fn spawn<F>(runtime: &Handle, work: F) -> impl Future<Output = Result
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let mut work = Box::pin(work);
+    let mut work = Box::pin(scope::CURRENT.scope(None, work));
     let task = runtime.spawn(async move {
         let woken = Arc::new(Woken(Notify::new()));
         loop {

@@ -241,6 +241,11 @@ impl Lease {
         self.0.over.set(over).is_ok()
     }
 
+    /// Whether calls that have started may go on. It reads the clock.
+    pub(crate) fn is_valid(&self) -> bool {
+        !self.valid_for().is_zero()
+    }
+
     /// Whether new calls may start, as far as this assignment knows.
     pub(crate) fn admits(&self) -> bool {
         !self.0.revoked.initialized() && !self.0.over.initialized()

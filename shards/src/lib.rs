@@ -6,6 +6,7 @@
 //! ```no_run
 //! use leasehold_shards::{Handler, Lease, Lost, Refusal};
 //! use std::sync::atomic::{AtomicU64, Ordering};
+//! use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 //!
 //! struct Visits;
 //!
@@ -27,7 +28,8 @@
 //!     Ok(visits) => println!("{} earlier visits", visits.fetch_add(1, Ordering::Relaxed)),
 //!     Err(not_mine) => println!("ask {:?}", not_mine.owner()),
 //! }
-//! shards.run_until(tokio::signal::ctrl_c()).await?;
+//! let mut terminate = signal(SignalKind::terminate())?;
+//! shards.run_until(async { tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} } }).await?;
 //! # Ok(()) }
 //! ```
 //!
@@ -37,6 +39,8 @@
 //! | load, flush and drop a shard's state | [`Handler`] |
 //! | load a shard before it moves here | [`Handler::on_prepare`], [`Handler::on_promoted`] |
 //! | let a rollout wait | [`Shards::settled`] |
+//! | serve HTTP with axum, hyper or tower | [`Shards::layer`], [`ShardLayer`] |
+//! | invent an id that is served here | [`Shards::new_key`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
 //! | fence writes | [`Lease`] |
@@ -58,11 +62,16 @@ mod holder;
 mod host;
 mod identity_file;
 mod isolate;
+mod layer;
 mod lease;
 mod member;
+mod new_key;
 mod not_mine;
 mod preparing;
+mod problem;
+mod request_body;
 mod routing;
+mod scope;
 mod shards;
 mod slots;
 mod table_copy;
@@ -77,12 +86,13 @@ pub use builder::{Builder, join, join_via};
 pub use delegation::Delegation;
 pub use error::Error;
 pub use handler::{Handler, Lost, OrRefuse, Refusal};
+pub use layer::{ResponseBody, ShardLayer, ShardService};
 pub use lease::{Lease, Over, WriteError};
 pub use leasehold_actors::quotas::{QuotaError, Quotas, Reservation};
 pub use not_mine::{NotMine, Owner};
+pub use request_body::RequestBody;
 pub use shards::Shards;
 pub use slots::Entry;
-pub use tunnel::RequestBody;
 
 /// Locks a mutex whose value stays valid when a thread panics.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {

@@ -1,18 +1,17 @@
 //! Why a call is not served here, and the HTTP response that says so.
 
 use crate::member::Member;
-use http::{Response, StatusCode, header};
+use crate::problem;
+use http::{HeaderValue, Response, StatusCode, header};
 use leasehold_model::error::Refusal;
 use leasehold_model::fence::Closed;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Route;
 use leasehold_model::{ShardCount, ShardId};
+use leasehold_rpc::middleware::{NONE, SHARD};
 use leasehold_rpc::status::{details, http_status, retry_after_secs};
 use serde_json::json;
 use std::fmt;
-
-/// The start of a problem's `type`. It is an identifier, not a link.
-const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
 
 /// The process that owns a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +38,8 @@ impl Owner {
     }
 }
 
-/// A shard is not served here now. Nothing was done, so the call is safe to repeat.
+/// A shard is not served here now. Its response promises that nothing was done, so callers repeat the call.
+/// The [`ShardLayer`](crate::ShardLayer) withholds that response from a request that has entered a shard.
 ///
 /// Return it from an axum handler, or convert it into an [`http::Response`]. The body is `application/problem+json`.
 ///
@@ -50,7 +50,8 @@ impl Owner {
 /// | 400 | `INVALID_FIELD` | pass [`enter_shard`](crate::Shards::enter_shard) a shard that exists |
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotMine {
-    shard: ShardId,
+    /// `None` if there is no shard for a new key.
+    shard: Option<ShardId>,
     owner: Option<Owner>,
     refusal: Box<Refusal>,
 }
@@ -58,7 +59,7 @@ pub struct NotMine {
 impl NotMine {
     #[cold]
     pub(crate) fn new(member: &Member, shard: ShardId, count: ShardCount) -> Self {
-        let refused = |refusal| Self { shard, owner: None, refusal: Box::new(refusal) };
+        let refused = |refusal| Self { shard: Some(shard), owner: None, refusal: Box::new(refusal) };
         let moving = |why: &str| refused(Refusal::HandoffInProgress { shard, why: why.to_owned() });
         let not_ready = || refused(Refusal::ShardingNotReady { executor: member.identity.name.to_string() });
         if let Err(invalid) = count.shard(shard.0) {
@@ -86,10 +87,15 @@ impl NotMine {
         }
     }
 
-    /// The shard that was asked for.
+    pub(crate) fn no_shard(member: &Member) -> Self {
+        let refusal = Refusal::ShardingNotReady { executor: member.identity.name.to_string() };
+        Self { shard: None, owner: None, refusal: Box::new(refusal) }
+    }
+
+    /// The shard that was asked for, or `u32::MAX` from [`new_key`](crate::Shards::new_key).
     #[must_use]
     pub const fn shard(&self) -> u32 {
-        self.shard.0
+        if let Some(shard) = self.shard { shard.0 } else { u32::MAX }
     }
 
     /// The process to redirect to. `None` means: wait and retry.
@@ -115,20 +121,6 @@ impl NotMine {
     pub fn status(&self) -> StatusCode {
         StatusCode::from_u16(http_status(&self.refusal)).expect("every refusal has a valid status")
     }
-
-    fn problem(&self) -> serde_json::Value {
-        let reason = self.reason().to_lowercase();
-        let mut body = json!(details(&self.refusal));
-        body["type"] = json!(format!("{PROBLEM_TYPE}{reason}"));
-        body["title"] = json!(reason.replace('_', " "));
-        body["status"] = json!(self.status().as_u16());
-        body["detail"] = json!(self.to_string());
-        body["reason"] = json!(self.reason());
-        if let Some(wait) = self.refusal.retry_after() {
-            body["retry_after_ms"] = json!(wait.as_millis());
-        }
-        body
-    }
 }
 
 impl fmt::Display for NotMine {
@@ -136,8 +128,9 @@ impl fmt::Display for NotMine {
         match &self.owner {
             Some(Owner { name, address, epoch, tunnelled, .. }) => {
                 let how = if *tunnelled { " with the header Leasehold-Key" } else { "" };
-                write!(f, "shard {} is owned by {name} at epoch {epoch}; send the call to {address}{how}", self.shard)
+                write!(f, "shard {} is owned by {name} at epoch {epoch}; send the call to {address}{how}", self.shard())
             }
+            None if self.shard.is_none() => f.write_str("this process serves no shard for a new key; retry"),
             None => self.refusal.fmt(f),
         }
     }
@@ -147,18 +140,22 @@ impl std::error::Error for NotMine {}
 
 impl<B: From<String>> From<NotMine> for Response<B> {
     fn from(not_mine: NotMine) -> Self {
-        let body = format!("{}\n", not_mine.problem());
-        let mut response = Response::builder()
-            .status(not_mine.status())
-            .header(header::CONTENT_TYPE, "application/problem+json")
-            .header("leasehold-shard", not_mine.shard());
+        let mut fields = json!(details(&not_mine.refusal));
+        if let Some(wait) = not_mine.refusal.retry_after() {
+            fields["retry_after_ms"] = json!(wait.as_millis());
+        }
+        let mut response = problem::response(not_mine.status(), not_mine.reason(), &not_mine.to_string(), fields);
+        let headers = response.headers_mut();
+        headers.insert(SHARD, not_mine.shard.map_or(HeaderValue::from_static(NONE), |shard| shard.0.into()));
         if let Some(Owner { name, address, epoch, .. }) = not_mine.owner {
-            response = response.header("leasehold-owner", format!("{name} {address}")).header("leasehold-epoch", epoch);
+            let owner = format!("{name} {address}").try_into().expect("names and addresses are printable ASCII");
+            headers.insert("leasehold-owner", owner);
+            headers.insert("leasehold-epoch", epoch.into());
         }
         if let Some(seconds) = retry_after_secs(&(*not_mine.refusal).into()) {
-            response = response.header(header::RETRY_AFTER, seconds);
+            headers.insert(header::RETRY_AFTER, seconds.into());
         }
-        response.body(body.into()).expect("names and addresses are printable ASCII")
+        response.map(B::from)
     }
 }
 

@@ -2,12 +2,13 @@
 
 use crate::host::Host;
 use crate::member::Member;
-use crate::{Entry, Error, Handler, Lease, NotMine, Owner, Quotas, lock, tunnel};
+use crate::scope::Scope;
+use crate::{Entry, Error, Handler, Lease, NotMine, Owner, Quotas, ShardLayer, lock, new_key, tunnel};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -19,6 +20,8 @@ pub struct Shards<H: Handler> {
     count: ShardCount,
     /// `None` in the handles of callbacks and of a tunnel's routes, which live for as long as the membership.
     membership: Option<Arc<Membership>>,
+    /// The request in which this handle was cloned, for tasks and threads that the request starts.
+    request: Weak<Scope>,
 }
 
 /// Leaves the cluster when dropped.
@@ -33,13 +36,13 @@ impl Drop for Membership {
 
 impl<H: Handler> Shards<H> {
     pub(crate) fn new(host: Arc<Host<H>>, count: ShardCount) -> Self {
-        Self { membership: Some(Arc::new(Membership(Arc::clone(&host.member)))), host, count }
+        Self { membership: Some(Arc::new(Membership(Arc::clone(&host.member)))), host, count, request: Weak::new() }
     }
 
     /// A handle that does not keep the process in the cluster.
     pub(crate) fn weak(host: Arc<Host<H>>) -> Self {
         let count = host.member.fence.shard_count().expect("the shard count is known once the process has joined");
-        Self { host, count, membership: None }
+        Self { host, count, membership: None, request: Weak::new() }
     }
 
     /// Waits for the first lease. The process leaves the cluster if this is cancelled.
@@ -53,7 +56,15 @@ impl<H: Handler> Shards<H> {
         Ok(Self { membership, ..Self::weak(host) })
     }
 
+    /// The middleware for an HTTP service.
+    pub fn layer(&self) -> ShardLayer<H> {
+        ShardLayer::new(self.clone())
+    }
+
     /// Admits one call for `key`. It never waits and does no I/O.
+    ///
+    /// Behind the [`layer`](Self::layer), a request that holds an entry may enter that shard again, also during a hand-over.
+    /// Another task or thread counts as part of the request if its handle was cloned in the request, as axum's `State` is.
     ///
     /// # Errors
     /// The key's shard is not served here now. Return the error to the caller: it names the owner, if there is one.
@@ -84,9 +95,28 @@ impl<H: Handler> Shards<H> {
     /// The shard is not served here now, or does not exist.
     pub fn enter_shard(&self, shard: u32) -> Result<Entry<H::State>, NotMine> {
         let (member, shard) = (&self.host.member, ShardId(shard));
-        let entry = self.host.enter(shard).ok_or_else(|| NotMine::new(member, shard, self.count))?;
+        let entry = match (self.host.enter(shard), Scope::current(&self.request)) {
+            (entry, None) => entry,
+            (Some(entry), Some(request)) => Some(request.record(entry)),
+            (None, Some(request)) => request.reenter(member, shard),
+        };
+        let entry = entry.ok_or_else(|| NotMine::new(member, shard, self.count))?;
         member.meter.add(self.count, shard, 1);
         Ok(entry)
+    }
+
+    /// An unguessable, URL-safe key on a shard that admits calls here now: the id of a new room or session.
+    ///
+    /// It enters nothing, so the shard may move before you [`enter`](Self::enter) it.
+    ///
+    /// # Errors
+    /// This process serves no shard. A gateway repeats the request elsewhere.
+    pub fn new_key(&self) -> Result<String, NotMine> {
+        let (key, shard) = new_key::find(&self.host, self.count).ok_or_else(|| NotMine::no_shard(&self.host.member))?;
+        if let Some(request) = Scope::current(&self.request) {
+            request.record_new_key(shard);
+        }
+        Ok(key)
     }
 
     /// The leases of the shards that admit calls now, in shard order.
@@ -217,7 +247,8 @@ impl<H: Handler> Shards<H> {
 
 impl<H: Handler> Clone for Shards<H> {
     fn clone(&self) -> Self {
-        Self { host: Arc::clone(&self.host), count: self.count, membership: self.membership.clone() }
+        let request = Scope::current(&self.request).as_ref().map_or_else(Weak::new, Arc::downgrade);
+        Self { host: Arc::clone(&self.host), count: self.count, membership: self.membership.clone(), request }
     }
 }
 

@@ -13,7 +13,15 @@ use tokio::sync::oneshot;
 /// exist side by side, so put a lock in the state where calls must take turns.
 ///
 /// A connection that keeps its entry must drop it on [`Lease::ending`].
-pub struct Entry<S>(Arc<Loaded<S>>);
+///
+/// Behind a [`ShardLayer`](crate::ShardLayer) with a key, it is an axum extractor.
+pub struct Entry<S>(Access<S>);
+
+enum Access<S> {
+    Direct(Arc<Loaded<S>>),
+    /// A request's entries of one shard share one, which lives for as long as the request holds the shard.
+    Shared(Arc<Entry<S>>),
+}
 
 struct Loaded<S> {
     lease: Lease,
@@ -34,12 +42,23 @@ impl<S> Entry<S> {
     /// The lease that this call was admitted under.
     #[must_use]
     pub fn lease(&self) -> &Lease {
-        &self.0.lease
+        &Self::loaded(self).lease
+    }
+
+    pub(crate) const fn sharing(entry: Arc<Self>) -> Self {
+        Self(Access::Shared(entry))
+    }
+
+    fn loaded(entry: &Self) -> &Arc<Loaded<S>> {
+        match &entry.0 {
+            Access::Direct(loaded) => loaded,
+            Access::Shared(shared) => Self::loaded(shared),
+        }
     }
 
     /// How many entries of the shard exist besides `entry` and the one in the slot.
     pub(crate) fn others(entry: &Self) -> usize {
-        Arc::strong_count(&entry.0).saturating_sub(2)
+        Arc::strong_count(Self::loaded(entry)).saturating_sub(2)
     }
 }
 
@@ -47,7 +66,7 @@ impl<S> Deref for Entry<S> {
     type Target = S;
 
     fn deref(&self) -> &S {
-        &self.0.state.as_ref().expect("the state is taken only when the last entry is dropped").0
+        &Self::loaded(self).state.as_ref().expect("the state is taken only when the last entry is dropped").0
     }
 }
 
@@ -57,7 +76,7 @@ impl<S> fmt::Debug for Entry<S> {
     }
 }
 
-type Slot<S> = RwLock<Option<Entry<S>>>;
+type Slot<S> = RwLock<Option<Arc<Loaded<S>>>>;
 
 /// One slot per shard. No code of the service, not even a destructor, runs while a slot is locked.
 pub(crate) struct Slots<S>(OnceLock<Box<[Slot<S>]>>);
@@ -70,14 +89,14 @@ impl<S> Slots<S> {
     /// An entry, if the shard is loaded and neither revoked nor lost.
     pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<S>> {
         let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
-        slot.as_ref().filter(|entry| entry.lease().admits()).map(|entry| Entry(Arc::clone(&entry.0)))
+        slot.as_ref().filter(|loaded| loaded.lease.admits()).map(|loaded| Entry(Access::Direct(Arc::clone(loaded))))
     }
 
     /// Whether [`Self::enter`] would give an entry. It makes none, whose drop could run the service's code.
     pub(crate) fn is_loaded(&self, shard: ShardId) -> bool {
         let slot = self.0.get().and_then(|slots| slots.get(shard.index()));
         slot.is_some_and(|slot| {
-            slot.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| it.lease().admits())
+            slot.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| it.lease.admits())
         })
     }
 
@@ -86,7 +105,7 @@ impl<S> Slots<S> {
         let slots = self.0.get_or_init(|| count.shards().map(|_| RwLock::new(None)).collect());
         let slot = &slots[lease.0.shard.index()];
         let (owner, returned) = oneshot::channel();
-        let mut entry = Some(Entry(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) })));
+        let mut entry = Some(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) }));
         let mut current = slot.write().unwrap_or_else(PoisonError::into_inner);
         // A load that returns late must not replace the state of a later assignment.
         if lease.admits() {
@@ -106,7 +125,7 @@ pub(crate) struct Loan<'a, S> {
 impl<S> Drop for Loan<'_, S> {
     fn drop(&mut self) {
         let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
-        let entry = slot.take_if(|entry| Arc::ptr_eq(&entry.lease().0, &self.lease.0));
+        let entry = slot.take_if(|entry| Arc::ptr_eq(&entry.lease.0, &self.lease.0));
         drop(slot);
         drop(entry);
     }

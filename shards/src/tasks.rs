@@ -1,6 +1,6 @@
 //! The tasks that belong to one assignment (E10).
 
-use crate::{Lease, lock};
+use crate::{Lease, lock, scope};
 use futures::FutureExt;
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -64,7 +64,7 @@ pub(crate) fn spawn(lease: &Lease, task: impl Future<Output = ()> + Send + 'stat
         }
         drop(token);
     };
-    lease.0.runtime.spawn(supervised.instrument(span));
+    lease.0.runtime.spawn(scope::CURRENT.scope(None, supervised).instrument(span));
 }
 
 /// Runs `task` until it ends, the lease is over, or half the grace has passed.

@@ -2,33 +2,11 @@
 
 use crate::member::Member;
 use crate::{Error, lock};
-use bytes::Bytes;
-use http_body::Frame;
 use leasehold_actors::holder::tunnel::register_metrics;
-use leasehold_rpc::tunnel::{Body, TunnelClient, TunnelLife, TunnelService};
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use leasehold_rpc::tunnel::{TunnelClient, TunnelLife, TunnelService};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-/// The streamed body of a request that came through a tunnel.
-#[derive(Debug)]
-pub struct RequestBody(pub(crate) Body);
-
-impl http_body::Body for RequestBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.0).poll_frame(cx).map_err(io::Error::other)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
-    }
-}
 
 /// Runs `client` on the service's runtime, so that no request delays a renewal, and waits for its first tunnel.
 pub(crate) async fn open(

@@ -18,6 +18,7 @@ mod full_disk;
 mod gateways;
 mod hold;
 mod http_edges;
+mod layer;
 mod library;
 mod lifecycle;
 mod logging;

@@ -1,0 +1,48 @@
+//! The answers that the layer gives itself.
+
+use super::Answer;
+use super::admission::Cut;
+use crate::problem;
+use http::{HeaderValue, Response, StatusCode, header};
+use leasehold_model::InvalidValue;
+use leasehold_model::error::Refusal;
+use leasehold_model::refusal::OUTCOME_UNKNOWN;
+use leasehold_rpc::middleware::{OUTCOME, UNKNOWN};
+use leasehold_rpc::status::details;
+use serde_json::json;
+
+pub(super) fn probe() -> Answer {
+    let mut answer = Response::new(String::new().into());
+    *answer.status_mut() = StatusCode::NO_CONTENT;
+    answer
+}
+
+pub(super) fn wrong_member(id: &str) -> Answer {
+    let detail = format!("this is member {id}, and the request is meant for another");
+    problem::response(StatusCode::MISDIRECTED_REQUEST, "WRONG_MEMBER", &detail, json!({})).map(Into::into)
+}
+
+pub(super) fn invalid_key(invalid: InvalidValue) -> Answer {
+    let refusal = Refusal::InvalidField(invalid);
+    let fields = json!(details(&refusal));
+    problem::response(StatusCode::BAD_REQUEST, refusal.reason(), &refusal.to_string(), fields).map(Into::into)
+}
+
+pub(super) fn refused_late(shard: &str) -> Answer {
+    failure(&format!("the request had entered a shard when it was refused shard {shard}; a part of it may have run"))
+}
+
+/// An ordinary 500.
+pub(super) fn failure(why: &str) -> Answer {
+    let mut answer = Response::new(format!("{why}\n").into());
+    *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    answer
+}
+
+pub(super) fn unknown(why: Cut) -> Answer {
+    let (detail, fields) = (format!("{why}; the request may have run"), json!({ "may_have_run": true }));
+    let mut answer = problem::response(StatusCode::GATEWAY_TIMEOUT, OUTCOME_UNKNOWN, &detail, fields);
+    answer.headers_mut().insert(OUTCOME, HeaderValue::from_static(UNKNOWN));
+    answer.map(Into::into)
+}

@@ -1,0 +1,53 @@
+//! One request within the shard of its key, from the entry to the answer's head.
+
+use super::admission::Admission;
+use super::download::{Download, Kind};
+use super::extract::Offered;
+use super::upload::Upload;
+use super::websocket::Relay;
+use super::{Answer, ResponseBody, answers};
+use crate::{Entry, RequestBody};
+use http::{Method, Request, StatusCode, header};
+use http_body::Body;
+use std::sync::Arc;
+
+/// Calls the service. The answer's body, or its WebSocket, keeps `entry` until it has ended.
+pub(super) async fn serve<S, E, F>(
+    entry: Entry<S>,
+    request: Request<RequestBody>,
+    call: impl FnOnce(Request<RequestBody>) -> F,
+) -> Result<Answer, E>
+where
+    S: Send + Sync + 'static,
+    F: Future<Output = Result<Answer, E>>,
+{
+    let (admission, entry) = (Arc::new(Admission::new(entry.lease().clone())), Arc::new(entry));
+    let (mut head, body) = request.into_parts();
+    head.extensions.insert(Offered(Arc::downgrade(&entry)));
+    let (method, relay) = (head.method.clone(), Relay::intercept(&mut head).await);
+    let body = RequestBody::new(Upload { body, admission: Arc::clone(&admission) });
+    let answer = match admission.run(call(Request::from_parts(head, body))).await {
+        Ok(answer) => answer?,
+        Err(why) => return Ok(answers::unknown(why)),
+    };
+    let status = answer.status();
+    if let Err(why) = admission.check() {
+        // A failure acknowledges nothing, and may say more: that storage refused the write, for example.
+        return Ok(if status.is_client_error() || status.is_server_error() { answer } else { answers::unknown(why) });
+    }
+    let upgrades = status == StatusCode::SWITCHING_PROTOCOLS || (method == Method::CONNECT && status.is_success());
+    if let Some(relay) = relay.filter(|_| upgrades) {
+        relay.spawn(entry);
+        return Ok(answer);
+    }
+    if answer.body().is_end_stream() {
+        return Ok(answer);
+    }
+    let kind = if method == Method::GET && is_event_stream(&answer) { Kind::Subscription } else { Kind::Result };
+    Ok(answer.map(|body| ResponseBody::new(Download::new(body, entry, admission, kind))))
+}
+
+fn is_event_stream(answer: &Answer) -> bool {
+    let media_type = answer.headers().get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok()?.split(';').next());
+    media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("text/event-stream"))
+}

@@ -1,0 +1,58 @@
+//! Finds the ends of WebSocket frames in a stream of bytes (RFC 6455, section 5.2).
+
+const CLOSE: u8 = 8;
+
+/// The position in the frames that a server sends. They are never masked.
+#[derive(Default)]
+pub(super) struct Frames {
+    /// The part of a header that has passed, under 10 bytes.
+    header: Vec<u8>,
+    payload_left: u64,
+    pub(super) has_closed: bool,
+}
+
+impl Frames {
+    pub(super) const fn is_between(&self) -> bool {
+        self.header.is_empty() && self.payload_left == 0
+    }
+
+    /// Passes over all of `bytes`.
+    pub(super) fn pass(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            bytes = &bytes[self.step(bytes)..];
+        }
+    }
+
+    /// Passes over the start of `bytes` that belongs to the frame under way, and returns its length.
+    pub(super) fn finish(&mut self, bytes: &[u8]) -> usize {
+        let mut passed = 0;
+        while passed < bytes.len() && !self.is_between() {
+            passed += self.step(&bytes[passed..]);
+        }
+        passed
+    }
+
+    fn step(&mut self, bytes: &[u8]) -> usize {
+        if self.payload_left > 0 {
+            let passed = bytes.len().min(self.payload_left.try_into().unwrap_or(usize::MAX));
+            self.payload_left -= passed as u64;
+            return passed;
+        }
+        self.header.push(bytes[0]);
+        if let Some(length) = payload_length(&self.header) {
+            self.payload_left = length;
+            self.has_closed |= self.header[0] & 0x0f == CLOSE;
+            self.header.clear();
+        }
+        1
+    }
+}
+
+/// `None` until the header is complete.
+fn payload_length(header: &[u8]) -> Option<u64> {
+    Some(match header.get(1)? & 0x7f {
+        126 => u16::from_be_bytes(header[2..].try_into().ok()?).into(),
+        127 => u64::from_be_bytes(header[2..].try_into().ok()?),
+        short => short.into(),
+    })
+}

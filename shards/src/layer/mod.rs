@@ -1,0 +1,221 @@
+//! The tower layer: it checks whom a request is meant for, enters its shard, and keeps refusals true.
+
+mod admission;
+mod answers;
+mod download;
+mod entered;
+mod extract;
+mod frames;
+mod response_body;
+mod upload;
+mod websocket;
+
+pub use response_body::ResponseBody;
+
+use crate::scope::{CURRENT, Scope};
+use crate::{Error, Handler, NotMine, RequestBody, Shards};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body::Body;
+use leasehold_model::forwarding::KeySource;
+use leasehold_model::{InvalidValue, ShardId};
+use leasehold_rpc::middleware::{MEMBER, PROBE_PATH, SHARD};
+use leasehold_rpc::request_key::EncodedKey;
+use std::any::Any;
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tower::{BoxError, Layer, Service, ServiceExt};
+
+const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
+
+type Answer = Response<ResponseBody>;
+type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Send + Sync>;
+
+/// Middleware for axum, hyper and any other tower service. [`Shards::layer`] makes it. Put it around all routes.
+///
+/// It refuses a request that a gateway meant for another process, and answers the gateway's probe. Once a request has
+/// entered a shard, a [`NotMine`] becomes a logged 500, so that nobody repeats what has run.
+///
+/// With [`key_from`](Self::key_from) or [`key`](Self::key), it also enters the key's shard until the answer has ended. An
+/// axum handler takes the [`Entry`](crate::Entry) as an argument. Other services call [`Entry::of`](crate::Entry::of).
+///
+/// | A request with a key | At a hand-over | At a loss |
+/// | --- | --- | --- |
+/// | WebSocket | closed with code 1012 | the same |
+/// | event stream of a GET | ends cleanly | the same |
+/// | stalled upload | cut after 1 s, at most a quarter of the grace | cut |
+/// | any other | cut after three quarters of the grace | cut |
+///
+/// A cut drops the handler's future. The caller gets 504 `OUTCOME_UNKNOWN`, or a broken body if the answer has begun.
+#[must_use]
+pub struct ShardLayer<H: Handler> {
+    shards: Shards<H>,
+    keys: Vec<KeyReader>,
+    patience: Duration,
+}
+
+impl<H: Handler> ShardLayer<H> {
+    pub(crate) const fn new(shards: Shards<H>) -> Self {
+        Self { shards, keys: Vec::new(), patience: DEFAULT_PATIENCE }
+    }
+
+    /// Adds a place that holds the key, written and decoded as the gateway's `route.key`: `path:/rooms/{key}`,
+    /// `header:Leasehold-Key`, `query:room` or `cookie:sid`.
+    ///
+    /// The first place that a request has counts. A request with none enters nothing. A malformed key gets 400.
+    ///
+    /// # Errors
+    /// `source` has none of these forms.
+    pub fn key_from(mut self, source: &str) -> Result<Self, Error> {
+        let source: KeySource = source.parse().map_err(Error::invalid)?;
+        self.keys.push(Arc::new(move |head| EncodedKey::at(&source, &head.uri, &head.headers).map(EncodedKey::decode)));
+        Ok(self)
+    }
+
+    /// Like [`key_from`](Self::key_from), with a function of your own.
+    pub fn key(mut self, key: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> Self {
+        self.keys.push(Arc::new(move |head| key(head).map(Ok)));
+        self
+    }
+
+    /// How long a request waits for a shard that is loading, moving or without an owner. The default is 2 s.
+    pub fn patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// Serves a request that is meant for this member or names none, and marks the answer (F7).
+    async fn serve<E, F>(
+        self: Arc<Self>,
+        mut request: Request<RequestBody>,
+        call: impl FnOnce(Request<RequestBody>) -> F,
+    ) -> Result<Answer, E>
+    where
+        F: Future<Output = Result<Answer, E>>,
+    {
+        let id = self.shards.id();
+        let mut answer = if request.headers().get_all(MEMBER).iter().any(|meant| *meant != id) {
+            answers::wrong_member(&id)
+        } else if request.method() == Method::GET && request.uri().path() == PROBE_PATH {
+            answers::probe()
+        } else {
+            request.headers_mut().remove(MEMBER);
+            // Nested layers share one scope.
+            let scope = Scope::current(&Weak::new()).unwrap_or_default();
+            let answer = CURRENT.scope(Some(Arc::clone(&scope)), self.enter(request, call)).await?;
+            self.check_refusal(&scope, answer).map(|body| body.within(scope))
+        };
+        answer.headers_mut().insert(MEMBER, HeaderValue::try_from(id).expect("a UUID is printable ASCII"));
+        Ok(answer)
+    }
+
+    /// Calls the service, within the shard of the request's key if it has one. A refused request's body is not read.
+    async fn enter<E, F>(
+        &self,
+        request: Request<RequestBody>,
+        call: impl FnOnce(Request<RequestBody>) -> F,
+    ) -> Result<Answer, E>
+    where
+        F: Future<Output = Result<Answer, E>>,
+    {
+        let (head, body) = request.into_parts();
+        let key = self.keys.iter().find_map(|read| read(&head));
+        let request = Request::from_parts(head, body);
+        match key {
+            None => call(request).await,
+            Some(Err(invalid)) => Ok(answers::invalid_key(invalid)),
+            Some(Ok(key)) => match self.shards.enter_within(&key, self.patience).await {
+                Ok(entry) => entered::serve(entry, request, call).await,
+                Err(not_mine) => Ok(not_mine.into()),
+            },
+        }
+    }
+
+    /// Lets a refusal out only if nothing was entered, whoever has built it (F1).
+    fn check_refusal(&self, scope: &Scope, answer: Answer) -> Answer {
+        let refuses = matches!(answer.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE);
+        let Some(shard) = answer.headers().get(SHARD).filter(|_| refuses) else { return answer };
+        let shard = String::from_utf8_lossy(shard.as_bytes());
+        if scope.has_entered() {
+            tracing::error!(%shard, "a request was refused a shard after it had entered one; its caller gets 500");
+            answers::refused_late(&shard)
+        } else if shard.parse().is_ok_and(|shard| scope.has_new_key(ShardId(shard))) {
+            NotMine::no_shard(&self.shards.host.member).into()
+        } else {
+            answer
+        }
+    }
+}
+
+impl<H: Handler, S> Layer<S> for ShardLayer<H> {
+    type Service = ShardService<H, S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        ShardService { layer: Arc::new(self.clone()), inner }
+    }
+}
+
+impl<H: Handler> Clone for ShardLayer<H> {
+    fn clone(&self) -> Self {
+        Self { shards: self.shards.clone(), keys: self.keys.clone(), patience: self.patience }
+    }
+}
+
+impl<H: Handler> fmt::Debug for ShardLayer<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardLayer").field("shards", &self.shards).finish_non_exhaustive()
+    }
+}
+
+/// The service `S` behind a [`ShardLayer`]. If `S` fails with a [`NotMine`], boxed or not, that becomes its response.
+pub struct ShardService<H: Handler, S> {
+    layer: Arc<ShardLayer<H>>,
+    inner: S,
+}
+
+impl<H, S, In, Out> Service<Request<In>> for ShardService<H, S>
+where
+    H: Handler,
+    S: Service<Request<RequestBody>, Response = Response<Out>, Error: Send, Future: Send> + Clone + Send + 'static,
+    In: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    Out: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    type Response = Response<ResponseBody>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+
+    /// Always ready. Each request waits for the inner service itself, so that probes and refusals do not.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        let inner = self.inner.clone();
+        let call = |request| async move {
+            match inner.oneshot(request).await {
+                Ok(answer) => Ok(answer.map(ResponseBody::new)),
+                Err(error) => as_not_mine(&error).cloned().map(Into::into).ok_or(error),
+            }
+        };
+        Box::pin(Arc::clone(&self.layer).serve(request.map(RequestBody::new), call))
+    }
+}
+
+fn as_not_mine(error: &dyn Any) -> Option<&NotMine> {
+    error.downcast_ref().or_else(|| error.downcast_ref::<BoxError>()?.downcast_ref())
+}
+
+impl<H: Handler, S: Clone> Clone for ShardService<H, S> {
+    fn clone(&self) -> Self {
+        Self { layer: Arc::clone(&self.layer), inner: self.inner.clone() }
+    }
+}
+
+impl<H: Handler, S> fmt::Debug for ShardService<H, S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardService").field("layer", &self.layer).finish_non_exhaustive()
+    }
+}

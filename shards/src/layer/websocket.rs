@@ -1,0 +1,150 @@
+//! Closes a WebSocket with 1012 when its shard goes, whichever library serves it.
+//!
+//! The service upgrades a pipe in memory instead of the caller's connection. A task copies between the two.
+
+use super::admission::silence_limit;
+use super::frames::Frames;
+use crate::scope::{CURRENT, Scope};
+use crate::{Entry, Lease};
+use futures::TryFutureExt;
+use futures::future::{join, try_join3};
+use http::request::Parts;
+use http::{Request, header};
+use hyper::ext::Protocol;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use std::io;
+use std::sync::{Arc, Weak};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// The size of the pipe and of the buffer, in each direction.
+const BUFFER_BYTES: usize = 8 * 1024;
+/// A close frame with code 1012, "service restart".
+const RESTART: &[u8] = b"\x88\x15\x03\xf4the shard is moving";
+
+pub(super) struct Relay {
+    caller: OnUpgrade,
+    service: DuplexStream,
+}
+
+impl Relay {
+    /// Takes the connection out of a WebSocket's request, and puts a pipe in its place.
+    pub(super) async fn intercept(head: &mut Parts) -> Option<Self> {
+        let in_http2 = || Some(head.extensions.get::<Protocol>()?.as_str().as_bytes());
+        let protocol = head.headers.get(header::UPGRADE).map(|it| it.as_bytes()).or_else(in_http2)?;
+        if !protocol.eq_ignore_ascii_case(b"websocket") {
+            return None;
+        }
+        let caller = head.extensions.remove()?;
+        let (upgrade, service) = Box::pin(upgraded_pipe()).await.expect("a constant handshake in memory succeeds");
+        head.extensions.insert(upgrade);
+        Some(Self { caller, service })
+    }
+
+    /// Copies until either side closes or the shard goes. The request lasts until then.
+    pub(super) fn spawn<S: Send + Sync + 'static>(self, entry: Arc<Entry<S>>) {
+        tokio::spawn(CURRENT.scope(Scope::current(&Weak::new()), self.run(entry)));
+    }
+
+    async fn run<S>(self, entry: Arc<Entry<S>>) {
+        let (lease, one_side_ended) = (entry.lease().clone(), Notify::new());
+        let ended = |result: io::Result<()>| {
+            one_side_ended.notify_one();
+            if let Err(error) = result {
+                tracing::debug!(%error, "a WebSocket broke");
+            }
+        };
+        let both_ways = async {
+            let (from_caller, to_caller) = match self.caller.await {
+                Ok(connection) => split(TokioIo::new(connection)),
+                Err(error) => return ended(Err(io::Error::other(error))),
+            };
+            let (from_service, to_service) = split(self.service);
+            let sending = async {
+                ended(send(from_service, to_caller, &lease).await);
+                drop(entry);
+            };
+            join(sending, async { ended(receive(from_caller, to_service, &lease).await) }).await;
+        };
+        let overdue = async {
+            tokio::select! {
+                () = lease.ending() => {}
+                () = one_side_ended.notified() => {}
+            }
+            sleep(silence_limit(&lease)).await;
+        };
+        tokio::select! {
+            biased;
+            () = both_ways => {}
+            () = overdue => {}
+        }
+    }
+}
+
+/// Passes on the service's frames, and a close frame when the shard goes. Returns when the service has closed its end.
+async fn send(
+    mut service: impl AsyncRead + Unpin,
+    mut caller: impl AsyncWrite + Unpin,
+    lease: &Lease,
+) -> io::Result<()> {
+    let (mut buffer, mut frames, mut is_closing) = (vec![0; BUFFER_BYTES], Frames::default(), false);
+    while !(is_closing && frames.is_between()) {
+        let mut length = tokio::select! {
+            biased;
+            read = service.read(&mut buffer) => read?,
+            () = lease.ending(), if frames.is_between() => 0,
+        };
+        let is_last = length == 0;
+        // What waits in the pipe when a hand-over begins is still sent. After the lease, no new frame is.
+        is_closing |= !lease.is_valid();
+        if is_closing {
+            length = frames.finish(&buffer[..length]);
+        } else {
+            frames.pass(&buffer[..length]);
+            is_closing = !lease.admits();
+        }
+        if is_last {
+            break;
+        }
+        caller.write_all(&buffer[..length]).await?;
+        caller.flush().await?;
+    }
+    if is_closing && frames.is_between() && !frames.has_closed {
+        caller.write_all(RESTART).await?;
+        caller.flush().await?;
+    }
+    copy(&mut service, &mut sink()).await?;
+    caller.shutdown().await
+}
+
+/// Passes on what the caller sends while the lease lasts, up to its answer to the close frame.
+async fn receive(
+    mut caller: impl AsyncRead + Unpin,
+    mut service: impl AsyncWrite + Unpin,
+    lease: &Lease,
+) -> io::Result<()> {
+    let copied = lease.guard(copy(&mut caller, &mut service)).await;
+    service.shutdown().await?;
+    // Closing a socket with unread bytes resets it, and the caller might miss the close frame.
+    copy(&mut caller, &mut sink()).await?;
+    copied.map_or(Ok(()), |result| result.map(drop))
+}
+
+/// The two ends of a pipe. Only hyper can make an `OnUpgrade`, so its client is taken through a handshake.
+async fn upgraded_pipe() -> io::Result<(OnUpgrade, DuplexStream)> {
+    let (mut ours, theirs) = duplex(BUFFER_BYTES);
+    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(theirs));
+    let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
+    let accept = async {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(ours.read_u8().await?);
+        }
+        ours.write_all(b"HTTP/1.1 101 Switching Protocols\r\n\r\n").await
+    };
+    let ask = sender.send_request(Request::new(String::new())).map_err(io::Error::other);
+    let (answer, (), ()) = try_join3(ask, connection.with_upgrades().map_err(io::Error::other), accept).await?;
+    Ok((hyper::upgrade::on(answer), ours))
+}

@@ -1,0 +1,21 @@
+//! Error responses in `application/problem+json`.
+
+use http::{HeaderValue, Response, StatusCode, header};
+use serde_json::{Value, json};
+
+/// The start of a problem's `type`. It is an identifier, not a link.
+const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
+
+/// A response whose body has the standard fields and those of the object `fields`.
+pub(crate) fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Value) -> Response<String> {
+    let name = reason.to_lowercase();
+    fields["type"] = json!(format!("{PROBLEM_TYPE}{name}"));
+    fields["title"] = json!(name.replace('_', " "));
+    fields["status"] = json!(status.as_u16());
+    fields["detail"] = json!(detail);
+    fields["reason"] = json!(reason);
+    let mut response = Response::new(format!("{fields}\n"));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    response
+}

@@ -1,0 +1,9 @@
+//! The layer as a user sees it, with axum and hyper, on the testkit and paused time.
+#![allow(clippy::unwrap_used, missing_docs, reason = "a test reads better so")]
+
+mod keys;
+mod kit;
+mod members;
+mod refusals;
+mod streams;
+mod websockets;
