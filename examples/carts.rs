@@ -4,7 +4,7 @@
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routing::put};
-use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
+use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
 use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
@@ -26,8 +26,6 @@ const ADD: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mi
         WHERE shard = $1 FOR SHARE OF shard_epoch),
     added AS (INSERT INTO cart_item (shard, epoch, writer, cart, item)
         SELECT $1, $2, $3, $4, $5 FROM owner WHERE mine ON CONFLICT DO NOTHING) SELECT epoch, mine FROM owner";
-/// How long a call waits for a shard that is moving.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
 fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
@@ -35,9 +33,10 @@ fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArgumen
 }
 
 struct Carts(PgPool);
+type Shard = Mutex<HashMap<String, BTreeSet<String>>>;
 
 impl Handler for Carts {
-    type State = Mutex<HashMap<String, BTreeSet<String>>>;
+    type State = Shard;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
         // Acquire before loading: from here on the database refuses every earlier owner.
@@ -62,16 +61,14 @@ impl Handler for Carts {
     }
 }
 
-async fn show(State(shards): State<Shards<Carts>>, Path(cart): Path<String>) -> Result<Json<BTreeSet<String>>> {
-    let carts = shards.enter_within(&cart, PATIENCE).await?; // 421 with the owner, or 503
-    Ok(Json(carts.lock().await.get(&cart).cloned().unwrap_or_default()))
+async fn show(carts: Entry<Shard>, Path(cart): Path<String>) -> Json<BTreeSet<String>> {
+    Json(carts.lock().await.get(&cart).cloned().unwrap_or_default())
 }
 
 /// Adding twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
-async fn add(State(shards): State<Shards<Carts>>, Path((cart, item)): Path<(String, String)>) -> Result<String> {
-    let carts = shards.enter_within(&cart, PATIENCE).await?; // a hand-over waits until this is dropped
+async fn add(carts: Entry<Shard>, pool: State<PgPool>, Path((cart, item)): Path<(String, String)>) -> Result<String> {
     let lease = carts.lease();
-    let write = query(ADD, lease).bind(&cart).bind(&item).fetch_one(&shards.handler().0);
+    let write = query(ADD, lease).bind(&cart).bind(&item).fetch_one(&*pool);
     let owner = lease.write(write).await.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     if !owner.get::<bool, _>("mine") {
         lease.fenced(owner.get::<i64, _>("epoch").cast_unsigned());
@@ -97,13 +94,15 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
         return Err("the database belongs to a cluster with another shard count".into());
     }
     let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
+    // The layer enters the cart's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
+    let routes = routes.layer(shards.layer().key_from("path:/carts/{key}")?);
     let (close, closed) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, routes.with_state(shards.clone()));
+    let server = axum::serve(listener, routes.with_state(pool));
     let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
     shards.run_until(stop).await?; // hands every shard over while the server still answers
     tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
     drop(close);
-    Ok(tokio::time::timeout(PATIENCE, server).await???)
+    Ok(tokio::time::timeout(Duration::from_secs(2), server).await???)
 }
 
 #[tokio::main]

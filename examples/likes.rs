@@ -6,7 +6,7 @@
 
 use axum::extract::{Path, State};
 use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routing::put};
-use leasehold_shards::{Handler, Lease, Lost, Refusal, Shards};
+use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal, Shards};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
 use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
@@ -28,8 +28,6 @@ const ADD: &str = "WITH next AS (UPDATE like_shard SET position = position + 1
         WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
     INSERT INTO like_log SELECT $1, position, $2, $3, $4, $5 FROM next";
 const READ: &str = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
-/// How long a call waits for a shard that is moving.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
 fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
@@ -99,15 +97,17 @@ impl Handler for Likes {
     }
 }
 
-async fn show(State(shards): State<Shards<Likes>>, Path(post): Path<String>) -> Result<Json<BTreeSet<String>>> {
-    let posts = shards.enter_within(&post, PATIENCE).await?; // 421 with the owner, or 503
-    Ok(Json(posts.lock().await.fans.get(&post).cloned().unwrap_or_default()))
+async fn show(posts: Entry<Mutex<Posts>>, Path(post): Path<String>) -> Json<BTreeSet<String>> {
+    Json(posts.lock().await.fans.get(&post).cloned().unwrap_or_default())
 }
 
 /// Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
-async fn add(State(shards): State<Shards<Likes>>, Path((post, fan)): Path<(String, String)>) -> Result<String> {
+async fn add(
+    posts: Entry<Mutex<Posts>>,
+    State(shards): State<Shards<Likes>>,
+    Path((post, fan)): Path<(String, String)>,
+) -> Result<String> {
     let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
-    let posts = shards.enter_within(&post, PATIENCE).await?; // a hand-over waits until this is dropped
     let (lease, likes) = (posts.lease(), shards.handler());
     let write = query(ADD, lease).bind(&post).bind(&fan).execute(&likes.pool);
     if lease.write(write).await.map_err(|error| failed(&error))?.rows_affected() == 0 {
@@ -148,11 +148,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("the database belongs to a cluster with another shard count".into());
     }
     let routes = Router::new().route("/likes/{post}", get(show)).route("/likes/{post}/{fan}", put(add));
+    // The layer enters the post's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
+    let routes = routes.route("/settled", get(settled)).layer(shards.layer().key_from("path:/likes/{key}")?);
     let (close, closed) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, routes.route("/settled", get(settled)).with_state(shards.clone()));
+    let server = axum::serve(listener, routes.with_state(shards.clone()));
     let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
     shards.run_until(stop).await?; // drains, while the server still answers
     tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
     drop(close);
-    Ok(tokio::time::timeout(PATIENCE, server).await???)
+    Ok(tokio::time::timeout(Duration::from_secs(2), server).await???)
 }

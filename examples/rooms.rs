@@ -5,8 +5,11 @@
 //!
 //! Usage: `rooms MANAGERS ADDRESS DATABASE_URL`. Then connect to `ws://ADDRESS/lobby`.
 
-use axum::http::Response;
+use axum::extract::{Path, Request, State};
+use axum::{Router, body::Body, http::StatusCode, response::Response, response::Result, routing::get};
 use futures::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal, Shards, WriteError};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::collections::BTreeMap;
@@ -14,13 +17,13 @@ use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, broadcast};
 use tokio::time::{sleep, timeout};
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, frame::coding::CloseCode};
-use tokio_tungstenite::tungstenite::{self, Message, handshake::server::Request};
-use tokio_tungstenite::{WebSocketStream, accept_hdr_async};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, frame::coding::CloseCode};
+use tokio_tungstenite::tungstenite::{self, Message, handshake::server::create_response_with_body};
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
@@ -36,7 +39,6 @@ const SAVE: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS m
     SELECT epoch, mine FROM owner";
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
 /// A client that falls this many of its shard's messages behind is disconnected.
 const BACKLOG: usize = 1024;
 
@@ -132,23 +134,24 @@ async fn archive(chat: Arc<Chat>, lease: Lease, pool: PgPool) {
 }
 
 /// Accepts a WebSocket if the room is served here. Otherwise the answer is 421 with the owner, or 503.
-#[allow(clippy::result_large_err, reason = "tungstenite sets the callback's error type")]
-async fn accept(shards: Shards<Rooms>, stream: TcpStream) {
-    let mut admitted = None;
-    let enter = |request: &Request, response| {
-        let room = request.uri().path().trim_start_matches('/');
-        let chat = shards.enter(room).map_err(|not_mine| Response::<String>::from(not_mine).map(Some))?;
-        admitted = Some((chat, room.to_owned()));
-        Ok(response)
-    };
-    let socket = timeout(HANDSHAKE_LIMIT, accept_hdr_async(stream, enter)).await;
-    if let (Ok(Ok(socket)), Some((chat, room))) = (socket, admitted) {
-        chat.lease().clone().spawn(async move { drop(talk(chat, &room, socket).await) });
+async fn accept(State(shards): State<Shards<Rooms>>, Path(room): Path<String>, request: Request) -> Result<Response> {
+    if room.contains('\0') {
+        return Err((StatusCode::BAD_REQUEST, "a room's name cannot hold NUL\n").into());
     }
+    let accepted = create_response_with_body(&request, Body::empty)
+        .map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
+    let chat = shards.enter(&room)?;
+    chat.lease().clone().spawn(async move {
+        if let Ok(connection) = hyper::upgrade::on(request).await {
+            drop(talk(chat, &room, connection).await);
+        }
+    });
+    Ok(accepted)
 }
 
 /// One connection. If the client does not answer the close frame, this is aborted at half the grace.
-async fn talk(chat: Entry<Arc<Chat>>, room: &str, mut socket: WebSocketStream<TcpStream>) -> tungstenite::Result<()> {
+async fn talk(chat: Entry<Arc<Chat>>, room: &str, connection: Upgraded) -> tungstenite::Result<()> {
+    let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, None).await;
     let (mut posts, mut closing) = (chat.live.subscribe(), false);
     loop {
         tokio::select! {
@@ -179,18 +182,10 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     let has_lost = Arc::new(AtomicBool::new(false));
     let rooms = Rooms { pool, has_lost: Arc::clone(&has_lost) };
     let shards = leasehold_shards::join(managers).address(address).start(rooms).await?;
-    let listen = async {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(accept(shards.clone(), stream))),
-                Err(_) => sleep(RETRY_AFTER).await,
-            }
-        }
-    };
-    tokio::select! {
-        left = shards.run_until(stop) => left?,
-        never = listen => never,
-    }
+    // With a key, the layer would close the sockets itself, and wait only a second for a client's last messages.
+    let routes = Router::new().route("/{*room}", get(accept)).layer(shards.layer()).with_state(shards.clone());
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    shards.run_until(stop).await?;
     if has_lost.load(Ordering::Relaxed) { Err("a shard was lost with its unsaved messages".into()) } else { Ok(()) }
 }
 

@@ -1,8 +1,8 @@
 //! The smallest service that holds shards: it counts visits in memory. Usage: `visits MANAGERS ADDRESS`.
 
-use axum::extract::{Path, State};
-use leasehold_shards::{Handler, Lease, Lost, NotMine, Refusal, Shards};
+use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal};
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 struct Visits;
 
@@ -23,9 +23,8 @@ impl Handler for Visits {
     }
 }
 
-async fn visit(State(shards): State<Shards<Visits>>, Path(key): Path<String>) -> Result<String, NotMine> {
-    let visits = shards.enter(&key)?;
-    Ok(format!("visit {} to {}\n", visits.fetch_add(1, Ordering::Relaxed) + 1, visits.lease()))
+async fn visit(visits: Entry<AtomicU64>) -> String {
+    format!("visit {} to {}\n", visits.fetch_add(1, Ordering::Relaxed) + 1, visits.lease())
 }
 
 #[tokio::main]
@@ -34,7 +33,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [_, managers, address] = &arguments[..] else { return Err("usage: visits MANAGERS ADDRESS".into()) };
     let listener = tokio::net::TcpListener::bind(address).await?;
     let shards = leasehold_shards::join(managers).address(address).start(Visits).await?;
-    let routes = axum::Router::new().route("/{key}", axum::routing::get(visit)).with_state(shards.clone());
-    tokio::spawn(axum::serve(listener, routes).into_future());
-    Ok(shards.run_until(tokio::signal::ctrl_c()).await?)
+    let mut terminate = signal(SignalKind::terminate())?;
+    let routes = axum::Router::new().route("/{key}", axum::routing::get(visit));
+    tokio::spawn(axum::serve(listener, routes.layer(shards.layer().key_from("path:/{key}")?)).into_future());
+    Ok(shards
+        .run_until(async {
+            tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
+        })
+        .await?)
 }
