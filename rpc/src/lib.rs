@@ -50,6 +50,8 @@ pub mod security;
 pub mod server;
 pub mod status;
 pub mod tunnel;
+#[doc(hidden)]
+pub mod websocket;
 mod wire;
 
 pub use leasehold_model::backoff;

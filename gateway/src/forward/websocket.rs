@@ -8,6 +8,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET, read_body};
 use leasehold_rpc::tunnel::Body;
+use leasehold_rpc::websocket::Frames;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf};
@@ -89,41 +90,6 @@ async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut st
     drop(timeout(CLOSE_PATIENCE, async { while let Some(Ok(_)) = download.frame().await {} }).await);
     drop(download);
     caller.shutdown().await
-}
-
-/// Finds the ends of the frames that a server sends (RFC 6455, section 5.2).
-#[derive(Default)]
-struct Frames {
-    /// The start of a header.
-    header: Vec<u8>,
-    /// Bytes of the payload that are still to come.
-    missing: u64,
-    closed: bool,
-}
-
-impl Frames {
-    fn may_close(&self) -> bool {
-        self.header.is_empty() && self.missing == 0 && !self.closed
-    }
-
-    /// Takes in one or more of `bytes`, all of one frame. Returns how many.
-    fn advance(&mut self, bytes: &[u8]) -> usize {
-        if self.missing > 0 {
-            let taken = self.missing.min(bytes.len() as u64);
-            self.missing -= taken;
-            return taken as usize;
-        }
-        self.header.push(bytes[0]);
-        self.missing = match self.header[1..] {
-            [short @ ..126] => short.into(),
-            [126, high, low] => u16::from_be_bytes([high, low]).into(),
-            [_, a, b, c, d, e, f, g, h] => u64::from_be_bytes([a, b, c, d, e, f, g, h]),
-            _ => return 1,
-        };
-        self.closed |= self.header[0] == SERVICE_RESTART[0];
-        self.header.clear();
-        1
-    }
 }
 
 #[cfg(test)]

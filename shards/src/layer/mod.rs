@@ -5,7 +5,6 @@ mod answers;
 mod download;
 mod entered;
 mod extract;
-mod frames;
 mod response_body;
 mod upload;
 mod websocket;

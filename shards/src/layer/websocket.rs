@@ -3,7 +3,6 @@
 //! The service upgrades a pipe in memory instead of the caller's connection. A task copies between the two.
 
 use super::admission::silence_limit;
-use super::frames::Frames;
 use crate::scope::{CURRENT, Scope};
 use crate::{Entry, Lease};
 use futures::TryFutureExt;
@@ -13,6 +12,7 @@ use http::{Request, header};
 use hyper::ext::Protocol;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use leasehold_rpc::websocket::Frames;
 use std::io;
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, copy, duplex, sink, split};
@@ -111,7 +111,7 @@ async fn send(
         caller.write_all(&buffer[..length]).await?;
         caller.flush().await?;
     }
-    if is_closing && frames.is_between() && !frames.has_closed {
+    if is_closing && frames.may_close() {
         caller.write_all(RESTART).await?;
         caller.flush().await?;
     }

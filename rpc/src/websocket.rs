@@ -3,36 +3,45 @@
 const CLOSE: u8 = 8;
 
 /// The position in the frames that a server sends. They are never masked.
-#[derive(Default)]
-pub(super) struct Frames {
+#[derive(Debug, Default)]
+pub struct Frames {
     /// The part of a header that has passed, under 10 bytes.
     header: Vec<u8>,
     payload_left: u64,
-    pub(super) has_closed: bool,
+    has_closed: bool,
 }
 
 impl Frames {
-    pub(super) const fn is_between(&self) -> bool {
+    /// Whether a close frame may follow now: no frame is under way, and none has closed.
+    #[must_use]
+    pub const fn may_close(&self) -> bool {
+        self.is_between() && !self.has_closed
+    }
+
+    /// Whether no frame is under way.
+    #[must_use]
+    pub const fn is_between(&self) -> bool {
         self.header.is_empty() && self.payload_left == 0
     }
 
     /// Passes over all of `bytes`.
-    pub(super) fn pass(&mut self, mut bytes: &[u8]) {
+    pub fn pass(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            bytes = &bytes[self.step(bytes)..];
+            bytes = &bytes[self.advance(bytes)..];
         }
     }
 
     /// Passes over the start of `bytes` that belongs to the frame under way, and returns its length.
-    pub(super) fn finish(&mut self, bytes: &[u8]) -> usize {
+    pub fn finish(&mut self, bytes: &[u8]) -> usize {
         let mut passed = 0;
         while passed < bytes.len() && !self.is_between() {
-            passed += self.step(&bytes[passed..]);
+            passed += self.advance(&bytes[passed..]);
         }
         passed
     }
 
-    fn step(&mut self, bytes: &[u8]) -> usize {
+    /// Passes over one or more of `bytes`, all of one frame, and returns how many. `bytes` must not be empty.
+    pub fn advance(&mut self, bytes: &[u8]) -> usize {
         if self.payload_left > 0 {
             let passed = bytes.len().min(self.payload_left.try_into().unwrap_or(usize::MAX));
             self.payload_left -= passed as u64;
