@@ -110,7 +110,10 @@ test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packa
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)
 
-.PHONY: test-apps
+.PHONY: test-apps test-retries
+test-retries: tools ## `may_have_run: false` is never wrong, for any kind of call under random faults; part of `make test`
+	$(CARGO) nextest run --locked --workspace --lib may_have_run_false_is_never_wrong
+
 test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restarted, killed and frozen; SHORT=1 for a part
 	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(CARGO) build --locked --bins)
 	tests/apps/prepare.sh

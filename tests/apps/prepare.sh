@@ -12,10 +12,7 @@ target/apps/python/bin/python -m compileall -q target/apps/python/lib
 
 # Hocuspocus needs Node.js 22.
 node=$(scripts/node-env.sh node -p 'parseInt(process.versions.node) >= 22 ? process.execPath : ""')
-if [[ -z $node ]]; then
-  node=$PWD/target/tools/bin/node
-  scripts/conda-tool.sh "nodejs=22:$node"
-fi
+[[ -n $node ]] || node=$("$(scripts/install-node.sh)/node" -p process.execPath)
 mkdir -p $project/bin
 ln -sf "$node" $project/bin/node
 export PATH=$PWD/$project/bin:$PWD/target/node/bin:$PATH
