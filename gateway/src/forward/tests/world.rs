@@ -241,7 +241,8 @@ async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::respo
     Ok(match act {
         Act::Answer(seconds) => {
             request.into_body().collect().await.map_err(io::Error::other)?;
-            sleep(seconds * SECOND).await.into_response()
+            sleep(seconds * SECOND).await;
+            ().into_response()
         }
         Act::CloseIfReused => ().into_response(),
         Act::Stream(mib) => {
