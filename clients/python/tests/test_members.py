@@ -2,8 +2,9 @@
 
 import pytest
 from fastapi import FastAPI, Request, Response, WebSocket
-from leasehold.asgi import ShardMiddleware, key_from_query
-from support import join, joined, scripted
+from leasehold.asgi import ShardMiddleware, key_from_path, key_from_query
+from leasehold.testkit import TestShards
+from support import Recorder, join, joined, scripted
 from web import calling
 from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
@@ -66,3 +67,12 @@ async def with_an_older_holder_everything_is_admitted_and_nothing_is_marked():
     async with joined() as (_, shards), calling(application(shards, seen), lifespan="off") as client:
         answer = await client.get("/", headers={MEMBER: "a"})
     assert (answer.status_code, answer.headers.get(MEMBER), seen) == (200, None, [None])
+
+
+async def a_gateway_hears_a_refusal_soon_whatever_the_patience():
+    async with TestShards(Recorder(), 1) as test:
+        app = ShardMiddleware(FastAPI(), test.shards, key_from_path("/*/{key}"), patience=3600)
+        async with calling(app, lifespan="off") as client:
+            own = (await client.get("/")).headers[MEMBER]
+            for headers in ({MEMBER: own}, {"expect": "100-continue"}):
+                assert (await client.post("/v1/a", headers=headers)).headers["leasehold-shard"] == "0"

@@ -112,13 +112,15 @@ test("what a callback enters does not count for the request that caused it", asy
   assertRefused(await call("/"), "WRONG_OWNER", "0");
 });
 
-test("a request waits for a loading shard, but an upload is refused while the gateway holds it back", async (t) => {
+test("a request waits for a loading shard, but a gateway hears a refusal soon", async (t) => {
   const { server, begin, call, cluster, handler, middleware, theirs } = await serving(t, { patienceMs: LONG_MS });
   const { opened, open } = gate();
   handler.onAssigned = () => opened.then(() => "loaded");
   server.on("request", (request, response) => response.end(middleware.entry(request).state));
   const [assigned, waiting] = [cluster.assign(1), call(`/?key=${theirs}`)];
   assertRefused(await read(begin(`/?key=${theirs}`, UPLOAD).head), "HANDOFF_IN_PROGRESS", "1");
+  const headers = { "leasehold-member": (await call("/")).headers["leasehold-member"] };
+  assertRefused(await call(`/?key=${theirs}`, { headers }), "HANDOFF_IN_PROGRESS", "1");
   open();
   await assigned;
   assert.equal((await waiting).body, "loaded");

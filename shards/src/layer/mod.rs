@@ -16,7 +16,7 @@ use crate::{Error, Handler, NotMine, RequestBody, Shards};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body;
 use leasehold_model::forwarding::KeySource;
 use leasehold_model::{InvalidValue, ShardId};
@@ -30,6 +30,8 @@ use std::time::Duration;
 use tower::{BoxError, Layer, Service, ServiceExt};
 
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
+/// A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
+const MAX_GATEWAY_PATIENCE: Duration = Duration::from_millis(500);
 
 type Answer = Response<ResponseBody>;
 type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Send + Sync>;
@@ -82,6 +84,7 @@ impl<H: Handler> ShardLayer<H> {
     }
 
     /// How long a request waits for a shard that is loading, moving or without an owner. The default is 2 s.
+    /// A gateway's request waits half a second at most, and is then sent again.
     pub fn patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
@@ -101,7 +104,6 @@ impl<H: Handler> ShardLayer<H> {
         } else if request.method() == Method::GET && request.uri().path() == PROBE_PATH {
             answers::probe()
         } else {
-            request.headers_mut().remove(MEMBER);
             // Nested layers share one scope.
             let scope = Scope::current(&Weak::new()).unwrap_or_default();
             let answer = CURRENT.scope(Some(Arc::clone(&scope)), self.enter(request, call)).await?;
@@ -120,13 +122,15 @@ impl<H: Handler> ShardLayer<H> {
     where
         F: Future<Output = Result<Answer, E>>,
     {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let from_gateway = head.headers.remove(MEMBER).is_some() || head.headers.contains_key(header::EXPECT);
+        let patience = if from_gateway { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
         let key = self.keys.iter().find_map(|read| read(&head));
         let request = Request::from_parts(head, body);
         match key {
             None => call(request).await,
             Some(Err(invalid)) => Ok(answers::invalid_key(invalid)),
-            Some(Ok(key)) => match self.shards.enter_within(&key, self.patience).await {
+            Some(Ok(key)) => match self.shards.enter_within(&key, patience).await {
                 Ok(entry) => entered::serve(entry, request, call).await,
                 Err(not_mine) => Ok(not_mine.into()),
             },

@@ -58,12 +58,16 @@ async fn a_request_without_a_key_has_no_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_waits_for_its_shard_for_the_patience() {
+async fn a_request_waits_for_its_shard_for_the_patience_but_a_gateway_hears_a_refusal_soon() {
     let (test, began) = (TestShards::new(Notes::default(), 1), Instant::now());
     let layer = test.shards().layer().key(|_| Some("k".into())).patience(5 * SECOND);
     let service = layer.layer(axum::Router::new().fallback(async || "ran"));
     assert_eq!(verdict(&service.clone().oneshot(get("/")).await.unwrap()), (503, Some("0")));
     assert_eq!(began.elapsed(), 5 * SECOND);
+    let mut forwarded = get("/");
+    forwarded.headers_mut().insert("leasehold-member", test.shards().id().parse().unwrap());
+    assert_eq!(verdict(&service.clone().oneshot(forwarded).await.unwrap()), (503, Some("0")));
+    assert_eq!(began.elapsed(), 5 * SECOND + SECOND / 2);
     let waiting = tokio::spawn(service.oneshot(get("/")));
     sleep(4 * SECOND).await;
     test.assign(0).await.unwrap();

@@ -17,6 +17,8 @@ __all__ = ["ShardMiddleware", "key_from_header", "key_from_path", "key_from_quer
 KeyFunction = Callable[[Scope], str | None]
 
 PROBE_PATH = "/.well-known/leasehold-member"
+# A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
+MAX_GATEWAY_PATIENCE_S = 0.5
 
 
 class _BadKey(ValueError):
@@ -34,7 +36,7 @@ def key_from_header(name: str = "Leasehold-Key") -> KeyFunction:
 
 
 def key_from_path(pattern: str) -> KeyFunction:
-    """Takes the key from one segment of paths that begin as `pattern` does, such as `/rooms/{key}`."""
+    """Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment."""
     wanted = pattern.rstrip("/").split("/")
     if wanted[0] or wanted.count("{key}") != 1:
         raise ValueError(f"pattern must be a path with one segment {{key}}, such as /rooms/{{key}}, not {pattern!r}")
@@ -45,7 +47,7 @@ def key_from_path(pattern: str) -> KeyFunction:
         path = scope.get("raw_path") or quote(scope["path"]).encode()
         found = path.split(b"/")[: len(wanted)]
         if len(found) < len(wanted) or any(
-            unquote(found[at]) != wanted[at] for at in range(len(wanted)) if at != index
+            wanted[at] not in ("*", unquote(found[at])) for at in range(len(wanted)) if at != index
         ):
             return None
         return unquote(found[index], errors="strict") or None
@@ -96,10 +98,12 @@ class ShardMiddleware:
         is_nested = "leasehold.request" in scope
         request = scope.setdefault("leasehold.request", Request(member))
         reply = Reply(scope, send, request, member.id)
+        from_gateway = any(name in (MEMBER_HEADER, b"expect") for name, _ in scope.get("headers", ()))
+        patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if from_gateway else self._patience
         token = current.set(request)
         try:
             if await self._check_member(scope, reply):
-                await self._serve(scope, receive, reply)
+                await self._serve(scope, receive, reply, patience)
         except Exception as error:
             refusal = refusal_in(error)
             if refusal is None or reply.begun and not reply.is_websocket:
@@ -128,7 +132,7 @@ class ShardMiddleware:
             scope["headers"] = [field for field in scope["headers"] if field[0] != MEMBER_HEADER]
         return not reply.begun
 
-    async def _serve(self, scope: Scope, receive: Receive, reply: Reply) -> None:
+    async def _serve(self, scope: Scope, receive: Receive, reply: Reply, patience: float) -> None:
         try:
             key = self._key(scope) if self._key else None
         except (UnicodeDecodeError, _BadKey) as error:
@@ -141,7 +145,7 @@ class ShardMiddleware:
         try:
             if not self._shards._member.shard_count:
                 raise no_shard("this process has not joined; ShardMiddleware joins in the server's lifespan")
-            entry = await self._shards.enter(key, self._patience).__aenter__()
+            entry = await self._shards.enter(key, patience).__aenter__()
         except NotMine as refusal:
             await reply.answer(refusal.status, refusal.headers, refusal.body)
             return

@@ -18,8 +18,8 @@ import { PlainExchange } from "./plain.js";
 import { UpgradeExchange } from "./upgrade.js";
 
 const PROBE_PATH = "/.well-known/leasehold-member";
-/** A gateway waits a second for `100 Continue`. Then it sends the body, and cannot repeat the request. */
-const MAX_UPLOAD_PATIENCE_MS = 250;
+/** A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body. */
+const MAX_GATEWAY_PATIENCE_MS = 500;
 const BEFORE_JOINING: Receiver = { memberId: NOT_JOINED, graceMs: 10_000, logger: console };
 const OPTION_TYPES: Record<string, string> = { key: "function", patienceMs: "number", isLongPoll: "function" };
 
@@ -125,6 +125,7 @@ export class ShardMiddleware<State> {
 
   async #serve(exchange: Exchange<State>, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
+    const isFromGateway = MEMBER_HEADER in request.headers || "expect" in request.headers;
     const own = checkMember(request, receiver.memberId);
     if (own) return exchange.answer(own);
     const key = this.#key(request);
@@ -134,7 +135,7 @@ export class ShardMiddleware<State> {
     if (!member) throw noShard("this process has not joined yet");
     const shard = member.shards.shardOf(key);
     const { patienceMs = 2000 } = this.#options;
-    const waitMs = request.headers.expect ? Math.min(patienceMs, MAX_UPLOAD_PATIENCE_MS) : patienceMs;
+    const waitMs = isFromGateway ? Math.min(patienceMs, MAX_GATEWAY_PATIENCE_MS) : patienceMs;
     if (exchange.hold(key, admit(member, shard) ?? (await admitLater(member, shard, waitMs)))) callListeners();
   }
 
