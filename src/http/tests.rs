@@ -224,7 +224,14 @@ async fn the_backlog_is_as_long_as_the_kernel_allows() {
 async fn the_date_is_read_from_the_clock_and_not_left_to_hypers_cache() {
     let stop = Stop { begun: watch::channel(false).1, linger: LINGER };
     let before = SystemTime::now() - Duration::from_secs(1);
-    let client = exchange::Client { routes: open(ready()), peer: Default::default(), stop, had_request: false.into() };
+    let admission = Admission::new(&Places::new(1));
+    let client = exchange::Client {
+        routes: open(ready()),
+        peer: Default::default(),
+        stop,
+        admission,
+        had_request: false.into(),
+    };
     let answer = exchange::answer(client.into(), Request::new(Body::empty())).await.unwrap();
     let date = httpdate::parse_http_date(answer.headers()[header::DATE].to_str().unwrap()).unwrap();
     assert!((before..=SystemTime::now()).contains(&date), "{date:?}");

@@ -92,7 +92,7 @@ impl<H: Handler> ShardLayer<H> {
     /// Serves a request that is meant for this member or names none, and marks the answer (F7).
     async fn serve<E, F>(
         self: Arc<Self>,
-        mut request: Request<RequestBody>,
+        request: Request<RequestBody>,
         call: impl FnOnce(Request<RequestBody>) -> F,
     ) -> Result<Answer, E>
     where
