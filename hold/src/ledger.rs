@@ -40,6 +40,8 @@ pub(crate) struct Ledger {
     grace: Duration,
     own: BTreeMap<u32, Entry>,
     going: BTreeMap<u32, Going>,
+    /// No promise for a going shard ends before this. It saves looking at all of them after each line.
+    next_expiry: Option<Instant>,
     preparing: BTreeMap<u32, (Option<Loaded>, Gauge)>,
     failed_writes: u64,
     /// Whether the next answer has news.
@@ -111,7 +113,7 @@ impl Going {
 impl Ledger {
     pub(crate) fn new(grace: Duration) -> Self {
         let (own, going, preparing) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { grace, own, going, preparing, failed_writes: 0, changed: false }
+        Self { grace, own, going, next_expiry: None, preparing, failed_writes: 0, changed: false }
     }
 
     pub(crate) const fn has_changed(&self) -> bool {
@@ -158,6 +160,7 @@ impl Ledger {
         if self.own.get(&shard).is_some_and(|entry| entry.lease().ending().now_or_never().is_some())
             && let Some(entry) = self.own.remove(&shard).filter(|entry| entry.promised.is_some())
         {
+            self.next_expiry = self.next_expiry.into_iter().chain(entry.promised).min();
             self.going.insert(shard, Going { entry, until: now + self.grace, told: None, flushed: None });
         }
     }
@@ -196,6 +199,9 @@ impl Ledger {
 
     /// Releases the going shards whose last promise has ended.
     pub(crate) fn expire(&mut self, now: Instant) {
+        if self.next_expiry.is_none_or(|expiry| now < expiry) {
+            return;
+        }
         for (_, going) in self.going.extract_if(.., |_, going| going.entry.promised <= Some(now)) {
             // An application that never heard of the hand-over was silent, which is logged once for all its shards.
             if going.told.is_some() {
@@ -203,6 +209,7 @@ impl Ledger {
             }
             self.changed = true;
         }
+        self.next_expiry = self.going.values().filter_map(|going| going.entry.promised).min();
     }
 
     /// Lists the shards in `answer`, and notes what it promises. Its times count from `read`, when its claim was read.
