@@ -10,6 +10,7 @@
 //! ```
 
 mod connection;
+mod identity_folder;
 mod ledger;
 mod listener;
 mod lock;
@@ -20,6 +21,7 @@ pub mod protocol;
 mod relay;
 mod reservations;
 mod session;
+mod supervisor;
 
 pub use leasehold_shards::Error;
 

@@ -29,7 +29,7 @@ pub(crate) struct Greeted {
 /// Removes the socket when it is dropped.
 pub(crate) struct Listener {
     socket: UnixListener,
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) mode: Mode,
     greeting: JoinSet<Option<Greeted>>,
 }
@@ -41,7 +41,7 @@ impl Listener {
         Ok(Self { socket, path: path.to_owned(), mode, greeting: JoinSet::new() })
     }
 
-    /// The identity file of an application that names none.
+    /// The identity file of an application that names none, and has no identity folder.
     pub(crate) fn identity_file(&self) -> PathBuf {
         self.path.with_added_extension("identity")
     }
@@ -65,10 +65,15 @@ impl Listener {
             }
         }
     }
-}
 
-impl Drop for Listener {
-    fn drop(&mut self) {
+    /// A child serves one membership. It cleans up when that is over, because a supervisor may kill it before it ends.
+    pub(crate) fn membership_ended(&self) {
+        if self.mode == Mode::Child {
+            self.remove_files();
+        }
+    }
+
+    fn remove_files(&self) {
         // What cannot be removed does no harm: the next holder takes it over.
         drop(fs::remove_file(&self.path));
         if let (Mode::Child, Some(folder)) = (self.mode, self.path.parent()) {
@@ -76,6 +81,12 @@ impl Drop for Listener {
             drop(fs::remove_file(crate::predecessor::path(&self.identity_file())));
             drop(fs::remove_dir(folder));
         }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.remove_files();
     }
 }
 

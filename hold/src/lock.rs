@@ -1,56 +1,85 @@
 //! Locked files.
 
 use crate::Error;
+use leasehold_shards::succession::Wait;
 use rustix::fs::{Mode, OFlags};
-use std::fs::{File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
-/// How long to wait for a holder that is still leaving for an application that has ended.
-const PATIENCE: Duration = Duration::from_secs(7);
-const POLL: Duration = Duration::from_millis(10);
-
-/// Opens or creates a file, and locks it until it is dropped. `None` if another process keeps it locked.
-pub(crate) async fn locked(path: &Path) -> io::Result<Option<File>> {
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let until = Instant::now() + PATIENCE;
-    while Instant::now() < until {
-        // Opened anew each time: the last process may have removed it.
-        let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
-        match file.try_lock() {
-            Ok(()) => return Ok(Some(file)),
-            Err(TryLockError::WouldBlock) => sleep(POLL).await,
-            Err(TryLockError::Error(error)) => return Err(error),
-        }
-    }
-    Ok(None)
+/// How the names of this user's entries in the temporary folder begin.
+pub(crate) fn prefix() -> String {
+    format!("leasehold-{}-", rustix::process::geteuid().as_raw())
 }
 
-/// Keeps a second copy on this machine from joining with the same address. It would replace the first in the cluster, and
-/// then fail to open its port.
+/// This user's entry for `key` in the temporary folder.
+pub(crate) fn temporary(key: &str, extension: &str) -> PathBuf {
+    let hash = xxhash_rust::xxh3::xxh3_64(key.as_bytes());
+    std::env::temp_dir().join(format!("{}{hash:016x}.{extension}", prefix()))
+}
+
+/// Locks `file` until it is closed. `false` if another process has locked it, or has removed it since it was opened.
+pub(crate) fn try_lock(file: &File, path: &Path) -> io::Result<bool> {
+    match file.try_lock() {
+        Ok(()) => file.metadata().map(|locked| fs::symlink_metadata(path).is_ok_and(|it| it.ino() == locked.ino())),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// Opens or creates a file, and locks it. The inner error says what the process that keeps it locked does.
+pub(crate) async fn locked(
+    path: &Path,
+    mut wait: Wait,
+    is_leaving: impl Fn(&File) -> bool,
+) -> io::Result<Result<File, &'static str>> {
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    loop {
+        // Opened anew each time: the last process may have removed it.
+        let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
+        if try_lock(&file, path)? {
+            return Ok(Ok(file));
+        }
+        if let Err(state) = wait.pause(is_leaving(&file)).await {
+            return Ok(Err(state));
+        }
+    }
+}
+
+/// Keeps two processes on this machine from joining with one address, such as workers that share their server's port.
+/// The file is empty until its process begins to leave.
 pub(crate) struct AddressLock {
     path: PathBuf,
-    _file: File,
+    file: File,
 }
 
 impl AddressLock {
     /// `None` without a usable temporary folder. The lock prevents a mistake, and safety does not rest on it.
-    pub(crate) async fn take(managers: &str, address: &str) -> Result<Option<Self>, Error> {
-        let user = rustix::process::geteuid().as_raw();
-        let hash = xxhash_rust::xxh3::xxh3_64(format!("{managers} {address}").as_bytes());
-        let path = std::env::temp_dir().join(format!("leasehold-{user}-{hash:016x}.lock"));
-        match locked(&path).await {
-            Ok(Some(file)) => Ok(Some(Self { path, _file: file })),
-            Ok(None) => Err(Error::Rejected(format!(
-                "address: another process on this machine has joined as {address}; \
-                 each copy, and each worker of a server, needs a port of its own"
-            ))),
-            Err(error) => {
-                tracing::debug!(path = %path.display(), %error, "a second copy with this address would not be noticed");
-                Ok(None)
+    pub(crate) async fn take(managers: &str, address: &str, join_timeout: Duration) -> Result<Option<Self>, Error> {
+        let path = temporary(&format!("{managers} {address}"), "lock");
+        let is_leaving = |file: &File| file.metadata().is_ok_and(|it| it.len() > 0);
+        let emptied = match locked(&path, Wait::new(address, join_timeout), is_leaving).await {
+            Ok(Ok(file)) => file.set_len(0).map(|()| file),
+            Ok(Err(state)) => {
+                return Err(Error::Rejected(format!(
+                    "address: another process on this machine has joined as {address}, and {state}; \
+                     each copy, and each worker of a server, needs a port of its own"
+                )));
             }
+            Err(error) => Err(error),
+        };
+        if let Err(error) = &emptied {
+            tracing::debug!(path = %path.display(), %error, "a second copy with this address would not be noticed");
+        }
+        Ok(emptied.ok().map(|file| Self { path, file }))
+    }
+
+    /// Tells a successor to wait.
+    pub(crate) fn mark_leaving(&self) {
+        if let Err(error) = self.file.write_all_at(b"leaving\n", 0) {
+            tracing::warn!(path = %self.path.display(), %error, "cannot tell a successor to wait");
         }
     }
 }
@@ -58,6 +87,6 @@ impl AddressLock {
 impl Drop for AddressLock {
     fn drop(&mut self) {
         // One that stays does no harm.
-        drop(std::fs::remove_file(&self.path));
+        drop(fs::remove_file(&self.path));
     }
 }

@@ -1,6 +1,7 @@
 //! One application's time in the cluster, from before it joins until it has left.
 
 use crate::Error;
+use crate::identity_folder::{self, IdentityFolder};
 use crate::lock::AddressLock;
 use crate::options::Options;
 use crate::predecessor::{ApplicationFile, Record};
@@ -8,8 +9,12 @@ use crate::relay::Relay;
 use futures::future::OptionFuture;
 use leasehold_shards::Shards;
 use rustix::process::Pid;
+use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
+
+/// With an identity folder, the longest wait for another application. After that, its shards wait for the lease.
+const FOLDER_PATIENCE: Duration = Duration::from_secs(15);
 
 /// What the session and [`Membership::run`] tell each other.
 #[derive(Default)]
@@ -27,24 +32,56 @@ impl Membership {
         &self,
         application: String,
         process: Option<Pid>,
-        options: Options,
+        mut options: Options,
         relay: Relay,
     ) -> Result<(), Error> {
         let own = Record::new(application, process, options.stall_timeout);
-        let address = OptionFuture::from(options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at)));
-        let locks = async { Ok((address.await.transpose()?, self.succeed(&own, &options).await?)) };
-        let (_address, file) = tokio::select! {
-            locks = locks => locks?,
+        options.builder = options.builder.served_by(process.map(|pid| pid.as_raw_nonzero().get().cast_unsigned()));
+        let address =
+            options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at, options.join_timeout));
+        let address = tokio::select! {
+            address = OptionFuture::from(address) => address.transpose()?.flatten(),
             _ = self.leaving.wait() => return Ok(()),
         };
+        let Some(folder) = take_folder(&options).await else {
+            return self.hold(own, options, relay, (address.as_ref(), None)).await;
+        };
+        options.identity_file = folder.identity_file();
+        let result = tokio::select! {
+            result = self.hold(own, options, relay, (address.as_ref(), Some(&folder))) => result,
+            never = folder.keep_fresh() => match never {},
+        };
+        folder.release(self.joined.initialized());
+        result
+    }
+
+    async fn hold(
+        &self,
+        mut own: Record,
+        options: Options,
+        relay: Relay,
+        (address, folder): (Option<&AddressLock>, Option<&IdentityFolder>),
+    ) -> Result<(), Error> {
+        let file = tokio::select! {
+            file = self.succeed(&own, &options, folder) => file?,
+            _ = self.leaving.wait() => return Ok(()),
+        };
+        let leaving = async {
+            self.leaving.wait().await;
+            address.into_iter().for_each(AddressLock::mark_leaving);
+            own.leaving = true;
+            if let Err(error) = file.write(Some(&own)) {
+                tracing::warn!(%error, "cannot tell a successor to wait");
+            }
+        };
         let joined = tokio::select! {
-            joined = options.builder.start(relay) => Some(joined),
+            joined = options.builder.identity_file(options.identity_file).start(relay) => Some(joined),
             _ = self.leaving.wait() => None,
         };
         let result = match joined {
             Some(Ok(shards)) => {
                 self.joined.set(shards.clone()).ok();
-                shards.run_until(self.leaving.wait()).await
+                shards.run_until(leaving).await
             }
             Some(Err(error)) => Err(error),
             None => Ok(()),
@@ -54,8 +91,13 @@ impl Membership {
     }
 
     /// Waits until no application trusts an earlier holder. Joining then frees that holder's shards.
-    async fn succeed(&self, own: &Record, options: &Options) -> Result<ApplicationFile, Error> {
-        let (file, earlier) = ApplicationFile::lock(&options.identity_file).await?;
+    async fn succeed(
+        &self,
+        own: &Record,
+        options: &Options,
+        folder: Option<&IdentityFolder>,
+    ) -> Result<ApplicationFile, Error> {
+        let (file, earlier) = ApplicationFile::lock(&options.identity_file, options.join_timeout).await?;
         if let Some(earlier) = earlier {
             let (is_same, stall_timeout) = (earlier.application == own.application, earlier.stall_timeout);
             if !is_same {
@@ -64,7 +106,13 @@ impl Membership {
                     "the last holder did not hand over; waiting until its application has stopped"
                 );
             }
+            let give_up = folder.filter(|_| !is_same).map(async |folder| {
+                sleep(FOLDER_PATIENCE.min(options.join_timeout / 2)).await;
+                let failed = |why| Error::IdentityFile { path: folder.identity_file(), why };
+                folder.forget_identity().map_err(|error| failed(error.to_string()))
+            });
             tokio::select! {
+                Some(forgotten) = OptionFuture::from(give_up) => forgotten?,
                 _ = self.holds_nothing.wait(), if is_same => {}
                 () = earlier.ended() => {}
                 () = sleep(stall_timeout) => {}
@@ -73,4 +121,13 @@ impl Membership {
         file.write(Some(own))?;
         Ok(file)
     }
+}
+
+async fn take_folder(options: &Options) -> Option<IdentityFolder> {
+    let folder = IdentityFolder::take(options.folder_key.as_ref()?, &options.socket).await;
+    identity_folder::remove_stale().await;
+    if let Err(error) = &folder {
+        tracing::warn!(%error, "no temporary folder for the identity file; set identity_file for quick restarts");
+    }
+    folder.ok()
 }

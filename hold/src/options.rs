@@ -1,14 +1,17 @@
 //! The options in an application's `hello`.
 
-use crate::Error;
+use crate::listener::Listener;
 use crate::protocol::shortened;
+use crate::{Error, Mode, supervisor};
 use leasehold_model::InvalidValue;
+use leasehold_rpc::platform::Platform;
 use leasehold_shards::{Builder, join, join_via};
 use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 const DEFAULT_MS: u64 = 10_000;
+const DEFAULT_JOIN_TIMEOUT_MS: u64 = 60_000;
 const STALL_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 100..=3_600_000;
 
 #[derive(Deserialize)]
@@ -45,13 +48,18 @@ pub(crate) struct Options {
     pub(crate) builder: Builder,
     pub(crate) stall_timeout: Duration,
     pub(crate) grace: Duration,
+    pub(crate) join_timeout: Duration,
+    /// The identity file, unless an identity folder has it.
     pub(crate) identity_file: PathBuf,
+    /// What a restart of this member has in common with it. `None` if it needs no identity folder.
+    pub(crate) folder_key: Option<String>,
+    pub(crate) socket: PathBuf,
     /// Where it joins, and with which address, if it has one.
     pub(crate) place: Option<(String, String)>,
 }
 
 impl Options {
-    pub(crate) fn read(given: serde_json::Value, default_identity_file: &Path) -> Result<Self, Error> {
+    pub(crate) fn read(given: serde_json::Value, listener: &Listener) -> Result<Self, Error> {
         let given: Given = serde_path_to_error::deserialize(given)
             .map_err(|error| Error::InvalidOption(shortened(error.to_string())))?;
         let stall_ms = given.stall_timeout_ms.unwrap_or(DEFAULT_MS);
@@ -59,14 +67,32 @@ impl Options {
             return Err(invalid("stall_timeout", format!("{stall_ms}ms"), "100 ms to 1 h"));
         }
         let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
-        let identity_file = given.identity_file.clone().unwrap_or_else(|| default_identity_file.to_owned());
-        let place = given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone());
-        let builder = given.builder()?.grace(grace).identity_file(&identity_file);
-        Ok(Self { builder, stall_timeout: Duration::from_millis(stall_ms), grace, identity_file, place })
+        let identity_file = given.identity_file.clone().unwrap_or_else(|| listener.identity_file());
+        let join_timeout = Duration::from_millis(given.join_timeout_ms.unwrap_or(DEFAULT_JOIN_TIMEOUT_MS));
+        // A sidecar's socket is in a stable place already. Without a boot id, an identity file proves nothing.
+        let needs_folder =
+            given.identity_file.is_none() && listener.mode == Mode::Child && Platform::current().boot_id().is_some();
+        Ok(Self {
+            stall_timeout: Duration::from_millis(stall_ms),
+            grace,
+            join_timeout,
+            identity_file,
+            folder_key: given.member_key().filter(|_| needs_folder),
+            socket: listener.path.clone(),
+            place: given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone()),
+            builder: given.builder()?.grace(grace).join_timeout(join_timeout),
+        })
     }
 }
 
 impl Given {
+    /// It includes the managers, so that a lease key is never sent to those of another cluster.
+    fn member_key(&self) -> Option<String> {
+        let mut managers = Vec::from_iter(self.managers.as_ref().or(self.via.as_ref())?.split(',').map(str::trim));
+        managers.sort_unstable();
+        Some(format!("{} {}", managers.join(","), self.name.as_ref().or(self.address.as_ref())?))
+    }
+
     fn builder(self) -> Result<Builder, Error> {
         let mut builder = match (self.managers, self.via) {
             (Some(managers), Some(gateways)) => join(managers).via(gateways),
@@ -89,9 +115,8 @@ impl Given {
         builder = self.zone.into_iter().fold(builder, Builder::zone);
         builder = self.weight.into_iter().fold(builder, Builder::weight);
         builder = self.shard_count.into_iter().fold(builder, Builder::shard_count);
-        builder = ms(self.stop_drain_ms).into_iter().fold(builder, Builder::stop_drain);
+        builder = ms(self.stop_drain_ms).or_else(supervised_drain).into_iter().fold(builder, Builder::stop_drain);
         builder = ms(self.prepare_timeout_ms).into_iter().fold(builder, Builder::prepare_timeout);
-        builder = ms(self.join_timeout_ms).into_iter().fold(builder, Builder::join_timeout);
         builder = ms(self.call_timeout_ms).into_iter().fold(builder, Builder::call_timeout);
         builder = self.clock_allowance_ppm.into_iter().fold(builder, Builder::clock_allowance_ppm);
         builder = self.proxy_from_env.into_iter().fold(builder, Builder::proxy_from_env);
@@ -99,6 +124,11 @@ impl Given {
         builder = self.tls_ca_file.into_iter().fold(builder, Builder::tls_ca_file);
         Ok(self.tls_server_name.into_iter().fold(builder, Builder::tls_server_name))
     }
+}
+
+/// A drain that leaves most of the supervisor's time to the flushes.
+fn supervised_drain() -> Option<Duration> {
+    supervisor::kill_timeout().map(|timeout| (timeout / 4).min(Duration::from_millis(DEFAULT_MS)))
 }
 
 fn invalid(option: &str, value: impl std::fmt::Display, accepted: &str) -> Error {

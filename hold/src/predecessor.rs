@@ -6,6 +6,7 @@
 use crate::Error;
 use crate::lock::locked;
 use leasehold_rpc::platform::Platform;
+use leasehold_shards::succession::Wait;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -26,13 +27,16 @@ pub(crate) struct Record {
     boot: Option<String>,
     /// Its PID namespace and its PID, if the kernel has confirmed them.
     process: Option<(String, i32)>,
+    /// Whether a successor should wait for the lock.
+    #[serde(default)]
+    pub(crate) leaving: bool,
 }
 
 impl Record {
     pub(crate) fn new(application: String, process: Option<Pid>, stall_timeout: Duration) -> Self {
         let platform = Platform::current();
         let process = platform.pid_namespace().zip(process.map(|pid| pid.as_raw_nonzero().get()));
-        Self { application, stall_timeout, boot: platform.boot_id(), process }
+        Self { application, stall_timeout, boot: platform.boot_id(), process, leaving: false }
     }
 
     /// Resolves when the application's process has ended. Never resolves if that cannot be seen from here.
@@ -59,9 +63,9 @@ pub(crate) fn path(identity_file: &Path) -> PathBuf {
 
 impl ApplicationFile {
     /// Locks the file beside `identity_file`. Returns it with the application that may still hold shards.
-    pub(crate) async fn lock(identity_file: &Path) -> Result<(Self, Option<Record>), Error> {
+    pub(crate) async fn lock(identity_file: &Path, join_timeout: Duration) -> Result<(Self, Option<Record>), Error> {
         let path = path(identity_file);
-        match open(&path).await {
+        match open(&path, join_timeout).await {
             Ok((file, record)) => Ok((Self { file, path }, record)),
             Err(error) => Err(Error::IdentityFile { path, why: error.to_string() }),
         }
@@ -75,16 +79,23 @@ impl ApplicationFile {
     }
 }
 
-async fn open(path: &Path) -> io::Result<(File, Option<Record>)> {
-    let taken = || io::Error::other("a running process has locked it; give each process its own file");
-    let file = locked(path).await?.ok_or_else(taken)?;
+async fn open(path: &Path, join_timeout: Duration) -> io::Result<(File, Option<Record>)> {
+    let is_leaving = |file: &File| matches!(read(file), Ok(Some(Record { leaving: true, .. })));
+    let file = locked(path, Wait::new(path.display(), join_timeout), is_leaving).await?.map_err(|state| {
+        io::Error::other(format!("a running process has locked it, and {state}; give each process its own file"))
+    })?;
+    let record = read(&file)?;
+    Ok((file, record))
+}
+
+fn read(file: &File) -> io::Result<Option<Record>> {
     let mut bytes = Vec::new();
-    (&file).take(2 * RECORD_BYTES as u64).read_to_end(&mut bytes)?;
+    file.take(2 * RECORD_BYTES as u64).read_to_end(&mut bytes)?;
     // A power failure can leave zeros in place of a record.
     if bytes.iter().all(|byte| *byte == 0) {
-        return Ok((file, None));
+        return Ok(None);
     }
     let foreign = |_| io::Error::other("no holder has written it; remove it or choose another path");
     let record = serde_json::from_slice::<Option<Record>>(&bytes).map_err(foreign)?;
-    Ok((file, record.filter(|record| record.boot == Platform::current().boot_id())))
+    Ok(record.filter(|record| record.boot == Platform::current().boot_id()))
 }

@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Serves the application of `first` until it has left the cluster and closed its connection, or has ended.
 pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let Greeted { connection, hello, process } = first;
-    let options = match Options::read(hello.options.into(), &listener.identity_file()) {
+    let options = match Options::read(hello.options.into(), listener) {
         Ok(options) => options,
         Err(error) => return fail(Some(connection), error).await,
     };
@@ -54,7 +54,10 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
                 membership.leaving.set(()).ok();
             }
             result = &mut left => match result {
-                Ok(()) => (session.has_left, left_at) = (true, Some(Instant::now())),
+                Ok(()) => {
+                    (session.has_left, left_at) = (true, Some(Instant::now()));
+                    listener.membership_ended();
+                }
                 Err(error) => return fail(session.connection, error).await,
             },
             () = sleep_until(wake_at) => {}

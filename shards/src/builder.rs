@@ -5,6 +5,7 @@ use crate::host::Host;
 use crate::identity_file::IdentityFile;
 use crate::member::Member;
 use crate::preparing::Limits;
+use crate::presence::Presence;
 use crate::{Error, Handler, RequestBody, Shards, tunnel};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -39,6 +40,7 @@ pub fn join(managers: impl Display) -> Builder {
         via: false,
         proxy_from_env: false,
         address: None,
+        server: Some(std::process::id()),
         name: None,
         cluster: "leasehold".to_owned(),
         service: None,
@@ -87,6 +89,8 @@ pub struct Builder {
     via: bool,
     proxy_from_env: bool,
     address: Option<String>,
+    /// The process that listens on `address`, if it is known.
+    server: Option<u32>,
     name: Option<String>,
     cluster: String,
     service: Option<String>,
@@ -109,6 +113,12 @@ impl Builder {
     /// A process without callers may leave it out, and is then listed at `NAME.invalid:1`.
     pub fn address(self, address: impl Display) -> Self {
         Self { address: Some(address.to_string()), ..self }
+    }
+
+    /// For the holder: the process that listens on the address, if it is known. Default: this one.
+    #[doc(hidden)]
+    pub fn served_by(self, server: Option<u32>) -> Self {
+        Self { server, ..self }
     }
 
     /// Where [`start_tunnelled`](Self::start_tunnelled) opens its tunnel: the gateways' tunnel addresses as `host:port`,
@@ -184,7 +194,8 @@ impl Builder {
         Self { preparing: Limits { within, ..self.preparing }, ..self }
     }
 
-    /// How long [`start`](Self::start) tries to reach a manager, 1 ms to 1 h. Default: 60 s.
+    /// How long [`start`](Self::start) tries to reach a manager, and waits for a predecessor that is leaving, 1 ms to 1 h.
+    /// Default: 60 s.
     pub fn join_timeout(self, join_timeout: Duration) -> Self {
         Self { join_timeout, ..self }
     }
@@ -236,7 +247,8 @@ impl Builder {
     /// Registers with a manager and returns once the lease is live. Shards arrive in the background.
     ///
     /// # Errors
-    /// An option is wrong, the identity file cannot be used, the manager refuses, or none answers in time.
+    /// An option is wrong, the identity file cannot be used, the manager refuses, or none answers in time. Or a running
+    /// member with this name has the port, so that this process could not serve in its place.
     ///
     /// # Panics
     /// Outside a tokio runtime with timers.
@@ -278,7 +290,7 @@ impl Builder {
         }
         let (dialer, within) = (self.dialer()?, self.join_timeout);
         let (life, lives) = CurrentLife::tunnelled();
-        let shards = self.address(&gateways[0]).register(handler, dialer.clone(), life).await?;
+        let shards = self.address(&gateways[0]).served_by(None).register(handler, dialer.clone(), life).await?;
         let wrap = |request: Request<_>| request.map(RequestBody);
         let service = TunnelService::http(routes(Shards::weak(Arc::clone(&shards.host))).map_request(wrap));
         let client = TunnelClient::new(dialer, gateways, rand::random());
@@ -303,15 +315,20 @@ impl Builder {
         let (dialer, managers) = self.manager_link(dialer).map_err(Error::invalid)?;
         let identity = self.identity().map_err(Error::invalid)?;
         let settings = self.settings().map_err(Error::invalid)?;
+        let server = self.server.filter(|_| self.address.is_some());
+        let mut presence = server.and_then(|server| Presence::new(&identity, server));
+        if let Some(presence) = &mut presence {
+            presence.take(self.join_timeout).await?;
+        }
         let identity_file = match &self.identity_file {
-            Some(path) => Some(Arc::new(IdentityFile::lock(path).await?)),
+            Some(path) => Some(Arc::new(IdentityFile::lock(path, self.join_timeout).await?)),
             None => None,
         };
         let keeper = FenceKeeper::new();
         let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
-        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file })
+        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence })
     }
 
     fn dialer(&self) -> Result<Dialer, Error> {

@@ -4,8 +4,10 @@ use crate::handler::Objection;
 use crate::host::Host;
 use crate::identity_file::IdentityFile;
 use crate::member::Member;
+use crate::presence::Presence;
 use crate::{Error, Handler, Lost, Refusal, isolate, lock, routing};
 use actix::Addr;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::holder::host::{HostWork, ShardHost};
@@ -44,6 +46,7 @@ pub(crate) struct LeaseThread<H: Handler> {
     pub(crate) dialer: Dialer,
     pub(crate) managers: Vec<Address>,
     pub(crate) identity_file: Option<Arc<IdentityFile>>,
+    pub(crate) presence: Option<Presence>,
 }
 
 impl<H: Handler> LeaseThread<H> {
@@ -59,15 +62,17 @@ impl<H: Handler> LeaseThread<H> {
     }
 
     /// Holds the lease until the process leaves, and follows the routing table until the last handle is dropped.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(mut self) {
         let stopped = Stopped(Arc::clone(&self.host));
         let (member, managers) = (&stopped.0.member, self.dial());
+        let presence = OptionFuture::from(self.presence.take().map(|presence| presence.follow(member)));
         let membership = async {
             member.left.set(self.hold().await).ok();
             member.dropped.wait().await;
         };
         tokio::select! {
             () = membership => {}
+            Some(never) = presence => match never {},
             never = routing::follow(member, managers) => match never {},
         }
     }
@@ -119,6 +124,7 @@ impl<H: Handler> LeaseThread<H> {
                 // Sampling ends early only if the service's runtime has shut down. Then no callback can run.
                 _ = isolate::spawn(&host.runtime, sample(Arc::clone(&host))) => {}
             }
+            identity_file.iter().for_each(|file| file.mark_leaving());
             holder.do_send(Shutdown);
         };
         let exit = tokio::select! {

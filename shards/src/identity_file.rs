@@ -4,6 +4,7 @@
 //! lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored.
 
 use crate::Error;
+use crate::succession::Wait;
 use leasehold_model::ExecutorId;
 use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
@@ -12,17 +13,13 @@ use leasehold_rpc::platform::Platform;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// Every record is padded to this many bytes, so that one write replaces it.
 const RECORD_BYTES: usize = 512;
-/// How long to wait for the lock of a process that is just ending.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
-const LOCK_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -30,6 +27,9 @@ struct Record {
     place: String,
     executor: ExecutorId,
     lease_key: [u8; 32],
+    /// Whether a successor should wait for the lock.
+    #[serde(default)]
+    leaving: bool,
 }
 
 pub(crate) struct IdentityFile {
@@ -42,11 +42,12 @@ pub(crate) struct IdentityFile {
 
 impl IdentityFile {
     /// Opens or creates the file, and locks it until this value is dropped.
-    pub(crate) async fn lock(path: &Path) -> Result<Self, Error> {
-        Self::open(path).await.map_err(|error| Error::IdentityFile { path: path.to_owned(), why: error.to_string() })
+    pub(crate) async fn lock(path: &Path, join_timeout: Duration) -> Result<Self, Error> {
+        let opened = Self::open(path, Wait::new(path.display(), join_timeout)).await;
+        opened.map_err(|error| Error::IdentityFile { path: path.to_owned(), why: error.to_string() })
     }
 
-    async fn open(path: &Path) -> io::Result<Self> {
+    async fn open(path: &Path, mut wait: Wait) -> io::Result<Self> {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
         let metadata = file.metadata()?;
@@ -55,15 +56,15 @@ impl IdentityFile {
         {
             return Err(io::Error::other("it holds a secret, so it must be a regular file of this user with mode 600"));
         }
-        let until = Instant::now() + LOCK_PATIENCE;
         while let Err(error) = file.try_lock() {
-            match error {
-                TryLockError::WouldBlock if Instant::now() < until => sleep(LOCK_POLL).await,
-                TryLockError::WouldBlock => {
-                    return Err(io::Error::other("a running process has locked it; give each process its own file"));
-                }
-                TryLockError::Error(error) => return Err(error),
+            if let TryLockError::Error(error) = error {
+                return Err(error);
             }
+            wait.pause(matches!(read(&file), Ok(Some(Record { leaving: true, .. })))).await.map_err(|state| {
+                io::Error::other(format!(
+                    "a running process has locked it, and {state}; give each process its own file"
+                ))
+            })?;
         }
         // Where the boot is not known, no record matches, and a restart after a crash waits for the lease.
         let boot = Platform::current().boot_id().unwrap_or_else(|| rand::random::<u128>().to_string());
@@ -78,8 +79,20 @@ impl IdentityFile {
 
     /// Records `life`. There is no sync, because the record is void after a reboot.
     pub(crate) fn record(&self, life: &Life) {
-        let record = Record { place: self.place.clone(), executor: life.executor, lease_key: life.lease_key.0 };
-        let text = serde_json::to_string(&record).expect("a record has only strings and numbers");
+        let Life { executor, lease_key, .. } = life;
+        self.write(&Record { place: self.place.clone(), executor: *executor, lease_key: lease_key.0, leaving: false });
+    }
+
+    /// Tells a successor to wait.
+    pub(crate) fn mark_leaving(&self) {
+        match read(&self.file) {
+            Ok(record) => record.into_iter().for_each(|record| self.write(&Record { leaving: true, ..record })),
+            Err(error) => tracing::warn!(path = %self.path.display(), %error, "cannot tell a successor to wait"),
+        }
+    }
+
+    fn write(&self, record: &Record) {
+        let text = serde_json::to_string(record).expect("a record has only strings and numbers");
         if let Err(error) = self.file.write_all_at(format!("{text:RECORD_BYTES$}").as_bytes(), 0) {
             let path = self.path.display();
             tracing::warn!(%path, %error, "cannot write the identity file; a restart after a crash will wait for the lease");
@@ -87,8 +100,9 @@ impl IdentityFile {
     }
 }
 
-fn read(file: &File) -> io::Result<Option<Record>> {
+fn read(mut file: &File) -> io::Result<Option<Record>> {
     let mut bytes = Vec::new();
+    file.rewind()?;
     file.take(RECORD_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     // A power failure can leave zeros in place of a record.
     if bytes.len() <= RECORD_BYTES && bytes.iter().all(|byte| *byte == 0) {

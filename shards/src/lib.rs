@@ -67,13 +67,17 @@ mod lease;
 mod member;
 mod new_key;
 mod not_mine;
+mod port;
 mod preparing;
+mod presence;
 mod problem;
 mod request_body;
 mod routing;
 mod scope;
 mod shards;
 mod slots;
+#[doc(hidden)]
+pub mod succession;
 mod table_copy;
 mod tasks;
 pub mod testkit;

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from callers import calling
-from world import HERE, LONG, PATIENCE, G, T, World, request, wait_for
+from world import HERE, LONG, PATIENCE, PORTABLE, G, T, World, request, wait_for
 
 # Added to the upper bound of a time, for a machine that has other work.
 BUSY = 1.0
@@ -162,7 +162,8 @@ def test_case_70_the_shards_of_an_application_that_exits_without_a_word_do_not_w
     h1.send("exit")
     h2.holds(4)
     wait_for("the holder's end", holder.has_ended)
-    assert len([it for it in world.folder.iterdir() if it.is_dir()]) == 1, "only the folder of h2's holder is left"
+    folders = [it for it in world.folder.iterdir() if it.is_dir()]
+    assert len(folders) == (1 if PORTABLE else 2), "only those of h2's socket and identity are left"
 
 
 @pytest.mark.parametrize("cuts", [pytest.param(3, marks=pytest.mark.short), 50])

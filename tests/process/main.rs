@@ -38,6 +38,8 @@ mod quota_reservations;
 mod quotas;
 mod registration;
 mod replicas;
+#[cfg(target_os = "linux")]
+mod restarts;
 mod restore;
 mod routing;
 mod security;

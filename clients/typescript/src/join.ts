@@ -26,8 +26,8 @@ export async function join<State>(
     for (const giveUp of reserved) giveUp();
   };
   try {
-    if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`));
-    reserved.push(await reserveAmongWorkers(`name: "${name}"`));
+    if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`, member, options.joinTimeoutMs));
+    reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));
     const running = new Link(member, options, wire)
       .run()
       .catch((error) => logger.error(`leasehold: could not clean up after the holder: ${describe(error)}`));

@@ -1,23 +1,74 @@
-/** Each worker of `node:cluster` is a member of its own, so no two may share a name or an address. */
+/** Each worker of `node:cluster` is a member of its own, so no two may have a name or an address at the same time. */
 
 import cluster from "node:cluster";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
-import { createServer } from "node:net";
+import { connect, createServer } from "node:net";
+import { setTimeout as sleep } from "node:timers/promises";
 import { LeaseholdError } from "./errors.js";
+import type { Member } from "./member.js";
 
-/** Keeps `identity` from this worker's siblings until the returned function is called or the process ends. */
-export async function reserveAmongWorkers(identity: string): Promise<() => void> {
+/** How long a predecessor has to begin leaving. A primary starts the new worker before it stops the old one. */
+const OVERLAP_MS = 7000;
+const PM2_LISTEN_TIMEOUT_MS = 3000;
+const ANSWER_WITHIN_MS = 1000;
+const POLL_MS = 50;
+
+/**
+ * Keeps `identity` from this worker's siblings until the returned function is called or the process ends.
+ * Waits for a sibling that has it and leaves.
+ */
+export async function reserveAmongWorkers<S>(
+  identity: string,
+  member: Member<S>,
+  joinTimeoutMs = 60_000,
+): Promise<() => void> {
   // Only Linux has sockets without a file. Elsewhere the manager refuses the second worker, but later.
   if (!cluster.isWorker || process.platform !== "linux") return () => {};
   const path = `\0leasehold-${process.ppid}-${createHash("sha256").update(identity).digest("hex")}`;
-  const lock = createServer((socket) => socket.destroy()).unref();
+  const began = performance.now();
+  let leaving = false;
+  for (let attempt = 0; ; attempt++) {
+    const unlock = await tryLock(path, member);
+    if (unlock) return unlock;
+    if (attempt === 0) member.host.logger.warn(`leasehold: waiting for an earlier process to leave (${identity})`);
+    const waitedMs = performance.now() - began;
+    if (waitedMs >= joinTimeoutMs || (!leaving && waitedMs >= OVERLAP_MS + pm2StopDelayMs())) {
+      const advice = leaving
+        ? "It has not finished stopping within joinTimeoutMs"
+        : "Each worker of node:cluster is a member: give each its own port, address and name";
+      throw new LeaseholdError("INVALID_OPTION", `${identity} belongs to another worker. ${advice}`);
+    }
+    leaving ||= await isLeaving(path);
+    await sleep(POLL_MS);
+  }
+}
+
+/** The lock is a listening socket. It answers a connection only while its member leaves. */
+async function tryLock(path: string, member: { leaving: boolean }): Promise<(() => void) | undefined> {
+  const lock = createServer((socket) => {
+    // The sibling may have stopped waiting for the answer.
+    socket.on("error", () => socket.destroy());
+    socket.end(member.leaving ? "leaving" : "", () => socket.destroy());
+  }).unref();
   try {
     await once(lock.listen({ path, exclusive: true }), "listening");
+    return () => lock.close();
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== "EADDRINUSE") throw error;
-    const advice = "Each worker of node:cluster is a member: give each its own port, address and name";
-    throw new LeaseholdError("INVALID_OPTION", `${identity} belongs to another worker. ${advice}`);
+    return undefined;
   }
-  return () => lock.close();
+}
+
+function isLeaving(path: string): Promise<boolean> {
+  const socket = connect(path).setTimeout(ANSWER_WITHIN_MS);
+  for (const event of ["data", "timeout", "error"]) socket.on(event, () => socket.destroy());
+  return new Promise((resolve) => socket.on("close", () => resolve(socket.bytesRead > 0)));
+}
+
+/** `pm2 reload` stops the old worker when the new one listens, or after this time. pm2 exports each of its options. */
+function pm2StopDelayMs(): number {
+  const { env } = process;
+  if (env.pm_id === undefined) return 0;
+  return Number(env.listen_timeout) || Number(env.PM2_GRACEFUL_LISTEN_TIMEOUT) || PM2_LISTEN_TIMEOUT_MS;
 }

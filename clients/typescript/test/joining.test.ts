@@ -63,14 +63,14 @@ test("a sidecar that stays busy is tried again, and fails the join with its code
 
 test("a second worker of node:cluster with the same address is refused, and one with its own is a member", async (t) => {
   cluster.setupPrimary({ exec: fileURLToPath(new URL("worker.js", import.meta.url)), execArgv: [] });
-  const start = async (address: string) => {
+  const start = async (address: string, joinTimeoutMs = LONG_MS) => {
     const holder = await new ScriptedHolder().listen(t);
-    const worker = cluster.fork({ ADDRESS: address, SOCKET: holder.path });
+    const worker = cluster.fork({ ADDRESS: address, SOCKET: holder.path, JOIN_TIMEOUT_MS: joinTimeoutMs });
     t.after(() => worker.process.kill("SIGKILL"));
     return { holder, worker };
   };
   await (await start("127.0.0.1:1")).holder.line("hello");
-  const [failure] = await once((await start("127.0.0.1:1")).worker, "message");
+  const [failure] = await once((await start("127.0.0.1:1", 200)).worker, "message");
   assert.match(failure, /^address: "127.0.0.1:1" belongs to another worker/);
   await (await start("127.0.0.1:2")).holder.line("hello");
 });

@@ -5,4 +5,5 @@ import { recorder } from "./support.js";
 
 const { handler, logger } = recorder();
 const { ADDRESS: address, SOCKET: socket } = process.env;
-await join("m:1", { address, socket, handler, logger }).catch((error) => process.send?.(error.message));
+const joinTimeoutMs = Number(process.env.JOIN_TIMEOUT_MS);
+await join("m:1", { address, socket, handler, logger, joinTimeoutMs }).catch((error) => process.send?.(error.message));

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import signal
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import AsyncExitStack
@@ -84,7 +85,8 @@ class Lifespan:
             self._membership.enter_context(stop.hiding_from_loop())
         self._joins = not self._shards._in_use
         if self._joins:
-            await self._join(stop)
+            if not await self._join(stop):
+                return _stop_before_joining(stop)
         elif self._shards._member.ended:
             await self._shards.ended()
             raise LeaseholdError("FAILED", "these shards have left the cluster; end their `async with` first")
@@ -93,8 +95,8 @@ class Lifespan:
         self._serving = True
         self._membership.callback(asyncio.create_task(self._drain_then_stop(stop)).cancel)
 
-    async def _join(self, stop: Stop) -> None:
-        """Joining may take a minute, so a signal breaks it off."""
+    async def _join(self, stop: Stop) -> bool:
+        """Joining may take a minute, so a signal breaks it off. Returns whether it has joined."""
         joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
         asked = asyncio.create_task(stop.asked.wait())
         asked.add_done_callback(lambda _: joining.cancel())
@@ -103,9 +105,10 @@ class Lifespan:
         except asyncio.CancelledError:
             if not stop.asked.is_set():
                 raise
-            raise LeaseholdError("FAILED", "the process was stopped") from None
+            return False
         finally:
             asked.cancel()
+        return True
 
     async def _drain_then_stop(self, stop: Stop) -> None:
         """E5: the server hears of the stop only after the hand-over."""
@@ -128,3 +131,11 @@ class Lifespan:
             self._stop_worker()
         elif stop.previous:
             stop.pass_on(signal.SIGTERM)
+
+
+def _stop_before_joining(stop: Stop) -> None:
+    """Fails the start-up, except under gunicorn: its master ends when a worker fails to start."""
+    server = uvicorn_of(stop.previous.get(signal.SIGTERM))
+    if server is None or not os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn/"):
+        raise LeaseholdError("FAILED", "the process was stopped")
+    server.should_exit = True

@@ -1,0 +1,160 @@
+//! Keeps a second copy from taking a running member's name when it could not open that member's port.
+//!
+//! Each member binds an abstract Unix socket, whose name says who it is. Like ports, these names belong to the network
+//! namespace, whatever the user or the temporary folder, and end with their process. Only Linux has them.
+//!
+//! This prevents a mistake. Safety does not rest on it, so a process that cannot look joins anyway.
+
+use crate::Error;
+use crate::member::Member;
+use crate::port::{self, Listeners};
+use crate::succession::Wait;
+use leasehold_model::holder::Identity;
+use leasehold_rpc::platform::Platform;
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// How long a member counts as starting after it has joined. Many servers open their port only then.
+const BIND_WITHIN: Duration = Duration::from_secs(2);
+const STARTING_POLL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Starting,
+    Leaving,
+    Running,
+}
+
+impl Phase {
+    const ALL: [Self; 3] = [Self::Starting, Self::Leaving, Self::Running];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Leaving => "leaving",
+            Self::Running => "running",
+        }
+    }
+}
+
+/// This member's socket, named `leasehold/HASH/PID_NAMESPACE/PID/PHASE/RANDOM`.
+pub(crate) struct Presence {
+    /// The same for all members with this cluster, name and port.
+    prefix: String,
+    namespace: String,
+    /// The process that serves `address`.
+    server: u32,
+    address: String,
+    port: u16,
+    socket: Option<UnixDatagram>,
+}
+
+impl Presence {
+    /// `None` on a platform without `/proc`.
+    pub(crate) fn new(identity: &Identity, server: u32) -> Option<Self> {
+        let address = identity.address.to_string();
+        let port = address.rsplit_once(':')?.1.parse().ok()?;
+        let hash = xxh3_64(format!("{} {} {port}", identity.cluster, identity.name).as_bytes());
+        let namespace = Platform::current().pid_namespace()?;
+        Some(Self { prefix: format!("leasehold/{hash:016x}/"), namespace, server, address, port, socket: None })
+    }
+
+    /// Waits until no member of this name keeps the server from its port, and announces this one.
+    pub(crate) async fn take(&mut self, join_timeout: Duration) -> Result<(), Error> {
+        let (began, mut wait) = (Instant::now(), None);
+        loop {
+            match self.obstacle() {
+                Ok(Some(Phase::Starting)) if began.elapsed() < join_timeout => sleep(STARTING_POLL).await,
+                Ok(Some(Phase::Starting) | None) => break,
+                Ok(Some(phase)) => {
+                    let wait = wait.get_or_insert_with(|| Wait::new(&self.address, join_timeout));
+                    wait.pause(phase == Phase::Leaving).await.map_err(|state| self.refusal(state))?;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot look for a running copy with this name");
+                    break;
+                }
+            }
+        }
+        self.announce(Phase::Starting);
+        Ok(())
+    }
+
+    /// Keeps the announcement current. It lasts beyond the membership, because a server redirects for a while.
+    pub(crate) async fn follow(mut self, member: &Member) -> Infallible {
+        let running = async {
+            member.joined.wait().await;
+            sleep(BIND_WITHIN).await;
+            self.announce(Phase::Running);
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = running => {}
+            _ = member.leaving.wait() => {}
+            _ = member.left.wait() => {}
+        }
+        self.announce(Phase::Leaving);
+        std::future::pending().await
+    }
+
+    /// The phase of another process that has the port. `Starting` if one may be about to open it.
+    fn obstacle(&self) -> io::Result<Option<Phase>> {
+        let sockets = std::fs::read("/proc/net/unix")?;
+        let mut others: Vec<_> = String::from_utf8_lossy(&sockets).lines().filter_map(|it| self.parse(it)).collect();
+        // One process may join several clusters.
+        others.retain(|(pid, _)| *pid != Some(self.server));
+        if others.is_empty() {
+            return Ok(None);
+        }
+        let listeners = Listeners::on(self.port)?;
+        if listeners.is_empty() {
+            return Ok(others.into_iter().map(|(_, phase)| phase).find(|phase| *phase == Phase::Starting));
+        }
+        // A process that shares the port can replace the other. So can one behind a proxy.
+        if listeners.are_open_in(self.server) != Some(false) || !port::is_in_use(&self.address, self.port) {
+            return Ok(None);
+        }
+        others.retain(|(pid, _)| pid.is_none_or(|pid| listeners.may_serve(pid)));
+        Ok(others.into_iter().map(|(_, phase)| if phase == Phase::Starting { Phase::Running } else { phase }).max())
+    }
+
+    /// Reads a line of `/proc/net/unix`. A PID of another namespace means nothing here.
+    fn parse(&self, line: &str) -> Option<(Option<u32>, Phase)> {
+        let mut parts = line.split_once(" @")?.1.strip_prefix(&self.prefix)?.split('/');
+        let (namespace, pid, phase) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
+        Some(((namespace == self.namespace).then_some(pid), Phase::ALL.into_iter().find(|it| it.name() == phase)?))
+    }
+
+    fn announce(&mut self, phase: Phase) {
+        let Self { prefix, namespace, server, .. } = self;
+        match bind(&format!("{prefix}{namespace}/{server}/{}/{:x}", phase.name(), rand::random::<u64>())) {
+            Ok(socket) => self.socket = Some(socket),
+            Err(error) => tracing::debug!(%error, "a second copy with this name would not notice this one"),
+        }
+    }
+
+    fn refusal(&self, state: &str) -> Error {
+        Error::Rejected(format!(
+            "address: another process on this machine has this name and the port of {}, and {state}; \
+             each copy needs a port and a name of its own",
+            self.address
+        ))
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn bind(name: &str) -> io::Result<UnixDatagram> {
+    use std::os::linux::net::SocketAddrExt;
+    let socket = UnixDatagram::bind_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?)?;
+    socket.shutdown(std::net::Shutdown::Read)?;
+    Ok(socket)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn bind(_: &str) -> io::Result<UnixDatagram> {
+    Err(io::ErrorKind::Unsupported.into())
+}
