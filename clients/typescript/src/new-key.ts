@@ -23,7 +23,7 @@ export function newKey<S>({ host, name, shards, shardCount }: Member<S>): string
   refuse(noShard(`executor ${name} serves no shard now`, name));
 }
 
-function admitsAny<S>(host: Host<S>): boolean {
+export function admitsAny<S>(host: Host<S>): boolean {
   for (const { admits } of host.assignments.values()) if (admits) return host.valid;
   return false;
 }

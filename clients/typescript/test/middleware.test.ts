@@ -200,3 +200,12 @@ test("a handler that begins late gets no entry", async (t) => {
   assert.throws(() => middleware.entry(request), { name: "LeaseOver" });
   await Promise.all([answer, until(() => events.length)]);
 });
+
+test("a long body without a key is refused unread while no shard is served", async (t) => {
+  const { server, call, cluster } = await serving(t);
+  server.on("request", (_, response) => response.end("ran"));
+  const headers = { ...UPLOAD.headers, "leasehold-member": (await call("/")).headers["leasehold-member"] };
+  assert.equal((await call("/", { headers })).body, "ran");
+  await cluster.revoke(0);
+  assertRefused(await call("/", { headers }), "SHARDING_NOT_READY", "none");
+});

@@ -123,8 +123,14 @@ impl<H: Handler> ShardLayer<H> {
         F: Future<Output = Result<Answer, E>>,
     {
         let (mut head, body) = request.into_parts();
-        let from_gateway = head.headers.remove(MEMBER).is_some() || head.headers.contains_key(header::EXPECT);
-        let patience = if from_gateway { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
+        let (from_gateway, expects) =
+            (head.headers.remove(MEMBER).is_some(), head.headers.contains_key(header::EXPECT));
+        let host = &self.shards.host;
+        // A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
+        if from_gateway && expects && !head.headers.contains_key("leasehold-key") && host.entries().next().is_none() {
+            return Ok(NotMine::no_shard(&host.member).into());
+        }
+        let patience = if from_gateway || expects { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
         let key = self.keys.iter().find_map(|read| read(&head));
         let request = Request::from_parts(head, body);
         match key {
@@ -143,7 +149,10 @@ impl<H: Handler> ShardLayer<H> {
         let Some(shard) = answer.headers().get(SHARD).filter(|_| refuses) else { return answer };
         let shard = String::from_utf8_lossy(shard.as_bytes());
         if scope.has_entered() {
-            tracing::error!(%shard, "a request was refused a shard after it had entered one; its caller gets 500");
+            tracing::error!(
+                shard = shard.parse::<u32>().ok(),
+                "a request was refused a shard after it had entered one; its caller gets 500"
+            );
             answers::refused_late(&shard)
         } else if shard.parse().is_ok_and(|shard| scope.has_new_key(ShardId(shard))) {
             NotMine::no_shard(&self.shards.host.member).into()

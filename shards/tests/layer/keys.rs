@@ -119,3 +119,18 @@ async fn a_new_key_whose_shard_moves_before_it_is_entered_is_a_refusal_of_none()
     app.hand_over().await;
     assert_eq!(verdict(&call.await.unwrap()), (503, Some("none")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_long_body_without_a_key_is_refused_unread_while_no_shard_is_served() {
+    let test = TestShards::new(Notes::default(), 1);
+    let service = test.shards().layer().layer(axum::Router::new().fallback(async || "ran"));
+    let send = async || {
+        let mut request = get("/");
+        request.headers_mut().insert("leasehold-member", test.shards().id().parse().unwrap());
+        request.headers_mut().insert("expect", "100-continue".parse().unwrap());
+        service.clone().oneshot(request).await.unwrap()
+    };
+    assert_eq!(verdict(&send().await), (503, Some("none")));
+    test.assign(0).await.unwrap();
+    assert_eq!(send().await.status(), 200);
+}

@@ -98,11 +98,15 @@ class ShardMiddleware:
         is_nested = "leasehold.request" in scope
         request = scope.setdefault("leasehold.request", Request(member))
         reply = Reply(scope, send, request, member.id)
-        from_gateway = any(name in (MEMBER_HEADER, b"expect") for name, _ in scope.get("headers", ()))
+        names = {name for name, _ in scope.get("headers", ())}
+        from_gateway = MEMBER_HEADER in names or b"expect" in names
         patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if from_gateway else self._patience
         token = current.set(request)
         try:
             if await self._check_member(scope, reply):
+                # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
+                if not member.serving and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
+                    raise no_shard("this process serves no shard now")
                 await self._serve(scope, receive, reply, patience)
         except Exception as error:
             refusal = refusal_in(error)

@@ -7,6 +7,7 @@ import type { Duplex } from "node:stream";
 import { inspect } from "node:util";
 import { admit, admitLater, checkPatience } from "../admission.js";
 import { type Member, NOT_JOINED } from "../member.js";
+import { admitsAny } from "../new-key.js";
 import { type Problem, problem } from "../problem.js";
 import { noShard } from "../routing.js";
 import { type Entry, Shards } from "../shards.js";
@@ -126,12 +127,15 @@ export class ShardMiddleware<State> {
   async #serve(exchange: Exchange<State>, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
     const isFromGateway = MEMBER_HEADER in request.headers || "expect" in request.headers;
+    const isKeylessUpload = request.headers[MEMBER_HEADER] && request.headers.expect && !request.headers["leasehold-key"];
     const own = checkMember(request, receiver.memberId);
     if (own) return exchange.answer(own);
+    const member = this.#member;
+    // A gateway can send a long body elsewhere only before it is read, so do not let `newKey` refuse it later.
+    if (isKeylessUpload && member && !admitsAny(member.host)) throw noShard("this process serves no shard now");
     const key = this.#key(request);
     exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
     if (key === undefined) return callListeners();
-    const member = this.#member;
     if (!member) throw noShard("this process has not joined yet");
     const shard = member.shards.shardOf(key);
     const { patienceMs = 2000 } = this.#options;
