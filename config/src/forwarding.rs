@@ -108,6 +108,9 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     let printable = |text: &str| (!text.contains(char::is_control)).then(|| text.to_owned());
     settings.ca_file = reader.optional(&CA_FILE, printable).map(PathBuf::from);
     settings.server_name = reader.optional(&SERVER_NAME, printable);
+    if settings.keyless != Keyless::Gateway && settings.scheme.is_none() && !reader.is_set(&crate::tunnels::ADDRESS) {
+        reader.warnings.push("route.keyless reaches only services with a tunnel: route.forward is off".to_owned());
+    }
     let is_https = settings.scheme == Some(Scheme::Https);
     if is_https && settings.ca_file.is_none() && !reader.is_set(&security::CA_FILE) {
         reader.contradiction(&FORWARD, "https needs route.ca_file or tls.ca_file".to_owned());

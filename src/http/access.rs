@@ -52,7 +52,10 @@ impl Guarded {
         let Some(forwarder) = &self.forwarder else { return self.answer_itself(peer, request).await };
         let (origin, forwards) = (forwarder.cross_origin(&request), forwarder.wants(&request));
         let must_wait = !admission.has_place() && !forwarder.is_probe(&request);
-        let response = if must_wait && let Err(limit) = Box::pin(admission.wait()).await {
+        let patience = must_wait.then(|| forwarder.patience(&request));
+        let response = if let Some(patience) = patience
+            && let Err(limit) = Box::pin(admission.wait(patience)).await
+        {
             Forwarder::too_many_connections(limit).into_response()
         } else if forwards {
             forwarder.answer(peer, request.map(Body::new)).await.into_response()

@@ -3,14 +3,14 @@
 //! | request on such a connection | answer |
 //! | --- | --- |
 //! | `/livez`, `/readyz`, `/metrics` | at once |
-//! | any other | once a place is free; 429 if [`MAX_WAITING`] wait already |
+//! | any other | once a place is free; 429 if [`MAX_WAITING`] wait already, or at its deadline |
 //! | none within [`IDLE`] | the connection is closed |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How many connections are accepted beyond the limit.
 pub(super) const SPARE: usize = 192;
@@ -51,13 +51,13 @@ impl Admission {
         self.place.initialized() || take().is_ok_and(|place| self.place.set(place).is_ok())
     }
 
-    /// Waits for a place. If too many wait, the error is the limit.
-    pub(super) async fn wait(&self) -> Result<(), usize> {
+    /// Waits for a place. If too many wait or none comes in time, the error is the limit.
+    pub(super) async fn wait(&self, patience: Duration) -> Result<(), usize> {
         let _queued = self.places.queue.try_acquire().map_err(|_| self.places.limit)?;
         self.waiting.fetch_add(1, Ordering::Relaxed);
         let _waiting = Waiting(&self.waiting);
-        let place = self.place.get_or_try_init(|| Arc::clone(&self.places.free).acquire_owned()).await;
-        place.map(drop).map_err(|_| self.places.limit)
+        let place = self.place.get_or_try_init(|| Arc::clone(&self.places.free).acquire_owned());
+        timeout(patience, place).await.ok().and_then(Result::ok).map(drop).ok_or(self.places.limit)
     }
 
     /// Resolves when the connection has no place and waits for none.

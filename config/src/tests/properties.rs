@@ -47,6 +47,7 @@ fn setting(keys: &[&'static Key], g: &mut Gen) -> Setting {
     let text = match key.path {
         "agents.uses" => "t.m=q:1,t.*=none".to_owned(),
         "route.key" => "path:/rooms/{key},cookie:room".to_owned(),
+        "route.cors_origins" => "https://a.test,http://localhost:5173".to_owned(),
         "route.trusted_proxies" => "10.0.0.0/8,::1".to_owned(),
         _ => accepted_text(key.kind, g),
     };

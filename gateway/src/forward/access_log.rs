@@ -10,8 +10,8 @@ use leasehold_rpc::server::Peer;
 use std::net::IpAddr;
 use tokio::time::Instant;
 
-/// The status of a request whose caller left before its answer, as nginx logs it.
-const CALLER_LEFT: u16 = 499;
+/// The status of a request whose connection closed before its answer, as nginx logs it.
+const CLOSED: u16 = 499;
 
 /// What became of one request. It is logged when this is dropped. Empty unless `route.access_log` is on.
 pub(super) struct Visit(Option<Box<Line>>);
@@ -40,7 +40,7 @@ impl Visit {
                 shard: None,
                 owner: None,
                 attempts: 0,
-                status: CALLER_LEFT,
+                status: CLOSED,
                 bytes: 0,
                 error: None,
             })
@@ -63,8 +63,9 @@ impl Visit {
         self.note(|line| line.bytes += bytes as u64);
     }
 
+    /// The first reason counts.
     pub(super) fn failed(&mut self, reason: &'static str) {
-        self.note(|line| line.error = Some(reason));
+        self.note(|line| line.error = line.error.or(Some(reason)));
     }
 
     fn note(&mut self, change: impl FnOnce(&mut Line)) {

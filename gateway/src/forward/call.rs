@@ -122,6 +122,10 @@ impl Call for Forwarded<'_> {
         if response.status() == StatusCode::EXPECTATION_FAILED && self.request.stop_expecting() {
             return Err(Outcome::Unreachable("the service does not know `Expect: 100-continue`".to_owned()));
         }
+        // Another gateway's refusal must not hide that an earlier attempt may have run.
+        if self.may_have_run && Forwarder::is_own_error(&response) {
+            return Err(Outcome::Unreachable(format!("the gateway of {name} answered {}", response.status())));
+        }
         let Some(verdict) = verdict::of(&response, &to, self.shard) else { return Ok((response, to)) };
         // F1: this cannot be mended by sending the request again, whatever its method.
         if verdict == verdict::Verdict::RefusedAnotherShard {

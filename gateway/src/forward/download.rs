@@ -30,12 +30,13 @@ pub(super) struct Download {
     from: Option<Destination>,
     /// Made when the body first has to wait. Most never do.
     failed: Option<BoxFuture<'static, ()>>,
+    has_ended: bool,
     visit: Visit,
 }
 
 impl Download {
     pub(super) fn new(body: Body, from: Option<Destination>, visit: Visit) -> Self {
-        Self { body, from, failed: None, visit }
+        Self { body, from, failed: None, has_ended: false, visit }
     }
 
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
@@ -97,6 +98,14 @@ impl Download {
     }
 }
 
+impl Drop for Download {
+    fn drop(&mut self) {
+        if !self.has_ended && !self.is_end_stream() {
+            self.visit.failed("CLOSED");
+        }
+    }
+}
+
 impl HttpBody for Download {
     type Data = Bytes;
     type Error = BoxError;
@@ -106,7 +115,7 @@ impl HttpBody for Download {
         match &frame {
             Some(Ok(frame)) => self.visit.passed_on(frame.data_ref().map_or(0, Bytes::len)),
             Some(Err(_)) => self.visit.failed("BROKEN"),
-            None => {}
+            None => self.has_ended = true,
         }
         Poll::Ready(frame)
     }

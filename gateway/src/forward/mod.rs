@@ -167,6 +167,12 @@ impl Forwarder {
         response.headers().contains_key(hop::FAILURE)
     }
 
+    /// How long a request may wait. An invalid `Leasehold-Timeout` is refused later.
+    #[must_use]
+    pub fn patience<B>(&self, request: &Request<B>) -> Duration {
+        within(request.headers()).ok().flatten().unwrap_or(self.deadline)
+    }
+
     /// The answer to a request whose connection is beyond `limit`.
     #[must_use]
     pub fn too_many_connections(limit: usize) -> Response<Body> {

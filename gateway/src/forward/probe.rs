@@ -52,7 +52,7 @@ pub(super) fn note_mark(dialer: &Dialer, to: &Destination) {
                 );
             }
             // It may have just ended, so its address stays checked.
-            failed => tracing::debug!(executor = %to.owner.name, ?failed, "a host did not answer its first probe"),
+            outcome => tracing::debug!(executor = %to.owner.name, ?outcome, "a host did not answer its first probe"),
         }
     });
 }

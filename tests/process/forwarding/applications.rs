@@ -72,6 +72,7 @@ fn the_access_log_is_off_by_default_and_has_shard_owner_attempts_and_time_but_no
         let mut cluster = Cluster::start(Way::Direct, settings);
         cluster.heads("GET /rooms/secret/a?token=secret HTTP/1.1|Host: a|Cookie: a=secret|Authorization: secret");
         cluster.send("POST /moving HTTP/1.1|Host: a|Leasehold-Key: secret").until("bytes\n");
+        cluster.head("GET /events HTTP/1.1|Host: a|Leasehold-Key: secret");
         cluster.gateway().terminate();
         cluster.gateway().ended();
         let lines =
@@ -84,12 +85,14 @@ fn the_access_log_is_off_by_default_and_has_shard_owner_attempts_and_time_but_no
     let fields = ["method", "status", "bytes", "shard", "owner", "attempts"].map(|field| &lines[1][field]);
     assert_eq!(json!(fields), json!(["POST", 200, 8, 0, "h1", 3]));
     assert!(lines[1]["elapsed_ms"].as_f64().unwrap() > 0.0);
+    assert_eq!(json!([lines[1]["error"], lines[2]["error"]]), json!([null, "CLOSED"]));
 }
 
 #[test]
 fn f4_probes_answer_when_websockets_fill_the_gateway_and_other_requests_wait_or_are_refused() {
     let cluster = Cluster::start(Way::Direct, &[BY_PATH, "limits.connections=2"]);
     let sockets = [cluster.websocket(), cluster.websocket()];
+    assert!(cluster.head("GET /rooms/a HTTP/1.0|Leasehold-Timeout: 100ms").starts_with("HTTP/1.0 429"));
     let callers = Vec::from_iter((0..300).map(|_| cluster.send("GET /rooms/a HTTP/1.0")));
     for probe in ["livez", "readyz", "metrics"] {
         assert!(cluster.head(&format!("GET /{probe} HTTP/1.1|Host: a")).starts_with("HTTP/1.1 200"));
