@@ -127,7 +127,8 @@ export class ShardMiddleware<State> {
   async #serve(exchange: Exchange<State>, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
     const isFromGateway = MEMBER_HEADER in request.headers || "expect" in request.headers;
-    const isKeylessUpload = request.headers[MEMBER_HEADER] && request.headers.expect && !request.headers["leasehold-key"];
+    const isKeylessUpload =
+      request.headers[MEMBER_HEADER] && request.headers.expect && !request.headers["leasehold-key"];
     const own = checkMember(request, receiver.memberId);
     if (own) return exchange.answer(own);
     const member = this.#member;
