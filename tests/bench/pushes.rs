@@ -72,6 +72,10 @@ impl StateStore for Timed {
         self.0.confirm_leadership().await
     }
 
+    async fn timeline(&self) -> std::result::Result<Option<u32>, StoreError> {
+        self.0.timeline().await
+    }
+
     async fn compact(&self, upto: Revision) -> std::result::Result<(), StoreError> {
         self.0.compact(upto).await
     }

@@ -92,6 +92,14 @@ pub trait ClusterStore: Send + Sync + 'static {
     /// [`Error::NotOwner`] when it provably does not; anything else when it could not be confirmed.
     async fn confirm_leadership(&self) -> Result<(), Error>;
 
+    /// As [`StateStore::timeline`].
+    ///
+    /// # Errors
+    /// Whatever the store said.
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        Ok(None)
+    }
+
     /// Forgets history that nothing needs, up to and including `upto`. A failure delays nothing.
     ///
     /// # Errors
@@ -137,6 +145,10 @@ impl<S: StateStore + ?Sized> ClusterStore for S {
         StateStore::confirm_leadership(self).await
     }
 
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        StateStore::timeline(self).await
+    }
+
     async fn compact(&self, upto: Revision) -> Result<(), Error> {
         StateStore::compact(self, upto).await
     }
@@ -177,6 +189,10 @@ impl StateStore for Released {
 
     async fn confirm_leadership(&self) -> Result<(), Error> {
         self.0.confirm_leadership().await
+    }
+
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        self.0.timeline().await
     }
 
     async fn compact(&self, upto: Revision) -> Result<(), Error> {

@@ -44,6 +44,7 @@ struct Inner {
     owner: u64,
     /// How many handles were given out; the newest has this token.
     handles: u64,
+    timeline: Option<u32>,
     script: Script,
 }
 
@@ -64,7 +65,8 @@ impl MemoryClusterStore {
     /// An empty store and its first handle, which owns it.
     #[must_use]
     pub fn new() -> Self {
-        let inner = Inner { stored: Stored::default(), owner: 1, handles: 1, script: Script::default() };
+        let inner =
+            Inner { stored: Stored::default(), owner: 1, handles: 1, timeline: None, script: Script::default() };
         let shared = Shared { inner: Mutex::new(inner), counters: Arc::default() };
         Self { shared: Arc::new(shared), token: 1, latest: Mutex::new(None) }
     }
@@ -98,6 +100,15 @@ impl MemoryClusterStore {
     /// Forgets every fault that has not happened yet.
     pub fn heal(&self) {
         self.shared.lock().script.clear();
+    }
+
+    /// Puts the store on `timeline`, as a failover of PostgreSQL does. If that changes it after a load, every present handle
+    /// loses the ownership. [`Self::restore`] adds the loss of commits.
+    pub fn set_timeline(&self, timeline: Option<u32>) {
+        let mut inner = self.shared.lock();
+        if std::mem::replace(&mut inner.timeline, timeline) != timeline && self.shared.counters.read().loads > 0 {
+            inner.suffer(Fault::Depose);
+        }
     }
 
     /// Empties the store, as if it had been wiped.
@@ -287,6 +298,10 @@ impl StateStore for MemoryClusterStore {
         Counters::add(&self.shared.counters.confirmations, 1);
         let token = self.token;
         self.call(Op::Confirm, None, move |inner| inner.owned_by(token)).await
+    }
+
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        Ok(self.shared.lock().timeline)
     }
 
     async fn compact(&self, _upto: Revision) -> Result<(), Error> {

@@ -212,6 +212,15 @@ pub trait StateStore: Send + Sync + 'static {
     /// [`Error::NotOwner`] when it provably does not; anything else when it could not be confirmed.
     async fn confirm_leadership(&self) -> Result<(), Error>;
 
+    /// The PostgreSQL timeline on which this leadership reads and writes. On any other its calls fail with [`Error::NotOwner`].
+    /// `None` if the store has no timelines, or refuses to say.
+    ///
+    /// # Errors
+    /// Whatever the store said.
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        Ok(None)
+    }
+
     /// Forgets history that nothing needs, up to and including `upto`. A failure delays nothing.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ pub(crate) mod pooler;
 pub(crate) mod primary;
 pub(crate) mod rows;
 pub(crate) mod server;
+mod timeline;
 mod writer;
 
 use super::jobs::Jobs;
@@ -71,6 +72,7 @@ pub struct PostgresClusterStore {
     cluster: ClusterName,
     jobs: Jobs,
     lock: LockHandle,
+    timeline: Option<u32>,
 }
 
 impl PostgresClusterStore {
@@ -107,12 +109,17 @@ impl PostgresClusterStore {
         let (cluster, counters) = (server.cluster.clone(), Arc::<Counters>::default());
         let (jobs, received) = Jobs::new(&counters);
         runtime.spawn(writer::run(server, connection, title, (lock.clone(), counters), received));
-        Self { cluster, jobs, lock }
+        Self { cluster, jobs, lock, timeline: title.timeline }
     }
 
     /// The store of a leadership that is over: it confirms nothing and takes no write.
     pub(crate) fn lost(cluster: &ClusterName) -> Self {
-        Self { cluster: cluster.clone(), jobs: Jobs::new(&Arc::default()).0, lock: LockHandle::released() }
+        Self {
+            cluster: cluster.clone(),
+            jobs: Jobs::new(&Arc::default()).0,
+            lock: LockHandle::released(),
+            timeline: None,
+        }
     }
 
     pub(crate) const fn lock(&self) -> &LockHandle {
@@ -160,6 +167,10 @@ impl StateStore for PostgresClusterStore {
     async fn confirm_leadership(&self) -> Result<(), Error> {
         Counters::add(&self.jobs.counters().confirmations, 1);
         self.lock.confirm().await
+    }
+
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        Ok(self.timeline)
     }
 
     /// Nothing to do: the rows are the present state, and PostgreSQL's own autovacuum clears what was replaced.

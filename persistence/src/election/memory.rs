@@ -367,6 +367,10 @@ impl StateStore for Led {
         self.data.confirm_leadership().await
     }
 
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        self.data.timeline().await
+    }
+
     async fn compact(&self, upto: Revision) -> Result<(), Error> {
         self.data.compact(upto).await
     }

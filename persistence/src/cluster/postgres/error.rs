@@ -71,6 +71,12 @@ pub(crate) fn refused(failed: &Failed) -> bool {
     error.try_downcast_ref::<PgDatabaseError>().is_some_and(|error| matches!(error.severity(), PgSeverity::Error))
 }
 
+/// Whether the server refused a statement for its load: a deadlock, a lack of resources, a lock timeout or a cancellation.
+pub(crate) fn is_transient(failed: &Failed) -> bool {
+    refused(failed)
+        && code(failed).is_some_and(|code| ["40", "53", "55P03", "57"].iter().any(|it| code.starts_with(it)))
+}
+
 /// No answer, after which provably nothing was written.
 pub(crate) fn unwritten(place: &str, failed: &Failed) -> Error {
     match failed {

@@ -30,6 +30,8 @@ pub(crate) struct Title {
     pub id: i32,
     /// Made by this opening, and compared by each of its writes.
     pub owner: [u8; 16],
+    /// The timeline of the server that has the lock, unless it refuses to say.
+    pub timeline: Option<u32>,
 }
 
 /// What an elected owner commits to show that its server is still the primary.
@@ -110,8 +112,18 @@ pub(crate) async fn take_over(
          SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id";
     let take = query_scalar(TAKE).bind(server.cluster.as_str()).bind(owner).bind(address);
     // `fetch_one` may return before the commit.
-    let id = server.bounded(async { take.fetch_all(connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
-    id.map(|id| Title { id, owner }).map_err(|failed| unwritten(&format!("{}, table head", server.place), &failed))
+    let id =
+        server.bounded(async { take.fetch_all(&mut *connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
+    let id = id.map_err(|failed| unwritten(&format!("{}, table head", server.place), &failed))?;
+    let timeline = server.timeline(connection).await?;
+    if timeline.is_none() {
+        tracing::warn!(
+            place = server.place,
+            "the server does not tell its timeline, so a failover that loses commits is not noticed; \
+             grant EXECUTE on pg_walfile_name(pg_lsn)"
+        );
+    }
+    Ok(Title { id, owner, timeline })
 }
 
 /// A question to the lock's task, with a heartbeat to commit if the lock is held.
@@ -149,8 +161,14 @@ impl LockHandle {
 
     /// Drops the connection at once, whatever is under way on it and whoever else has a handle.
     pub fn release(&self) {
-        self.lost.get_or_init(|| RELEASED.to_owned());
+        self.end(RELEASED.to_owned());
+    }
+
+    /// Releases the lock for the reason `why`. Returns the error that callers get from now on.
+    pub fn end(&self, why: String) -> Error {
+        self.lost.get_or_init(|| why);
         self.task.iter().for_each(AbortHandle::abort);
+        self.lost()
     }
 
     async fn ask(&self, heartbeat: Option<Heartbeat>) -> Result<(), Error> {

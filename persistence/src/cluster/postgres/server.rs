@@ -2,7 +2,7 @@
 
 use super::address::Address;
 use super::error::{Failed, code, is_misconfiguration, is_tls, of_statement, unwritten};
-use super::{Options, SESSION_OVERRIDES, primary};
+use super::{Options, SESSION_OVERRIDES, primary, timeline};
 use crate::cluster::{Error, schema};
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
@@ -93,6 +93,11 @@ impl Server {
         );
         let done = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).execute(connection)).await;
         done.map(drop).map_err(|failed| unwritten(&self.place, &failed))
+    }
+
+    /// The timeline of the primary behind `connection`.
+    pub async fn timeline(&self, connection: &mut PgConnection) -> Result<Option<u32>, Error> {
+        timeline::read(connection, self.options.silence).await.map_err(|failed| unwritten(&self.place, &failed))
     }
 
     /// Awaits an answer for as long as a connection may be silent.

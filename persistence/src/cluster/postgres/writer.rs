@@ -69,6 +69,7 @@ impl Writer {
             }
         };
         if !self.joined {
+            self.check_timeline(&mut connection).await?;
             // Counted up before it is tried: a rejoining whose answer was lost must not be taken for this one.
             self.writer += 1;
             let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.writer);
@@ -80,6 +81,16 @@ impl Writer {
             self.joined = true;
         }
         Ok(connection)
+    }
+
+    /// A promoted replica has this owner's token too, but not its lock.
+    async fn check_timeline(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        let (Some(own), place) = (self.title.timeline, &self.server.place) else { return Ok(()) };
+        match self.server.timeline(connection).await? {
+            Some(found) if found == own => Ok(()),
+            Some(found) => Err(self.lock.end(format!("{place}: the server is on timeline {found}, the lock on {own}"))),
+            None => Err(self.lock.end(format!("{place}: the server does not tell whether it is on timeline {own}"))),
+        }
     }
 
     fn displaced(&self) -> Error {

@@ -128,6 +128,10 @@ impl StateStore for SimCluster {
         self.connection.call((Kind::Confirm, false), async move { inner.confirm_leadership().await }, FAILS).await
     }
 
+    async fn timeline(&self) -> Result<Option<u32>, Error> {
+        self.inner.timeline().await
+    }
+
     async fn compact(&self, upto: Revision) -> Result<(), Error> {
         let inner = Arc::clone(&self.inner);
         self.connection.call((Kind::Outcome, true), async move { inner.compact(upto).await }, FAILS).await

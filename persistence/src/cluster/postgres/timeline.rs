@@ -1,0 +1,30 @@
+//! The timeline on which a primary writes. Each promotion begins a later one.
+
+use super::error::{Failed, is_transient, refused};
+use super::primary::within;
+use sqlx::postgres::PgConnection;
+use sqlx::{Row, raw_sql};
+use std::time::Duration;
+
+/// Hosted servers refuse some of these functions. Each query is right from the promotion on, before any checkpoint.
+const QUERIES: [&str; 2] = [
+    // The file name of any position begins with the current timeline.
+    "SELECT ('x' || left(pg_walfile_name('0/1'), 8))::bit(32)::bigint",
+    // A promotion sets the first number. The next checkpoint clears it and sets the second, so the order matters.
+    "SELECT greatest((pg_control_recovery()).min_recovery_end_timeline, (pg_control_checkpoint()).timeline_id)::bigint",
+];
+
+/// The timeline of a server that accepts writes, or `None` if it refuses every query. It never changes during a session.
+pub(crate) async fn read(connection: &mut PgConnection, limit: Duration) -> Result<Option<u32>, Failed> {
+    for query in QUERIES {
+        let ask = async { raw_sql(query).fetch_one(&mut *connection).await?.try_get::<Option<i64>, _>(0) };
+        match within(limit, ask).await {
+            Ok(timeline) => return Ok(timeline.and_then(|it| it.try_into().ok())),
+            Err(failed) if refused(&failed) && !is_transient(&failed) => {
+                tracing::debug!(%failed, query, "the server refuses a query for its timeline");
+            }
+            Err(failed) => return Err(failed),
+        }
+    }
+    Ok(None)
+}
