@@ -2,7 +2,7 @@
 # Renders the Helm chart as plain manifests, one file per layout: `manifests.sh [FOLDER]`. They contain no Secrets.
 set -eu
 cd "$(dirname "$0")/.."
-for layout in sqlite postgres postgres-ha etcd service; do
+for layout in sqlite postgres postgres-ha etcd service service-ha; do
   values=deploy/helm/values-$layout.yaml
   [ "$layout" != sqlite ] || values=deploy/helm/values.yaml
   rendered=$(helm template leasehold deploy/helm --kube-version 1.30.0 --values "$values" \

@@ -40,6 +40,10 @@ networkPolicy:
 manager:
   image: {tag: ""}
   replicas: 1  # more need etcd, or PostgreSQL with `leadership.standbys: true` in `config`
+  # Makes each of 1, 3 or 5 managers a witness; see docs/outages.md. witness.lease and witness.ride_through go in `config`.
+  # Each manager gets a Service of its own, which survives `helm uninstall`.
+  witnesses: false
+  demotionTime: ""  # with witnesses on PostgreSQL: leadership.demotion_time, such as 30s
   config:
     store.url: sqlite:/var/lib/leasehold/manager.db
     cluster.shard_count: 1024

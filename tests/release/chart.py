@@ -164,6 +164,78 @@ def check_service() -> None:
         validate(render("--set=executor.enabled=false", "--values=-", stdin=json.dumps(way_in)))
 
 
+def manager_environment(chart, pod):
+    """The variables of a manager's pod in the namespace `shop`. As in the kubelet, one can use only earlier ones."""
+    [container] = chart["StatefulSet/leasehold-manager"]["spec"]["template"]["spec"]["containers"]
+    found, fields = {}, {"metadata.name": pod, "metadata.namespace": "shop", "status.podIP": "192.0.2.1"}
+    for variable in container["env"]:
+        if "value" in variable:
+            found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda it: found.get(it[1], it[0]), variable["value"])
+        elif field := variable["valueFrom"].get("fieldRef"):
+            found[variable["name"]] = fields[field["fieldPath"]]
+    return found
+
+
+def check_witness_addresses() -> None:
+    say("each witness advertises its listed address, which leads to its pod alone, ready or not")
+    for name, values, count, demotion in [
+        ("service-ha", {}, 3, "30s"),
+        ("service-ha", {"ipv6": True, "manager": {"replicas": 1, "demotionTime": "1m"}}, 1, "1m"),
+        ("etcd", {"manager": {"replicas": 5, "witnesses": True}}, 5, None),
+    ]:
+        chart, pods = layout(name, values), [f"leasehold-manager-{index}" for index in range(count)]
+        validate(yaml.safe_dump_all(chart.values()), "--warnings-as-errors")
+        listed = [f"{pod}.shop.svc:7470" for pod in pods]
+        for pod, address in zip(pods, listed):
+            found, service = manager_environment(chart, pod), chart[f"Service/{pod}"]["spec"]
+            for variable, expected in [
+                ("LEASEHOLD__WITNESS__MANAGERS", ",".join(listed)),
+                ("LEASEHOLD_MANAGER", ",".join(listed)),
+                ("LEASEHOLD__LEADERSHIP__ADDRESS", address),
+                ("LEASEHOLD__LEADERSHIP__STANDBY_GRPC", "redirect"),
+                ("LEASEHOLD__LEADERSHIP__DEMOTION_TIME", demotion),
+                ("LEASEHOLD__TLS__SERVER_NAME", "leasehold"),  # so no certificate has to name a witness
+            ]:
+                expect(found.get(variable) == expected, f"{name}, {pod}: {variable} is {found.get(variable)}")
+            expect(service["selector"] == {"statefulset.kubernetes.io/pod-name": pod}, f"{pod}: {service}")
+            expect(service["publishNotReadyAddresses"] and service["ports"][0]["port"] == 7470, f"{pod}: {service}")
+
+
+def check_witness_pods() -> None:
+    say("managers and hosts reach the witnesses, and nothing holds up or kills one that is not ready")
+    agents, example = layout("postgres-ha", {"manager": {"witnesses": True}}), objects(EXAMPLE.read_text())
+    for chart, hosts in [
+        (agents, agents["StatefulSet/leasehold-executor"]),
+        (layout("service-ha"), example["Deployment/visits"]),
+    ]:
+        managers, policy = chart["StatefulSet/leasehold-manager"], chart["NetworkPolicy/leasehold-manager"]
+        expect(admits(policy, managers, "grpc") and admits(policy, hosts, "grpc"), f"the policy is {policy}")
+        expect(managers["spec"]["podManagementPolicy"] == "Parallel", "a manager waits for another to be ready")
+        pod = managers["spec"]["template"]["spec"]
+        paths = {pod["containers"][0][probe]["httpGet"]["path"] for probe in ("startupProbe", "livenessProbe")}
+        expect(paths == {"/livez"}, f"the probes that kill ask for {paths}")
+        expect(pod["topologySpreadConstraints"][0]["whenUnsatisfiable"] == "DoNotSchedule", "witnesses need not spread")
+
+
+def check_switching_witnesses() -> None:
+    say("switching witnesses restarts only the managers, and their addresses outlast the switch back")
+
+    def after(*command):
+        run("helm", *command)
+        items = json.loads(run("kubectl", "get", "services,statefulsets,deployments", "--output=json"))["items"]
+        return {f"{item['kind']}/{item['metadata']['name']}": item["spec"] for item in items}
+
+    release = ("leasehold", CHART, f"--values={CHART}/values-postgres-ha.yaml")
+    # Values that `--reuse-values` takes from an earlier chart lack these two.
+    before = after("install", *release, "--set=manager.witnesses=null,manager.demotionTime=null")
+    on = after("upgrade", *release, "--set=manager.witnesses=true")
+    changed = [name for name in before if on[name] != before[name]]
+    expect(changed == ["StatefulSet/leasehold-manager"], f"switching on changes {changed}")
+    expect(after("upgrade", *release) == on | before, "switching off removes a Service, or leaves a setting")
+    expect(after("upgrade", *release, "--set=manager.witnesses=true") == on, "switching on again ends differently")
+    run("helm", "uninstall", "leasehold")
+
+
 def gateway_config(config):
     return {"gateway": {"config": config}}
 
@@ -205,6 +277,15 @@ def check_mistakes() -> None:
         ("standbys: needs a PostgreSQL", "postgres-ha", manager_config({"store.url": "sqlite:/var/lib/leasehold/a"})),
         ("standbys: needs a manager's image", "postgres-ha", {"image": {"tag": "0.1.0"}}),
         ("leadership.standby_grpc:", "postgres-ha", manager_config({"leadership.standby_grpc": "closed"})),
+        ("witnesses: needs an etcd", "postgres", {"manager": {"witnesses": True}}),
+        ("witnesses: must be true or false", "service", {"manager": {"witnesses": 3}}),
+        ("witnesses: needs a manager's image", "service-ha", {"image": {"tag": "0.1.1"}}),
+        ("replicas: must be 1, 3 or 5", "service-ha", {"manager": {"replicas": 2}}),
+        ("config.witness.managers:", "service-ha", manager_config({"witness.managers": "a:7470"})),
+        ("config.leadership.address:", "service-ha", manager_config({"leadership.address": "a:7470"})),
+        ("demotionTime: needs manager.witnesses", "service-ha", {"manager": {"witnesses": False}}),
+        ("demotionTime: must be a time", "service-ha", {"manager": {"demotionTime": 30}}),
+        ("demotionTime: is for PostgreSQL", "etcd", {"manager": {"witnesses": True, "demotionTime": "30s"}}),
         ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
         ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
         ("networkPolicy.callers:", "service", {"networkPolicy": {"callers": "none"}}),
@@ -262,7 +343,7 @@ def check_manual(check):
         return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
 
     read_secrets += "grep . ca.crt; grep . caller.token"
-    shell(f"cp deploy/helm/values-service.yaml my-values.yaml; PASSWORD={secrets.token_hex()}\n{install}{add_service}")
+    shell(f"cp deploy/helm/values-service-ha.yaml my-values.yaml; PASSWORD={secrets.token_hex()}\n{install}{add_service}")
     generated = shell(read_secrets)
     shell("helm upgrade leasehold deploy/helm --values my-values.yaml --set gateway.replicas=3")
     expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
@@ -289,9 +370,12 @@ def check_chart(check):
     check_stop()
     check_standbys()
     check_service()
+    check_witness_addresses()
+    check_witness_pods()
     check_keyless()
     check_mistakes()
     check_adding_standbys()
+    check_switching_witnesses()
     check_manual(check)
 
 

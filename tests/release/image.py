@@ -223,6 +223,31 @@ def check_service(check):
     remove_containers()
 
 
+def check_witnesses(check):
+    say("values-service-ha.yaml: no call fails while the database is frozen and a manager's pod is replaced")
+    namespace = Namespace(check, "witnesses")
+    namespace.start_postgres()
+    chart = namespace.install("values-service-ha.yaml")
+    example = namespace.apply((ROOT / "deploy/kubernetes/example/visits.yaml").read_text(), ExamplePod)
+    start_all([*chart.values(), *example.values()])
+    shards, replaced = eventually(balanced_shards), chart["leasehold-manager-1"]
+
+    def extends_leases():
+        refused("riding through", lambda: manager("status", f"--manager={replaced.address}:7470"))
+
+    with visitors(namespace, chart["leasehold-gateway-0"]):
+        podman("pause", "postgres")
+        eventually(extends_leases)
+        # It keeps its address, as its Service would.
+        replaced.delete()
+        replaced.start()
+        eventually(lambda: replaced.probe(["startupProbe", "livenessProbe"]))
+        eventually(extends_leases)
+        podman("unpause", "postgres")
+        expect(eventually(balanced_shards) == shards, "a shard has another owner or epoch")
+    remove_containers()
+
+
 def check_image(check):
     start_podman(check)
     for arch in sys.argv[1:]:
@@ -233,6 +258,7 @@ def check_image(check):
     check_sqlite(check)
     check_standbys(check)
     check_service(check)
+    check_witnesses(check)
 
 
 main(check_image)

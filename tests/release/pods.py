@@ -65,7 +65,7 @@ class Pod:
         [self.container] = spec["containers"]
 
     def environment(self):
-        found, fields = {}, {"metadata.name": self.name, "status.podIP": self.address}
+        found, fields = {}, {"metadata.name": self.name, "metadata.namespace": "default", "status.podIP": self.address}
         for variable in self.container["env"]:
             if "value" in variable:
                 found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda name: found[name[1]], variable["value"])
@@ -107,6 +107,7 @@ class Pod:
 
     def start(self):
         network = (f"--network={NETWORK}", f"--ip={self.address}", f"--network-alias={self.name.rpartition('-')[0]}")
+        network += (f"--network-alias={self.name}.default.svc",)  # a witness's own Service
         # Podman would give a restarted container another MAC address, and its peers would call the old one for 30 s.
         mac = f"--mac-address=02:00:00:00:00:{int(self.address.rpartition('.')[2]):02x}"
         # Podman's DNS server reloads when a container starts. A query that it misses would wait 5 s for its retry.

@@ -76,6 +76,36 @@ metadata:
 {{- end }}
 {{- end }}
 
+{{/* Where the manager in the pod of this name is a witness. It takes only that name. */}}
+{{- define "leasehold.witnessAddress" -}}
+{{ . }}.$(POD_NAMESPACE).svc:7470
+{{- end }}
+
+{{/* The witnesses' addresses between commas, or empty. After `--reuse-values`, manager.witnesses can be absent. */}}
+{{- define "leasehold.witnesses" -}}
+{{- $own := .root.Values.manager }}
+{{- $enabled := $own.witnesses | default false | toString }}
+{{- if eq $enabled "true" }}
+  {{- if not (include "leasehold.hasElection" .) }}
+  {{- fail "manager.witnesses: needs an etcd store.url, or a PostgreSQL one and `leadership.standbys: true` in manager.config" }}
+  {{- else if not (has (int $own.replicas) (list 0 1 3 5)) }}
+  {{- fail (printf "manager.replicas: must be 1, 3 or 5 with manager.witnesses, not %v" $own.replicas) }}
+  {{- else if regexMatch `^v?0\.1\.[01]\b` (include "leasehold.tag" .) }}
+  {{- fail "manager.witnesses: needs a manager's image newer than 0.1.1" }}
+  {{- end }}
+  {{- range list "witness.managers" "leadership.address" "leadership.standby_grpc" }}
+    {{- if hasKey $own.config . }}{{ fail (printf "manager.config.%s: manager.witnesses sets it; remove it" .) }}{{ end }}
+  {{- end }}
+  {{- range until (int $own.replicas) }}
+    {{- if . }},{{ end }}{{ include "leasehold.witnessAddress" (printf "%s-manager-%d" $.root.Release.Name .) }}
+  {{- end }}
+{{- else if ne $enabled "false" }}
+{{- fail (printf "manager.witnesses: must be true or false, not %s" $enabled) }}
+{{- else if $own.demotionTime }}
+{{- fail "manager.demotionTime: needs manager.witnesses; to switch both off, set it to \"\"" }}
+{{- end }}
+{{- end }}
+
 {{/* Common settings, then the role's `config`, then the user's, as environment variables. */}}
 {{- define "leasehold.config" -}}
 {{- $port := include "leasehold.port" . | int }}

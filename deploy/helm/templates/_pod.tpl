@@ -1,6 +1,6 @@
 {{/*
 Replicas, selector and pod template of a workload. Besides `root` and `role` it takes: command, config, tokens (those
-that the pod may read), stopSeconds, and optionally preStop and sqlite (one node, one shared volume).
+that the pod may read), stopSeconds, and optionally preStop, witnesses and sqlite (one node, one shared volume).
 */}}
 {{- define "leasehold.workload" -}}
 {{- $values := .root.Values }}
@@ -31,7 +31,11 @@ template:
         env:
           - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
           - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-          - {name: LEASEHOLD_MANAGER, value: "{{ $release }}-manager:7470"}
+          {{- if .witnesses }}
+          - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+          {{- end }}
+          {{- /* Commands reach the witnesses also while no manager is ready. */}}
+          - {name: LEASEHOLD_MANAGER, value: {{ .witnesses | default (print $release "-manager:7470") | quote }}}
           {{- range $own.env }}
           - {{ toJson . }}
           {{- end }}
@@ -104,7 +108,13 @@ affinity:
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
+    {{- if .witnesses }}
+    {{- /* One node must not take a majority with it, as long as there are enough nodes. */}}
+    whenUnsatisfiable: DoNotSchedule
+    nodeTaintsPolicy: Honor
+    {{- else }}
     whenUnsatisfiable: ScheduleAnyway
+    {{- end }}
     labelSelector:
       matchLabels: {{- include "leasehold.labels" . | nindent 8 }}
 {{- end }}

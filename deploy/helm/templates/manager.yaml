@@ -7,6 +7,19 @@
 {{- /* A standby that redirects is ready, so no probe or rollout waits for leadership. */}}
 {{- $_ := set $config "leadership.standby_grpc" "redirect" }}
 {{- $_ := set $config "leadership.address" (include "leasehold.address" $pod) }}
+{{- end }}
+{{- with include "leasehold.witnesses" $pod }}
+{{- $_ := set $pod "witnesses" . }}
+{{- $_ := set $config "witness.managers" . }}
+{{- $_ := set $config "leadership.address" (include "leasehold.witnessAddress" "$(POD_NAME)") }}
+{{- end }}
+{{- with .Values.manager.demotionTime }}
+{{- if hasPrefix "etcd:" $url }}
+{{- fail "manager.demotionTime: is for PostgreSQL; with etcd, set it to \"\"" }}
+{{- else if not (regexMatch `^\d.*[a-z]$` (toString .)) }}
+{{- fail (printf "manager.demotionTime: must be a time with a unit, such as 30s, not %v" .) }}
+{{- end }}
+{{- $_ := set $config "leadership.demotion_time" . }}
 {{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
