@@ -13,6 +13,9 @@ BUG ?=
 SECONDS ?= 600
 # The managers' store in `make demo-ha` and `make faults`: etcd or postgres.
 STORE ?= etcd
+# Whether the managers of `make faults` and `make demo-outage` are witnesses: on or off. Empty: the target's default.
+WITNESSES ?=
+$(if $(filter-out on off,$(WITNESSES)),$(error WITNESSES must be on or off, not $(WITNESSES)))
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
@@ -31,6 +34,15 @@ demo-ha: tools ## three managers and their store fail in turn under load; every 
 .PHONY: demo-edge
 demo-edge: tools ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
 	tests/demos/run.sh demo_edge $(if $(SHORT),--short)
+
+.PHONY: demo-outage
+demo-outage: tools ## a database outage, bad shards, vanished machines and a Patroni failover cost only what failed (root, 10 minutes); ROWS="NAME …" for some, SHORT=1 for a part, WITNESSES=off to compare
+	@scripts/install.sh patroni:/usr/bin/patroni python3-etcd:/usr/lib/python3/dist-packages/etcd
+	@scripts/python-env.sh
+	$(if $(BIN),,$(CARGO) build --locked --bins)
+	target/python/bin/python -B tests/demos/demo_outage.py $(if $(BIN),--bin "$(BIN)") --store $(STORE) \
+	  $(if $(filter off,$(WITNESSES)),--no-witnesses) $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+demo-outage: STORE = postgres
 
 .PHONY: demo-quota
 demo-quota: protoc ## four executors share a web server's limits through kills and a freeze; SHORT=1 takes 25 s

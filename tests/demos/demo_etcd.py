@@ -4,8 +4,10 @@ import json
 import urllib.request
 
 from demo_cluster import free_port, wait_for
+from demo_network import run
 
 MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
+ROOT = "root:demo"  # the user and password of `deny_access`
 
 
 class Etcd:
@@ -72,6 +74,20 @@ class Etcd:
             if "etcd_server_is_leader 1" in text:
                 return member
         return None
+
+    def etcdctl(self, *args):
+        """What etcdctl prints, asked of a member that answers."""
+        member = next(filter(self.is_healthy, MEMBERS), MEMBERS[0])
+        return run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", self.client(member), *args)
+
+    def deny_access(self):
+        """Answers every manager with an error, until `allow_access`."""
+        self.etcdctl("user", "add", ROOT)
+        self.etcdctl("user", "grant-role", "root", "root")
+        self.etcdctl("auth", "enable")
+
+    def allow_access(self):
+        self.etcdctl("--user", ROOT, "auth", "disable")
 
     def end(self):
         for member in MEMBERS:

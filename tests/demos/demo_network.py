@@ -76,6 +76,19 @@ class Network:
         if "out" in ways:
             self.drop(host, "OUTPUT", "-o", "net0")
 
+    def separate(self, host, others):
+        """Drops what passes between a host and some others, both ways."""
+        addresses = ",".join(map(self.address, others))
+        self.drop(host, "INPUT", "-s", addresses)
+        self.drop(host, "OUTPUT", "-d", addresses)
+
+    def unplug(self, hosts):
+        """Takes hosts off the switch for good, all at the same moment."""
+        switch, group = ("ip", "-n", self.namespace("switch"), "link", "set"), ("group", 1)
+        for host in hosts:
+            run(*switch, f"port{self.hosts.index(host) + 1}", *group)
+        run(*switch, *group, "nomaster")
+
     def isolate(self, hosts):
         """Cuts several hosts off together. They still reach each other."""
         others = ",".join(map(self.address, hosts))

@@ -328,7 +328,7 @@ def flood_store(world, name):
     must_run(world, child)
     child.kill()
     child.wait()
-    if (written := int(world.etcdctl("del", "--prefix", "/etcdctl-check-perf/"))) < CLIENTS:
+    if (written := int(world.store.etcdctl("del", "--prefix", "/etcdctl-check-perf/"))) < CLIENTS:
         world.missed.append(f"etcd took only {written} writes of {CLIENTS} clients")
 
 

@@ -159,11 +159,6 @@ class World(NetworkCluster):
         self.store.start_all()
         self.worlds += 1
 
-    def etcdctl(self, *args):
-        """What etcdctl prints, asked of a member that answers."""
-        member = next(filter(self.store.is_healthy, MEMBERS), MEMBERS[0])
-        return run("env", "ETCDCTL_API=3", "etcdctl", "--endpoints", self.store.client(member), *args)
-
     def shares(self):
         """Owner and epoch of each shard, as the managers tell."""
         try:
