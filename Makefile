@@ -16,6 +16,8 @@ STORE ?= etcd
 # Whether the managers of `make faults` and `make demo-outage` are witnesses: on or off. Empty: the target's default.
 WITNESSES ?=
 $(if $(filter-out on off,$(WITNESSES)),$(error WITNESSES must be on or off, not $(WITNESSES)))
+# BIN names a folder of binaries to use instead of building them.
+BINARIES = $(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/debug)
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
@@ -40,7 +42,7 @@ demo-outage: tools ## a database outage, bad shards, vanished machines and a Pat
 	@scripts/install.sh patroni:/usr/bin/patroni python3-etcd:/usr/lib/python3/dist-packages/etcd
 	@scripts/python-env.sh
 	$(if $(BIN),,$(CARGO) build --locked --bins)
-	target/python/bin/python -B tests/demos/demo_outage.py $(if $(BIN),--bin "$(BIN)") --store $(STORE) \
+	target/python/bin/python -B tests/demos/demo_outage.py --bin "$(BINARIES)" --store $(STORE) \
 	  $(if $(filter off,$(WITNESSES)),--no-witnesses) $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
 demo-outage: STORE = postgres
 
@@ -72,9 +74,15 @@ library-outside: tools ## build examples/carts.rs in an empty project against th
 
 # With rpc unoptimised, a flooded manager on a busy machine answers renewals too late. A release build does not.
 FAST_RPC = --config profile.dev.package.leasehold-rpc.opt-level=2
-faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults.md (root, 10 minutes); STORE=postgres for the managers' cells on PostgreSQL
-	$(CARGO) $(FAST_RPC) build --locked --bins
-	python3 -B tests/faults/faults.py --store $(STORE) --write
+faults: tools ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults*.md (root, 30 minutes); WITNESSES=on or off for that part alone; STORE=postgres for the managers' cells on PostgreSQL
+	$(if $(BIN),,$(CARGO) $(FAST_RPC) build --locked --bins)
+ifneq ($(WITNESSES),on)
+	python3 -B tests/faults/faults.py --bin "$(BINARIES)" --store $(STORE) --write
+endif
+ifneq ($(WITNESSES),off)
+	python3 -B tests/faults/faults.py --bin "$(BINARIES)" --store $(STORE) --write --witnesses
+	$(MAKE) --no-print-directory demo-outage BIN="$(BINARIES)" STORE=$(STORE) ROWS=witnesses
+endif
 
 .PHONY: test-split
 test-split: tools ## cut off a PostgreSQL primary, the leader and an executor together; no shard may be admitted twice (root)
@@ -87,7 +95,7 @@ comma := ,
 empty :=
 faults-some: tools ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" says which
 	$(CARGO) build --locked --bins
-	python3 -B tests/faults/faults.py --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
+	python3 -B tests/faults/faults.py $(if $(filter on,$(WITNESSES)),--witnesses) --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
 
 # etcd's client is generated when it is built.
 protoc:
@@ -132,9 +140,9 @@ test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restar
 	target/apps/python/bin/python -B -m pytest -q tests/apps $(if $(SHORT),-m short)
 
 .PHONY: test-upgrade
-# The release that `make test-upgrade` starts from: 0.1.0.
-UPGRADE_FROM = b796a97
-test-upgrade: tools ## build an earlier release from git and upgrade its running clusters under load; no caller may see an error
+# The release that `make test-upgrade` starts from: 0.1.1. b796a97 is 0.1.0.
+UPGRADE_FROM = b1b0871
+test-upgrade: tools ## build an earlier release from git, upgrade its running clusters and switch witnesses on and off, under load; no caller may see an error
 	tests/upgrade/build-release.sh $(UPGRADE_FROM)
 	$(CARGO) build --locked --bins --example carts
 	python3 -B tests/upgrade/upgrade.py --old "$$(tests/upgrade/build-release.sh $(UPGRADE_FROM))"

@@ -131,15 +131,20 @@ class Demo:
         self.cluster, self.short = cluster, options.short
         self.callers, self.events = [], []
 
-    def start(self):
-        say(f"starting PostgreSQL, a manager and three services in {self.cluster.folder}")
-        self.cluster.postgres()
+    def start_managers(self):
+        """Returns the name of the one that leads."""
         self.cluster.manager()
+        return "manager"
+
+    def start(self):
+        say(f"starting PostgreSQL, the managers and three services in {self.cluster.folder}")
+        self.cluster.postgres()
+        leader = self.start_managers()
         for number in range(1, 4):
             self.cluster.executor(f"carts-{number}")
         carts, names = {}, (f"cart-{number}" for number in itertools.count())
         while len(carts) < self.cluster.shards:
-            found = json.loads(request(self.cluster.http["manager"], "GET", f"/v1/where/{next(names)}")[2])
+            found = json.loads(request(self.cluster.http[leader], "GET", f"/v1/where/{next(names)}")[2])
             carts[found["shard"]] = found["key"]
         self.callers = [Caller(self.cluster.executors["carts-1"], cart) for _, cart in sorted(carts.items())]
         for caller in self.callers:

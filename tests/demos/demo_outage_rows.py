@@ -12,7 +12,7 @@ from demo_outage_trial import CALLERS, RECOVERY_S, Finding, Trial
 from demo_postgres import PRIMARY, REPLICA
 
 RESTART_S = 1
-# A hand-over: two commits and a load, on a machine that has other work.
+# A hand-over: the half second in which takers may answer, two commits and a load.
 HAND_OVER_S = 2
 
 
@@ -134,9 +134,8 @@ def unreachable_version(trial: Trial) -> None:
     trial.expect_no_failed_call(trial.shards)
 
 
-def kill_then_stop(trial: Trial) -> None:
-    """A host is killed with its holder, and another is stopped 3 s later."""
-    (dead, stopped, *_), cluster = trial.start_hosts(), trial.cluster
+def stop_beside_dead_host(trial: Trial, hosts: tuple[str, ...]) -> None:
+    (dead, stopped, *_), cluster = hosts, trial.cluster
     leader, lost = cluster.await_leader(), trial.ownership.served(dead)
     cluster.kill(dead)
     killed = time.monotonic()
@@ -155,6 +154,16 @@ def kill_then_stop(trial: Trial) -> None:
     gap = trial.ownership.longest_gap(others, killed, time.monotonic())
     trial.expect_within("the other shards are out for", gap, HAND_OVER_S)
     trial.expect_no_failed_call(others)
+
+
+def kill_then_stop(trial: Trial) -> None:
+    """A host is killed with its holder. Another is stopped 3 s later, and gives up all its shards at once."""
+    stop_beside_dead_host(trial, trial.start_hosts("--stop-drain=0"))
+
+
+def kill_then_drain(trial: Trial) -> None:
+    """A host is killed with its holder. Another is stopped 3 s later, and drains."""
+    stop_beside_dead_host(trial, trial.start_hosts())
 
 
 def late_hosts(trial: Trial) -> None:
@@ -286,7 +295,7 @@ def cut_off_owner(trial: Trial) -> None:
 
 def vanished_majority(trial: Trial) -> None:
     """Six of ten hosts vanish."""
-    vanish(trial, trial.start_hosts(10)[:6], WITNESS_LEASE_S + 2)
+    vanish(trial, trial.start_hosts(count=10)[:6], WITNESS_LEASE_S + 2)
 
 
 # The longest rows come first, so that parallel runs end together.
@@ -301,6 +310,7 @@ GROUPS = {
         unreachable_version,
         vanished_leader,
         kill_then_stop,
+        kill_then_drain,
         vanished_host,
     ),
     "witnesses": (failing_store, slow_witness, cut_off_owner, vanished_majority),

@@ -38,11 +38,11 @@ class Trial:
         self.said = time.monotonic()
         say(f"{self.row}: {text}")
 
-    def start_hosts(self, count: int = 4) -> tuple[str, ...]:
+    def start_hosts(self, *flags: str, count: int = 4) -> tuple[str, ...]:
         """Starts hosts, and callers for some shards of each. The first shard of each host has no caller."""
         hosts = HOSTS[:count]
         for host in hosts:
-            self.cluster.start_host(host)
+            self.cluster.start_host(host, *flags)
 
         def balanced() -> bool:
             shares = (len(self.ownership.served(host)) >= self.cluster.shards // count for host in hosts)

@@ -50,7 +50,7 @@ fn every_rule_and_case_has_one_row() {
     let text = read("tests/invariants.md") + &read("tests/cases.md");
     let rows = rows(&text);
     let rules = [("S", 1..=7), ("L", 1..=3), ("R", 1..=46), ("F", 1..=7), ("E", 1..=11), ("P", 1..=9)];
-    let cases = [("", 1..=48), ("", 65..=69), ("", 72..=84)];
+    let cases = [("", 1..=48), ("", 65..=69), ("", 72..=88)];
     for (prefix, numbers) in rules.into_iter().chain(cases) {
         for id in numbers.map(|number| format!("{prefix}{number}")) {
             assert_eq!(rows.iter().filter(|row| row[0] == id).count(), 1, "rows of {id}");

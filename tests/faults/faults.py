@@ -6,6 +6,7 @@ their own, in network namespaces; clocks and disks are driven by a preloaded lib
 account (`--write`). Exit code 0: in every cell no invariant was violated, no shard was without service for longer than its
 bound, callers saw an error only where the cell says why, and the cluster healed. Needs root, ip, iptables, cc, and
 etcd or PostgreSQL 15. On PostgreSQL the columns leader and standby are run, and the account is `target/faults-postgres.md`.
+With `--witnesses` the managers are witnesses, and the account's name ends in `-witnesses.md`.
 """
 
 import argparse
@@ -32,7 +33,7 @@ from demo_story import BUSY, Story
 from faults_cells import BOUNDS, CALLER, COLUMNS, HEAL, ROWS, cells
 from faults_history import HISTORIES
 from faults_watch import Callers, LateOrder, Watch, prove
-from faults_world import ALLOWANCE, EXECUTORS, World
+from faults_world import ALLOWANCE, EXECUTORS, WITNESS_LEASE, World
 
 WHOLE = 2400.0  # for everything; on two idle cores it takes about ten minutes
 LOOKS = 2  # how often per second each executor must say what it admits; on an idle machine it is 20
@@ -40,7 +41,7 @@ SILENCING = ("crash", "freeze", "sleep")  # while these last, whoever they are d
 QUIET = 1.5  # for so long after healing no shard may move
 DISTINCT, WORDS = 40, 200  # the text whose words are counted; a pass through it takes about a second
 TARGET = Path(__file__).resolve().parents[2] / "target"
-DOCUMENTS = {"etcd": TARGET / "faults.md", "postgres": TARGET / "faults-postgres.md"}
+DOCUMENTS = {"etcd": "faults", "postgres": "faults-postgres"}
 NOT_RUN = {
     "slow-disk": "A manager (its state is in etcd) and a gateway keep nothing on a disk.",
     "etcd-leader": "A fault of the store.",
@@ -245,6 +246,7 @@ def parsed():
     target = os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")
     parser.add_argument("--bin", default=Path(target) / "debug", help="where the binaries stand")
     parser.add_argument("--store", choices=STORES, default="etcd", help="where the managers keep their state")
+    parser.add_argument("--witnesses", action="store_true", help="make the managers witnesses")
     parser.add_argument("--shards", type=int, default=12, help="how many shards the cluster has, and probes")
     parser.add_argument("--concurrency", type=int, default=4, help="how many calls the load has under way at once")
     parser.add_argument("--only", metavar="ROW/COLUMN,…", help="these cells alone; a row or a column alone is all of it")
@@ -256,6 +258,9 @@ def parsed():
 def chosen(parser, options):
     """The cells to run."""
     every = cells(STORES[options.store])
+    if options.witnesses:
+        for cell in every:
+            cell.expect_witnesses()
     if not options.only:
         return every
     if options.write:
@@ -303,8 +308,12 @@ def machine():
     return f"{os.cpu_count()} × {model}, {memory} MiB, Linux {platform.release()}"
 
 
-def document(store, run, loads, counts):
+def document(options, run, loads, counts):
     """The account of a whole run."""
+    store = STORES[options.store]
+    leases = "`lease.profile=fast` (a lease of 3 s; `lan` for the bounds `outlast` and `writes`)"
+    if options.witnesses:
+        leases = f"three witnesses, `witness.lease={WITNESS_LEASE:g}s`, `lease.profile=lan`"
     filled, notes = table(store, run)
     took = time.monotonic() - BEGAN
     rows = "\n".join(f"| `{row}` | {ROWS[row]} |" for row in axes(run)[0])
@@ -353,8 +362,8 @@ own sake, managers write enough without it.
 Clocks and disks are those of one process: `tests/faults/faults_preload.c` takes the place of the vDSO's `clock_gettime` in it and holds its fsync calls. The machine's own clock is not touched.
 
 ## The bounds
-To each, {BUSY:g} s is added for the pause between two probes and for a machine with other work. All follow from `lease.profile=fast` (a lease of 3 s), `lease.allowance={ALLOWANCE:.0%}`,
-`leadership.leader_lease_ttl=3s`, `store.request_timeout=1s`, `executor.handoff_grace=1s`; the bounds `outlast` and `writes` from `lease.profile=lan`.
+To each, {BUSY:g} s is added for the pause between two probes and for a machine with other work. All follow from {leases}, `lease.allowance={ALLOWANCE:.0%}`,
+`leadership.leader_lease_ttl=3s`, `store.request_timeout=1s`, `executor.handoff_grace=1s`.
 
 | bound | seconds | why | cells |
 | --- | --- | --- | --- |
@@ -371,7 +380,7 @@ def run_all(options, run):
         world = matrix = None
         keep = True
         try:
-            world = World(options, folder, STORES[options.store], profile := left[0].profile)
+            world = World(options, folder, STORES[options.store], profile := left[0].profile, options.witnesses)
             matrix = Matrix(world, options)
             matrix.begin()
             while left and left[0].profile == profile:
@@ -418,7 +427,8 @@ def main():
     print("\n" + "\n\n".join(table(STORES[options.store], run)), flush=True)
     if options.write:
         TARGET.mkdir(exist_ok=True)
-        DOCUMENTS[options.store].write_text(document(STORES[options.store], run, (before, os.getloadavg()[0]), counts))
+        account = TARGET / f"{DOCUMENTS[options.store]}{'-witnesses' if options.witnesses else ''}.md"
+        account.write_text(document(options, run, (before, os.getloadavg()[0]), counts))
     failed = [cell for cell in run if not (cell.result and cell.result.passed)]
     for cell in failed:
         why = cell.result.violations + cell.result.failures if cell.result else ["not run"]

@@ -15,7 +15,7 @@ from demo_etcd import Etcd
 from demo_ha_cluster import GATEWAYS, MANAGERS, PORTS
 from demo_network import run
 from faults_wire import Connection, Refused
-from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, LIMIT, MONOTONIC, REALTIME
+from faults_world import ALLOWANCE, BOOTTIME, EXECUTORS, LIMIT, MONOTONIC, REALTIME, WITNESS_LEASE
 
 SECOND = 1.0  # what L1 gives to noticing, planning, committing, recovering and routing
 LEASE = 3.0  # lease.duration, profile fast
@@ -29,6 +29,7 @@ FAILOVER = TTL + 1.0  # etcd ends leases each half second; the successor is told
 ELECTION = 2.0  # etcd's members begin an election after 1 to 2 s
 STORE_CALL = 1.0  # store.request_timeout
 SETTLE = 3.0  # rebalance.settle
+POLL = 1.0  # for the witnesses to confirm that a lease has ended (W3)
 AWAY = 2 * LEASE  # how long a fault lasts
 CALLER = 2.0  # after how long a caller of a gateway that is faulted gives up its attempt
 STATUS = "/leasehold.v1.ManagerService/GetClusterStatus"
@@ -79,8 +80,17 @@ BOUNDS = {
               "Whoever writes is slow, which is seen while the operator has shards handed over (R25): each waits for the write that is under way and "
               "for its own, 1 s each at most (store.request_timeout), plus 1 s. These cells run with lease.profile=lan: with fast an attempt to renew "
               "lasts 0.5 s, and such a store takes longer to confirm the leader (R7)."),
+        Bound("ride", SECOND,
+              "Two witnesses or more extend every lease while no leader grants (W2), and no call needs a manager. One second for whatever the "
+              "machine does besides."),
+        Bound("polled", WITNESS_LEASE + POLL + SECOND,
+              "witness.lease, 1 s for the leader's poll of the witnesses (W3), and 1 s for all else."),
+        Bound("unheard, polled", 2 * WITNESS_LEASE + 1 + POLL + SECOND,
+              "2 × witness.lease + a pass of 1 s + a poll of 1 s + 1 s. The leader and the witnesses may hear it for a while (R46, W3)."),
     )
 }  # fmt: skip
+# The bounds that witnesses replace.
+WITNESSED = {"outlast": "ride", "failover": "ride", "election": "ride", "lease": "polled", "unheard": "unheard, polled"}
 # After a fault is over: whoever was cut off may still be believed to hold a lease (R46), then its share moves back to it.
 HEAL = 2 * LEASE + 1 + GRACE + SECOND
 
@@ -118,6 +128,10 @@ class Cell:
         # How many shards may move at most (None: as many as must), why callers may see errors (None: none may).
         self.moves, self.errors, self.heal, self.new_world = moves, errors, heal, new_world
         self.result = None
+
+    def expect_witnesses(self):
+        """A plain lease is then four times witness.lease, so that a leader which waits for it breaks the bound."""
+        self.profile, self.bound = "lan", BOUNDS[WITNESSED.get(self.bound.name, self.bound.name)]
 
     @property
     def name(self):

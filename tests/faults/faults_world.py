@@ -19,6 +19,7 @@ from demo_network import run
 
 EXECUTORS = ("executor-1", "executor-2", "executor-3")
 ALLOWANCE = 0.05  # lease.allowance: large, so that clocks at its ends are seen to differ
+WITNESS_LEASE = 3.0  # witness.lease
 LIMIT = 64  # limits.calls, so that a process can be asked for many times what it takes
 CONTROL_FILE = 120  # bytes: `struct control` of faults_preload.c
 CLOCKS = (time.CLOCK_REALTIME, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)
@@ -82,12 +83,14 @@ class World(NetworkCluster):
 
     counts_through = "gateway-2"
 
-    def __init__(self, options, folder, store, profile):
+    def __init__(self, options, folder, store, profile, witnesses=False):
         if platform.machine() != "x86_64":
             raise Failed("the fault matrix needs x86-64 Linux, for faults_preload.c")
         super().__init__(options, folder, store, EXECUTORS)
         self.profile = f"lease.profile={profile}"
         self.manager_settings = [f"lease.allowance={ALLOWANCE:.0%}"]
+        if witnesses:
+            self.manager_settings += [f"witness.managers={self.manager_grpc}", f"witness.lease={WITNESS_LEASE:g}s"]
         driven = [*MANAGERS, *EXECUTORS, *GATEWAYS]
         if store is Etcd:
             # Only etcd is faulted itself, and only its history must be kept from compaction.

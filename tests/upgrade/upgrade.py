@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Upgrade two running clusters of an earlier release, one process at a time and under load, as docs/backup.md says.
+"""Upgrade three running clusters of an earlier release, one process at a time and under load, as docs/backup.md says.
 
 `agents` has three managers on etcd, three executors and two gateways. `library` has one manager on SQLite and three
-copies of examples/carts.rs on PostgreSQL. Exit code 0: every process ran the old release and then the new one, no
-caller saw an error, and every acknowledged write is there once. The logs are kept if something failed.
+copies of examples/carts.rs on PostgreSQL. `library-ha` has those copies and three managers. Where there are three,
+witnesses are switched on and off while old and new hosts run. Exit code 0: every process ran the old release and then
+the new one, no caller saw an error, and every acknowledged write is there once. The logs are kept if something failed.
 """
 
 import argparse
@@ -13,7 +14,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -27,10 +28,11 @@ from demo_story import BUSY, SECOND, Story, arguments, perform
 EXECUTORS = ("executor-1", "executor-2", "executor-3")
 GATEWAYS = ("gateway-1", "gateway-2")
 # Host by host, so that new gateways call old executors and old gateways call new ones.
-AFTER_MANAGERS = ("executor-1", "gateway-1", "executor-2", "gateway-2", "executor-3")
+FIRST_HOST, OTHER_HOSTS = ("executor-1", "gateway-1"), ("executor-2", "gateway-2", "executor-3")
 CALLS_PER_CONNECTION = 5
 LEASE_MS = 12_000  # of the profile `lan`
-WHOLE_S = 900.0
+WITNESS_LEASE_MS = 6_000
+WHOLE_S = 1500.0
 
 
 class Upgradable(Cluster):
@@ -43,6 +45,7 @@ class Upgradable(Cluster):
         self.old, self.new = Path(options.old).resolve(), self.bin
         self.bin = self.old
         self.servers: dict[str, tuple[str, ...]] = {}
+        self.upgraded: set[str] = set()
 
     def serve(self, name: str, binary: str, command: str, *settings: str) -> str:
         if name not in self.servers:
@@ -92,8 +95,12 @@ class Upgradable(Cluster):
             raise Failed(f"{name} runs {running.readlink()}, not {expected}")
 
     def upgrade(self, name: str) -> None:
-        """Restarts one process and waits as the manual's rolling restart does."""
         self.must_run(name, self.old)
+        self.restart(name)
+        self.upgraded.add(name)
+
+    def restart(self, name: str) -> None:
+        """Restarts one process and waits as the manual's rolling restart does."""
         if code := self.signal(name, signal.SIGTERM):
             raise Failed(f"{name} ended with {code} after SIGTERM")
         if name in self.servers:
@@ -126,8 +133,52 @@ class Upgradable(Cluster):
         say(f"all {len(names)} processes ran the old release and now run {version}")
 
 
-class AgentCluster(Upgradable, HaCluster):
-    """Managers on etcd, executors and gateways."""
+class EtcdCluster(Upgradable, HaCluster):
+    """Three managers on etcd, which can become witnesses."""
+
+    def start_managers(self) -> str:
+        """Returns the name of the one that leads."""
+        self.store.start_all()
+        for name in MANAGERS:
+            self.manager(name)
+        return wait_for("a leader", self.leader)
+
+    def switch_witnesses(self, on: bool) -> None:
+        """Restarts the managers in turn. The leader is second, so that a manager of either kind may follow it."""
+        leader, setting = wait_for("a leader", self.leader), f"witness.managers={self.manager_grpc}"
+        first, last = (name for name in MANAGERS if name != leader)
+        for name in (first, leader, last):
+            others = tuple(word for word in self.servers[name] if word != setting)
+            self.servers[name] = (*others, setting) if on else others
+            self.restart(name)
+        self.outlast_a_lease()
+        # A plain lease is renewed when 8 s are left. Old hosts always have one.
+        plain = self.executors.keys() - (self.upgraded if on else set())
+        expected = {address: name in plain for name, address in self.executors.items()}
+
+        def long_leases() -> dict[str, bool]:
+            executors = self.status().get("executors", [])
+            return {it["address"]: it["lease_remaining_ms"] > WITNESS_LEASE_MS for it in executors}
+
+        wait_for(f"plain leases at {sorted(plain)} only", lambda: long_leases() == expected, pause=0.5)
+
+    def freeze_store(self) -> None:
+        """For longer than any lease, so that only witnesses can keep the shards served."""
+        for member in self.store.members:
+            self.signal(member, signal.SIGSTOP)
+        time.sleep(LEASE_MS / 1000 + RESTARTED)
+        for member in self.store.members:
+            self.signal(member, signal.SIGCONT)
+        wait_for("a leader", self.leader)
+
+    def try_witnesses(self, step: Callable[[str, Callable[[], None]], None], upgrade_rest: Callable[[], None]) -> None:
+        """Switches with old and new hosts, and ends the upgrade under witnesses. No `step` may move a shard."""
+        step("witnesses on, mixed hosts", lambda: self.switch_witnesses(on=True))
+        step("witnesses off, mixed hosts", lambda: self.switch_witnesses(on=False))
+        step("witnesses on again", lambda: self.switch_witnesses(on=True))
+        upgrade_rest()
+        step("the store is frozen", self.freeze_store)
+        step("witnesses off, new hosts", lambda: self.switch_witnesses(on=False))
 
 
 class LibraryCluster(Upgradable, Services):
@@ -138,10 +189,14 @@ class LibraryCluster(Upgradable, Services):
         super().executor(name)
 
 
+class HaLibraryCluster(EtcdCluster, LibraryCluster):
+    """Three managers on etcd, and library hosts on PostgreSQL."""
+
+
 class BalancedConnection(http.client.HTTPConnection):
     """Goes round the gateways that pass `/readyz`, as a load balancer does. It never repeats a call."""
 
-    def __init__(self, cluster: AgentCluster, turn: int) -> None:
+    def __init__(self, cluster: EtcdCluster, turn: int) -> None:
         super().__init__("127.0.0.1", timeout=PATIENCE)
         self.cluster, self.turn, self.calls = cluster, turn, 0
 
@@ -173,16 +228,13 @@ class BalancedProbes(Probes):
 class AgentUpgrade(Story):
     """Upgrades while words are counted over gRPC and each shard's counter is incremented over HTTP."""
 
-    def __init__(self, cluster: AgentCluster, options: argparse.Namespace) -> None:
+    def __init__(self, cluster: EtcdCluster, options: argparse.Namespace) -> None:
         super().__init__(cluster, options)
         self.probes = BalancedProbes(cluster)
 
     def start(self) -> None:
         say(f"starting etcd, three managers, three executors and two gateways in {self.cluster.folder}")
-        self.cluster.store.start_all()
-        for name in MANAGERS:
-            self.cluster.manager(name)
-        wait_for("a leader", self.cluster.leader)
+        self.cluster.start_managers()
         for name in EXECUTORS:
             self.cluster.executor(name)
         for name in GATEWAYS:
@@ -192,12 +244,18 @@ class AgentUpgrade(Story):
     def tell(self) -> None:
         self.during("old release", self.count_more, len(EXECUTORS), 0, None)
         self.cluster.install()
-        for name in MANAGERS:
-            self.upgrade(name)
-        self.during("old executors renew", self.cluster.outlast_a_lease, len(EXECUTORS), 0, RESTARTED)
-        for name in AFTER_MANAGERS:
-            self.upgrade(name)
+        self.upgrade_each(MANAGERS)
+        self.without_moves("old executors renew", self.cluster.outlast_a_lease)
+        self.upgrade_each(FIRST_HOST)
+        self.cluster.try_witnesses(self.without_moves, lambda: self.upgrade_each(OTHER_HOSTS))
         self.cluster.must_be_upgraded()
+
+    def without_moves(self, what: str, action: Callable[[], None]) -> None:
+        self.during(what, action, len(EXECUTORS), 0, RESTARTED)
+
+    def upgrade_each(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.upgrade(name)
 
     def upgrade(self, name: str) -> None:
         def restart() -> None:
@@ -221,13 +279,10 @@ class LibraryUpgrade(Demo):
         self.settle(services)
         began = time.monotonic()
         self.cluster.install()
-        owners = self.owners()
-        self.step("upgrade manager", self.cluster.upgrade, "manager")
-        self.step("old hosts renew", self.cluster.outlast_a_lease)
-        if self.owners() != owners:
-            raise Failed("the manager's upgrade changed the owner or the epoch of a shard")
-        for name in self.cluster.executors:
-            self.step(f"upgrade {name}", self.cluster.upgrade, name)
+        for manager in self.cluster.servers:
+            self.without_moves(f"upgrade {manager}", self.cluster.upgrade, manager)
+        self.without_moves("old hosts renew", self.cluster.outlast_a_lease)
+        self.upgrade_hosts()
         self.cluster.must_be_upgraded()
         for caller in self.callers:
             caller.stopped.set()
@@ -238,6 +293,19 @@ class LibraryUpgrade(Demo):
         if errors := outcomes - {421, 503}:
             raise Failed(f"callers saw {errors}")
         self.check_database()
+
+    def upgrade_hosts(self) -> None:
+        self.upgrade_each(self.cluster.executors)
+
+    def upgrade_each(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.step(f"upgrade {name}", self.cluster.upgrade, name)
+
+    def without_moves(self, what: str, action: Callable[..., None], *args: str) -> None:
+        owners = self.owners()
+        self.step(what, action, *args)
+        if self.owners() != owners:
+            raise Failed(f"{what}: the owner or the epoch of a shard has changed")
 
     def owners(self) -> list[list[str]]:
         """Each shard's epoch and writer, as the database has them."""
@@ -253,12 +321,28 @@ class LibraryUpgrade(Demo):
         self.during(what, bounded, errors_allowed=False)
 
 
+class HaLibraryUpgrade(LibraryUpgrade):
+    """Also switches witnesses on and off."""
+
+    def start_managers(self) -> str:
+        return self.cluster.start_managers()
+
+    def upgrade_hosts(self) -> None:
+        first, *others = self.cluster.executors
+        self.upgrade_each([first])
+        self.cluster.try_witnesses(self.without_moves, lambda: self.upgrade_each(others))
+
+
 def main() -> int:
     """Upgrades each cluster in turn; the exit code."""
-    clusters = {"agents": (AgentUpgrade, AgentCluster), "library": (LibraryUpgrade, LibraryCluster)}
+    clusters = {
+        "agents": (AgentUpgrade, EtcdCluster),
+        "library": (LibraryUpgrade, LibraryCluster),
+        "library-ha": (HaLibraryUpgrade, HaLibraryCluster),
+    }
     parser = arguments(__doc__)
     parser.add_argument("--old", required=True, help="where the binaries of the earlier release stand")
-    parser.add_argument("--only", choices=clusters, help="upgrade one of the two clusters")
+    parser.add_argument("--only", choices=clusters, help="upgrade one of the clusters")
     parser.add_argument("--shards", type=int, default=12, help="how many shards, each with one caller")
     parser.set_defaults(text="/usr/share/common-licenses/GPL-3", concurrency=8, invocations=5000)
     parser.set_defaults(service=None, short=False)
