@@ -13,6 +13,11 @@ pub trait Clock: Send + Sync + 'static {
     /// The present instant.
     fn now(&self) -> Tick;
 
+    /// How long the machine has slept in all, as far as [`Clock::now`] has not counted it.
+    fn slept(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// What the wall clock shows, in milliseconds since 1970: for people to read, never to decide by.
     fn wall_ms(&self) -> i64 {
         let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -44,6 +49,10 @@ pub struct GranterClock;
 impl Clock for GranterClock {
     fn now(&self) -> Tick {
         tick(clock_gettime(ClockId::Monotonic).try_into().expect("steady clocks start at zero"))
+    }
+
+    fn slept(&self) -> Duration {
+        HolderClock.now().since(self.now())
     }
 }
 

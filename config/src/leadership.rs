@@ -106,7 +106,7 @@ impl Leadership {
         }
         let failover = read.lease_ttl + FAILOVER_MARGIN;
         let bridged = lease.holder_lease() - lease.holder_lease() / 3;
-        if failover > bridged {
+        if failover > bridged && !reader.is_set(&crate::witness::MANAGERS) {
             reader.warnings.push(format!(
                 "a leader whose machine is lost is replaced within leadership.leader_lease_ttl + {} = {}; executors bridge {} (two \
                  thirds of a lease): callers may notice. Set leader_lease_ttl lower or lease.duration higher",
@@ -174,7 +174,7 @@ impl Leadership {
 }
 
 /// Warns that those of `keys` that are set do nothing while `condition` holds.
-fn warn_if_set(reader: &mut Reader, keys: &[&Key], condition: &str) {
+pub(crate) fn warn_if_set(reader: &mut Reader, keys: &[&Key], condition: &str) {
     let idle: Vec<&str> = keys.iter().filter(|key| reader.is_set(key)).map(|key| key.path).collect();
     if !idle.is_empty() {
         let plural = if idle.len() == 1 { "does" } else { "do" };

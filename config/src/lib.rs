@@ -49,6 +49,7 @@ pub mod text;
 mod tunnels;
 mod uplink;
 mod uses;
+mod witness;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;
@@ -101,6 +102,8 @@ pub struct Loaded<T> {
     pub membership: leasehold_model::membership::Settings,
     /// `rebalance.by` and `rebalance.load_warning` of a manager.
     pub placement: leasehold_model::plan::Settings,
+    /// `[witness]` and `leadership.demotion_time` of a manager, if `witness.managers` is set.
+    pub witnesses: Option<leasehold_model::witness::Settings>,
     /// `executor.stop_drain`.
     pub stop_drain: std::time::Duration,
     /// `cluster.service` of a manager.
@@ -132,6 +135,7 @@ impl<T> From<T> for Loaded<T> {
             membership,
             placement,
             stop_drain,
+            witnesses: None,
             service: None,
             security,
             tunnels: None,
@@ -169,6 +173,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let membership = membership::read(&mut reader, T::keys());
     let placement = placement::read(&mut reader, T::keys());
     let stop_drain = placement::read_stop_drain(&mut reader, T::keys());
+    let witnesses = witness::read(&mut reader, T::keys());
     let service = service::read(&mut reader, T::keys());
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
@@ -191,6 +196,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         membership,
         placement,
         stop_drain,
+        witnesses,
         service,
         security,
         tunnels,

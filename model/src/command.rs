@@ -13,6 +13,7 @@ use crate::refusal::Credential;
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
 use crate::steering::{Request, Steer};
 use crate::time::Ttl;
+use crate::witness::WitnessedLease;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -54,6 +55,10 @@ pub enum Command {
     Quota(QuotaCommand),
     /// Records the longest lease that may be outstanding (R6).
     SetLeaseLength(ExecutorId, Ttl),
+    /// Records which witnesses may extend a lease, or that none may (W1).
+    SetWitnessedLease(ExecutorId, Option<WitnessedLease>),
+    /// Records that the state is complete on this timeline of PostgreSQL, and raises the base of new epochs (W9).
+    SetTimeline(u32),
     /// Starts or ends a drain of whoever has this name.
     SetDraining(ExecutorName, bool),
     /// Starts a drain that ends with this life. A drain of its name stays as it is.
@@ -81,6 +86,12 @@ pub enum Outcome {
     Changed,
     /// The state was so already.
     Unchanged,
+}
+
+impl Outcome {
+    const fn changed_if(changed: bool) -> Self {
+        if changed { Self::Changed } else { Self::Unchanged }
+    }
 }
 
 /// Why a shard changed hands; stands in the log line of every ownership change.
@@ -267,6 +278,8 @@ impl Draft {
             }
             Command::Quota(command) => self.change_quotas(command),
             Command::SetLeaseLength(id, length) => self.amend(*id, |row| row.lease_length = *length),
+            Command::SetWitnessedLease(id, lease) => self.set_witnessed_lease(*id, lease.as_ref()),
+            Command::SetTimeline(number) => Ok(Outcome::changed_if(self.state.store_timeline(*number))),
             Command::SetDraining(name, draining) => {
                 let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
                 let outcome = self.amend(id, |row| row.draining = *draining)?;
@@ -308,6 +321,17 @@ impl Draft {
         self.put(id, Arc::new(Executor { draining, ..row.clone() }));
         self.changes.touched.insert(id);
         Ok(Outcome::Changed)
+    }
+
+    fn set_witnessed_lease(&mut self, id: ExecutorId, lease: Option<&WitnessedLease>) -> Result<Outcome, Refusal> {
+        let leases = &mut self.state.records.witnessed_leases;
+        match lease {
+            None => Ok(Outcome::changed_if(leases.remove(&id).is_some())),
+            Some(lease) if self.state.executors.contains(id) => {
+                Ok(Outcome::changed_if(leases.insert(id, lease.clone())))
+            }
+            Some(_) => Err(Refusal::UnknownExecutor),
+        }
     }
 
     /// A registered executor would go on writing to the former store.
@@ -356,6 +380,7 @@ impl Draft {
         for &id in ids {
             let Some(row) = self.state.executors.remove(id) else { continue };
             self.state.records.quotas.remove_executor(id, &row, self.next);
+            self.state.records.witnessed_leases.remove(&id);
             self.changes.executors.remove(&id);
             self.changes.touched.remove(&id);
             self.changes.removed.insert(id);
@@ -398,14 +423,14 @@ impl Draft {
             let Some(row) = self.state.shard(*shard) else { continue };
             if takes
                 && row.state == ShardState::Unassigned
-                && let Some(epoch) = row.epoch.next()
+                && let Some(epoch) = row.epoch.max(self.state.epoch_base()).next()
             {
                 let granted = Shard { epoch, state: ShardState::Owned(*to) };
                 self.set(*shard, |row| *row = granted, Cause::Assign);
                 changed = true;
             }
         }
-        Ok(if changed { Outcome::Changed } else { Outcome::Unchanged })
+        Ok(Outcome::changed_if(changed))
     }
 
     /// R26 (a): only releases that the claim can have known of, and only from the executor that makes it. A claim that
@@ -442,7 +467,7 @@ impl Draft {
         if row.epoch > above || above == ShardEpoch::NEVER_OWNED {
             return Ok(Outcome::Unchanged);
         }
-        let epoch = above.next().expect("a floor is far below the greatest epoch");
+        let epoch = above.max(self.state.epoch_base()).next().expect("a floor is far below the greatest epoch");
         self.set(shard, |row| row.epoch = epoch, Cause::EpochFloor);
         Ok(Outcome::Changed)
     }

@@ -163,6 +163,17 @@ impl HolderLease {
         }
     }
 
+    /// Moves the deadline to `until`, if that is later. Returns whether it is.
+    pub fn extend(&mut self, until: Tick) -> bool {
+        match self {
+            Self::Until { deadline, .. } if *deadline < until => {
+                *deadline = until;
+                true
+            }
+            Self::Until { .. } | Self::WithoutExpiry => false,
+        }
+    }
+
     /// From this instant on there is no lease; [`Tick::NEVER`] without expiry.
     #[must_use]
     pub const fn deadline(&self) -> Tick {

@@ -24,6 +24,7 @@
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`lease`] | lease arithmetic of both sides |
+//! | [`witness`] | extending leases while no leader grants |
 //! | [`backoff`] | pauses between retries |
 //! | [`leader`] | the manager's decisions |
 //! | [`history`] | what moved, why, and how long it was not served |
@@ -80,7 +81,9 @@ pub mod state;
 pub mod status;
 pub mod steering;
 pub mod time;
+mod timeline;
 pub mod uses;
+pub mod witness;
 
 /// The released path of [`compat::protocol::RegistrationExtras`].
 pub mod extras {

@@ -13,6 +13,7 @@ use crate::quota::{QuotaGrant, QuotaReport};
 use crate::routing::HASH_SCHEME;
 use crate::set::{Claim, ShardSet};
 use crate::time::Ttl;
+use crate::witness::Witnessing;
 
 /// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -49,6 +50,8 @@ pub struct Registration {
     pub tunnel_hash: Option<SecretHash>,
     /// What it can do for moves. `None` from a host of an earlier release.
     pub progress: Option<Progress>,
+    /// Whether it can call each witness at its own address.
+    pub asks_witnesses: bool,
 }
 
 impl Registration {
@@ -71,6 +74,7 @@ impl Registration {
             report: HostReport::default(),
             program: Program::default(),
             tunnel_hash: None,
+            asks_witnesses: false,
             progress: None,
         }
     }
@@ -99,6 +103,8 @@ pub struct Renewal {
     pub quotas: Option<QuotaReport>,
     /// What it is loading and preparing, and its load. `None` from a host of an earlier release.
     pub progress: Option<Progress>,
+    /// Whether it can call each witness at its own address.
+    pub asks_witnesses: bool,
 }
 
 impl Renewal {
@@ -116,6 +122,7 @@ impl Renewal {
             report,
             program,
             quotas: None,
+            asks_witnesses: false,
             progress: None,
         }
     }
@@ -145,4 +152,16 @@ pub struct Grant {
     pub quotas: Option<QuotaGrant>,
     /// `None` if the host reports no progress, or the manager is of an earlier release.
     pub advice: Option<Advice>,
+    /// Who may extend the lease.
+    pub witnessing: Witnessing,
+    /// The executor may keep the shards of the set that are open, and must open none until another grant allows it (W9).
+    pub keep_only: bool,
+}
+
+impl Grant {
+    /// A grant that says only what the first release said.
+    #[must_use]
+    pub const fn new(set: ShardSet, ttl: Ttl, seq: GrantSeq) -> Self {
+        Self { set, ttl, seq, quotas: None, advice: None, witnessing: Witnessing::Unsupported, keep_only: false }
+    }
 }

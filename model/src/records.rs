@@ -16,6 +16,8 @@ use crate::ids::ExecutorId;
 use crate::quota::Ledger;
 use crate::state::ClusterState;
 use crate::steering::{Pause, Pin};
+use crate::timeline::Timeline;
+use crate::witness::WitnessedLease;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -156,6 +158,8 @@ impl<R: Record> Table<R> {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Records {
     pub(crate) quotas: Ledger,
+    pub(crate) witnessed_leases: Table<WitnessedLease>,
+    pub(crate) timeline: Table<Timeline>,
     pub(crate) life_drains: Table<LifeDrain>,
     pub(crate) forgotten: Table<Forgotten>,
     pub(crate) pins: Table<Pin>,
@@ -174,6 +178,8 @@ impl ClusterState {
     pub fn with_records(mut self, stored: impl IntoIterator<Item = (String, String)>) -> Result<Self, DamagedRecord> {
         let stored: &mut BTreeMap<String, String> = &mut stored.into_iter().collect();
         self.records.quotas = Ledger::load(stored, &self)?;
+        self.records.witnessed_leases = Table::load(stored)?;
+        self.records.timeline = Table::load(stored)?;
         self.records.life_drains = Table::load(stored)?;
         self.records.forgotten = Table::load(stored)?;
         self.records.pins = Table::load(stored)?;
@@ -205,6 +211,8 @@ impl Records {
     fn changes_since(&self, before: &Self) -> RecordChanges {
         let mut changes = RecordChanges::default();
         self.quotas.add_changes(&before.quotas, &mut changes);
+        changes.add(&before.witnessed_leases, &self.witnessed_leases);
+        changes.add(&before.timeline, &self.timeline);
         changes.add(&before.life_drains, &self.life_drains);
         changes.add(&before.forgotten, &self.forgotten);
         changes.add(&before.pins, &self.pins);

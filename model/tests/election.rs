@@ -88,6 +88,22 @@ fn a_leadership_lasts_from_before_the_keepalive_was_sent_by_the_ttl_that_was_gra
     assert!(bench.leads(15_387) && !bench.leads(15_388));
 }
 
+#[test]
+fn w7_a_leader_that_yields_stays_out_for_a_doubling_pause_while_another_leads() {
+    let (mut bench, mut now) = (Bench::leader(TTL_MS), 1000);
+    for (successor, pause) in [(Some(place(2)), 30_000), (Some(place(2)), 60_000), (None, 5000)] {
+        assert_eq!(bench.step(now, Event::Yield(ME)), [Effect::TakeDown(End::Asked)]);
+        assert_eq!(bench.step(now, Event::Ended(ME, "given up".into())), [Effect::Leave(ME)]);
+        bench.step(now, Event::Left(ME, Ok(())));
+        bench.step(now, Event::Observed(Ok(successor)));
+        now += pause;
+        assert_eq!(bench.step(now - 1, Event::Timer), []);
+        assert_eq!(bench.step(now, Event::Timer), [Effect::Join(ttl(TTL_MS))]);
+        bench.step(now, Event::Joined(Ok((ME, ttl(TTL_MS)))));
+        bench.step(now, Event::Observed(Ok(Some(place(1)))));
+    }
+}
+
 /// R45: whoever keeps the lease alive keeps no leader in office that works for nobody; nor waits until that has ended.
 #[test]
 fn a_leader_that_does_not_say_that_it_works_is_given_up() {

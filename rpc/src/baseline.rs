@@ -114,6 +114,20 @@ impl ManagerService for BareServer {
         Ok(Response::new(wire::RenewShardLeaseResponse { grant: self.grant.clone() }))
     }
 
+    async fn extend_lease(
+        &self,
+        _: Request<wire::ExtendLeaseRequest>,
+    ) -> Result<Response<wire::ExtendLeaseResponse>, Status> {
+        absent()
+    }
+
+    async fn poll_witness(
+        &self,
+        _: Request<wire::PollWitnessRequest>,
+    ) -> Result<Response<wire::PollWitnessResponse>, Status> {
+        absent()
+    }
+
     async fn follow_shards(
         &self,
         _: Request<wire::FollowShardsRequest>,

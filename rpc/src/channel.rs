@@ -197,6 +197,11 @@ impl Dialer {
         Channel { inner: Tracked::Dialled(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
     }
 
+    /// Whether a connection leads to the address that was dialled, and not to a manager that a gateway chooses.
+    pub(crate) const fn is_direct(&self) -> bool {
+        self.via.is_none()
+    }
+
     /// Adds the tokens that the request's route can use.
     pub(crate) fn present<B>(&self, request: &mut http::Request<B>) {
         self.identity.present(request);

@@ -14,6 +14,7 @@ use crate::wire::executor_service_client::ExecutorServiceClient;
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::wire::membership_service_client::MembershipServiceClient;
 use crate::wire::quota_service_client::QuotaServiceClient;
+use crate::witness::Witnesses;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -135,6 +136,10 @@ impl Manager for ManagerClient {
         let answer =
             send(message, self.deadline, move |request| async move { client.renew_shard_lease(request).await }).await?;
         decode::grant(answer.grant).map_err(unusable)
+    }
+
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        None
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {

@@ -53,6 +53,7 @@ pub mod tunnel;
 #[doc(hidden)]
 pub mod websocket;
 mod wire;
+pub mod witness;
 
 pub use leasehold_model::backoff;
 

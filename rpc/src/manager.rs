@@ -1,6 +1,7 @@
 //! The manager's services as one trait over plain values.
 
 use crate::routing::Updates;
+use crate::witness::Witnesses;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use leasehold_model::error::{CallError, Refusal};
@@ -15,6 +16,7 @@ use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
 use leasehold_model::{ExecutorId, ExecutorName, ShardId, StoreMark};
+use std::sync::Arc;
 
 /// The sets that `FollowShards` brings.
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
@@ -33,6 +35,12 @@ pub trait Manager: Send + Sync + 'static {
     /// `RenewShardLease`.
     async fn renew(&self, _renewal: Renewal) -> Result<Grant, CallError> {
         Err(unknown_method("renewing"))
+    }
+
+    /// The way to `ExtendLease` and `PollWitness`. `None` from a client that cannot call each manager at its own address,
+    /// and from a manager that is no witness.
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        None
     }
 
     /// `FollowShards`: a follower's set now, then again after each change (newest wins). Ends with the leadership, with the

@@ -21,6 +21,7 @@ use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use crate::manager::{Manager, Pushes};
 use crate::routing::Updates;
+use crate::witness::{ManagerDialer, Witnesses};
 use async_trait::async_trait;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
@@ -105,6 +106,8 @@ struct State {
 pub struct Managers {
     configured: Vec<Address>,
     dial: Box<dyn Fn(&Address) -> Link + Send + Sync>,
+    /// `None` unless they are reached over the network.
+    dialer: Option<Arc<ManagerDialer>>,
     deadline: Duration,
     /// Whether a call that is dropped says nothing about its manager.
     cancellable: bool,
@@ -124,7 +127,11 @@ impl Managers {
     /// When there are none: configuration refuses that.
     #[must_use]
     pub fn dial(dialer: Dialer, addresses: &[Address]) -> Self {
-        Self::new(addresses, Box::new(move |address| Link::Remote(ManagerClient::new(dialer.dial(address)))))
+        let dialer = Arc::new(ManagerDialer::new(dialer));
+        Self {
+            dialer: Some(Arc::clone(&dialer)),
+            ..Self::new(addresses, Box::new(move |address| Link::Remote(ManagerClient::new(dialer.dial(address)))))
+        }
     }
 
     /// The managers at `addresses`, each reached in the way that `dial` gives.
@@ -141,6 +148,7 @@ impl Managers {
         Self {
             configured: addresses.to_vec(),
             dial,
+            dialer: None,
             deadline: Duration::from_secs(10),
             cancellable: false,
             state: Mutex::default(),
@@ -407,6 +415,10 @@ impl Manager for Managers {
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
         let renewal = &renewal;
         self.once(|manager| async move { manager.renew(renewal.clone()).await }).await
+    }
+
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        self.dialer.as_ref()?.witnesses()
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {

@@ -70,6 +70,7 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
             ),
             placement: loaded.placement,
             membership: loaded.membership,
+            witnesses: loaded.witnesses.clone(),
         },
         quotas: loaded.quotas.clone(),
         push_deadline: config.lease.times.attempt_deadline(),
@@ -145,6 +146,7 @@ impl ManagerProcess {
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.store, None).certificate());
         let with = ManagerContext {
+            witnesses: None,
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),

@@ -16,7 +16,7 @@ use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
-    Stage, StopElection, elect_on_own_thread,
+    Stage, StopElection, Witness, elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
@@ -26,6 +26,7 @@ use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ManagerServer};
+use leasehold_rpc::witness::WitnessClient;
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub struct ReplicaProcess {
     election: Addr<Election>,
     ended: watch::Receiver<Option<ElectionEnd>>,
     signs: Arc<Signs>,
+    witness: Witness,
     servers: Servers,
 }
 
@@ -90,6 +92,7 @@ impl ReplicaProcess {
             clock: Arc::new(HolderClock),
             manager,
             with: ManagerContext {
+                witnesses: Some(Arc::new(WitnessClient::new(Dialer::tcp().secured(security)))),
                 links: Arc::new(Dialed(Dialer::tcp().secured(security))),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut registry),
@@ -105,7 +108,9 @@ impl ReplicaProcess {
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
         let connections = config.limits.connections as usize;
-        let front = ManagerFront::new(standing.clone()).with_roster(roster.clone());
+        // Also without `witness.managers`: while that setting is rolled out or back, a leader may list this manager.
+        let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), &mut registry);
+        let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
@@ -126,7 +131,7 @@ impl ReplicaProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, election, ended, signs, servers })
+        Ok(Self { grpc, http, election, ended, signs, witness, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.
@@ -151,6 +156,7 @@ impl ReplicaProcess {
         if timeout(LAST_WRITE, ended.wait_for(Option::is_some)).await.is_err() {
             tracing::warn!(waited = ?LAST_WRITE, "the place in the election could not be left; it ends with its lease");
         }
+        self.witness.stop();
         self.servers.close().await;
     }
 }

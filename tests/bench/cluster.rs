@@ -112,13 +112,14 @@ pub async fn manage(
             program: Default::default(),
             placement: Default::default(),
             membership: Default::default(),
+            witnesses: None,
         },
         quotas: Default::default(),
         push_deadline: Duration::from_secs(5),
         store_patience: Duration::from_secs(60),
     };
     let metrics = ManagerMetrics::register(&mut prometheus_client::registry::Registry::default());
-    let with = ManagerContext { links, clock: Arc::new(GranterClock), metrics };
+    let with = ManagerContext { witnesses: None, links, clock: Arc::new(GranterClock), metrics };
     let Running { handle, .. } = manager::start(settings, store, with).await?;
     Ok(handle)
 }

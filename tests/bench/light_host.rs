@@ -171,6 +171,7 @@ impl LightHost {
                 let manager = self.manager.clone().deadline(within);
                 self.call = Some(call(manager, attempt, request, self.tally.clone()).boxed());
             }
+            Effect::AskWitness { .. } | Effect::Extended(_) => unreachable!("no grant names witnesses"),
             Effect::CancelCall => self.call = None,
             Effect::Arm { purpose, at } => drop(self.timers.insert(purpose, at)),
             Effect::OpenShard(..) => drop(self.controls.held.fetch_add(1, Ordering::Relaxed)),

@@ -203,12 +203,14 @@ impl World {
                 program: Default::default(),
                 placement: Default::default(),
                 membership: Default::default(),
+                witnesses: None,
             },
             quotas: Default::default(),
             push_deadline: Duration::from_secs(10),
             store_patience: LEASE,
         };
         let with = manager::ManagerContext {
+            witnesses: None,
             links: Arc::new(self.network.clone()),
             clock: Arc::new(ManagersClock {
                 inner: VirtualClock::start().with_wall(self.wall.clone()),

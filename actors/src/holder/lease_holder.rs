@@ -1,7 +1,7 @@
 //! `LeaseHolder`: owns the lease, the admission fence and the quota allotments. One per process, on a thread of its own in production
 //! ([`spawn_on_own_thread`]), so that nothing that the executor works on delays a renewal (R45); in tests on any `LocalSet`.
 //!
-//! It calls the manager (register, renew, deregister; one call in flight, never retried below the core) and sends `Sweep` and
+//! It calls the manager (register, renew, deregister; one call in flight, never retried below the core), asks witnesses, and sends `Sweep` and
 //! `Recover` to its [`ShardHost`]. Everything it decides is decided by [`leasehold_model::holder::Holder`].
 //!
 //! *Limits*: [`MAILBOX`] messages may wait; timers re-read the clock at least every [`LONGEST_NAP`], because the runtime's timers do
@@ -11,18 +11,20 @@
 //! restarted. When the host is gone (checked before every call and at every nap) the fence closes, what was
 //! held is given back, and the process part ends.
 
+mod extending;
 mod following;
+mod notes;
 mod reporting;
 
 pub use reporting::Progressed;
 
-use super::change_log::{Change, ChangeLog};
+use super::change_log::ChangeLog;
 use super::host::{HostWork, ShardHost};
 use super::lease_metrics::LeaseMetrics;
 use super::message::{Assign, Cleared, CurrentLife, Fenced, FromHost, Inspect, Recover, RenewNow, Sweep};
 use super::tunnel::TunnelLives;
 use crate::clock::SharedClock;
-use crate::labels::{Outcome, Reason};
+use crate::labels::Outcome;
 use crate::lease_key::{key_hash, same_hash};
 use crate::quotas::{QuotaKeeper, Quotas};
 use actix::{
@@ -126,6 +128,7 @@ pub struct LeaseHolder {
     /// The answer to the push being handled.
     answer: Option<Result<PushAnswer, Refusal>>,
     changes: ChangeLog,
+    extending: extending::Extending,
     reporting: reporting::Reporting,
 }
 
@@ -143,6 +146,7 @@ impl LeaseHolder {
         let holder = Self {
             core,
             key_hash,
+            extending: extending::Extending::new(manager.as_ref()),
             manager,
             mint,
             seed,
@@ -282,6 +286,7 @@ impl LeaseHolder {
         let granted = result.is_ok();
         self.step(Event::Answered { attempt, result }, ctx);
         if granted {
+            self.extending.close_if_idle(attempt.noted, self.manager.as_ref());
             self.host.advise(self.core.advice());
         }
     }
@@ -345,6 +350,8 @@ impl LeaseHolder {
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) -> Option<Event> {
         match effect {
             Effect::Call { attempt, request, within } => return self.call(attempt, request, within, ctx),
+            Effect::AskWitness { call, request, within } => self.ask_witness(call, request, within, ctx),
+            Effect::Extended(deadline) => self.quotas.extend_lease(deadline),
             Effect::CancelCall => {
                 if let Some(call) = self.call.take() {
                     ctx.cancel_future(call);
@@ -404,6 +411,7 @@ impl LeaseHolder {
         let handle = match request {
             Request::Register(mut registration) => {
                 registration.progress = Some(self.progress(attempt, &Holdings::default(), ctx));
+                registration.asks_witnesses = self.extending.is_possible();
                 registration.tunnel_hash = self.tunnel.hash(self.core.life());
                 let answer = timed(within, async move { manager.register(*registration).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
@@ -416,6 +424,7 @@ impl LeaseHolder {
             }
             Request::Renew(mut renewal) => {
                 renewal.progress = Some(self.progress(attempt, &renewal.claim.shards, ctx));
+                renewal.asks_witnesses = self.extending.is_possible();
                 renewal.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
                 let answer = timed(within, async move { manager.renew(*renewal).await });
@@ -456,76 +465,6 @@ impl LeaseHolder {
         }
         self.exit.send_replace(Some(exit));
         ctx.stop();
-    }
-
-    // --- Logs and counters ---
-
-    fn note(&mut self, note: &Note) {
-        let executor = self.core.life().executor;
-        match note {
-            Note::ShardGained { shard, epoch, revision } => {
-                self.metrics.shards_gained.inc();
-                self.changes.add(executor, Change::Gained(*revision), *shard, *epoch);
-            }
-            Note::ShardClosed { shard, epoch, revision, cause } => {
-                let cause = cause.as_str();
-                self.metrics.shards_closed.get_or_create(&Reason { reason: cause }).inc();
-                self.changes.add(executor, Change::Closed(*revision, cause), *shard, *epoch);
-            }
-            Note::ShardSwept { shard, epoch } => self.changes.add(executor, Change::LetGo, *shard, *epoch),
-            Note::RecoveryDone { shards } => tracing::debug!(shards, %executor, "recovery done"),
-            Note::LeaseLive { deadline } => {
-                self.host.lease_live();
-                let left_ms = self.left_ms(*deadline);
-                tracing::info!(%executor, left_ms, "lease live");
-            }
-            Note::LeaseLapsed { deadline } => {
-                self.metrics.lapses.inc();
-                self.reporting.lapse = self.core.claim().map(|claim| reporting::Lapse {
-                    at: *deadline,
-                    shards: claim.shards,
-                    told: false,
-                });
-                let late_ms = u64::try_from(self.clock.now().since(*deadline).as_millis()).unwrap_or(u64::MAX);
-                tracing::warn!(%executor, late_ms, "lease lapsed: nothing is admitted until a manager grants again");
-            }
-            Note::Following { manager, before } => {
-                let before = before.map(|before| before.to_string());
-                tracing::info!(%executor, %manager, before, "a manager is followed");
-            }
-            Note::SetStale { revision, applied } => {
-                tracing::debug!(%executor, revision = revision.0, applied = applied.0, "a granted set was overtaken by a newer one");
-            }
-            Note::PushApplied { revision } => {
-                self.metrics.pushes.get_or_create(&Outcome { outcome: "applied" }).inc();
-                tracing::debug!(%executor, revision = revision.0, "push applied");
-            }
-            Note::PushIgnored { manager, revision, why } => {
-                let why = why.as_str();
-                self.metrics.pushes.get_or_create(&Outcome { outcome: why }).inc();
-                tracing::info!(%executor, %manager, revision = revision.0, why, "push not applied");
-            }
-            Note::AttemptFailed { failures, next, error } => {
-                let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
-                let managers = self.core.settings().managers.as_str();
-                tracing::warn!(%executor, managers, failures, left_ms, pause_ms, %error, "a call to the manager failed");
-            }
-            Note::NotDeregistered { error } => {
-                tracing::warn!(%executor, error, "could not deregister: any shards that it held wait for its lease to end");
-            }
-            Note::Unregistered { refusal } => {
-                tracing::warn!(%executor, %refusal, "the registration is gone: everything is swept, a new life registers");
-            }
-            Note::WriteFenced { shard, held, recorded } => {
-                self.metrics.fenced_writes.inc();
-                let recorded = recorded.map(|epoch| epoch.get());
-                tracing::warn!(shard = shard.0, held = held.get(), recorded, %executor, "storage fenced a write");
-            }
-        }
-    }
-
-    fn left_ms(&self, until: Tick) -> u64 {
-        u64::try_from(until.since(self.clock.now()).as_millis()).unwrap_or(u64::MAX)
     }
 }
 

@@ -18,6 +18,8 @@ pub struct LeaseMetrics {
     pub registrations: Family<Outcome, Counter>,
     /// Renewals, by the same outcomes.
     pub renewals: Family<Outcome, Counter>,
+    /// Calls to witnesses, by outcome: `extended`, `refused` or the reason of the error.
+    pub extensions: Family<Outcome, Counter>,
     /// Deregistrations, by outcome: `done` instead of `granted`.
     pub deregistrations: Family<Outcome, Counter>,
     /// Pushes, by outcome: `applied`, or why not.
@@ -44,6 +46,7 @@ impl LeaseMetrics {
         let lease = registry.sub_registry_with_prefix("leasehold_executor");
         lease.register("registrations", "Attempts to register, by outcome", all.registrations.clone());
         lease.register("renewals", "Attempts to renew, by outcome", all.renewals.clone());
+        lease.register("extensions", "Calls to witnesses, by outcome", all.extensions.clone());
         lease.register("deregistrations", "Attempts to deregister, by outcome", all.deregistrations.clone());
         lease.register("pushes", "Pushed shard sets, by outcome", all.pushes.clone());
         lease.register("shards_gained", "Shards that were admitted", all.shards_gained.clone());

@@ -82,6 +82,8 @@ pub struct Election {
     leader: Option<Address>,
     timer: Option<SpawnHandle>,
     failure: Option<StoreError>,
+    /// Whether the store has ever accepted this process.
+    has_joined: bool,
     failed_calls: BTreeMap<Call, Throttle>,
     standing: watch::Sender<LeaderStatus>,
     ended: watch::Sender<Option<ElectionEnd>>,
@@ -97,8 +99,8 @@ impl Election {
         let core = election::Election::new(parts.election, parts.clock.now());
         let (standing, standings) = watch::channel(LeaderStatus::Standby(None));
         let (ended, end) = watch::channel(None);
-        let (reign, leader, timer, failure, failed_calls) = Default::default();
-        (Self { core, parts, reign, leader, timer, failure, failed_calls, standing, ended }, standings, end)
+        let (reign, leader, timer, failure, has_joined, failed_calls) = Default::default();
+        (Self { core, parts, reign, leader, timer, failure, has_joined, failed_calls, standing, ended }, standings, end)
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
@@ -178,9 +180,12 @@ impl Election {
         ctx: &mut Context<Self>,
     ) {
         ctx.spawn(call.into_actor(self).map(move |answer, actor, ctx| {
-            let fatal = answer.as_ref().err().filter(|error| error.class() == Class::Fatal).cloned();
+            // Leases depend on a witness. Once its settings have worked, it outlasts whatever the store says.
+            let must_stay = actor.has_joined && actor.parts.manager.leader.witnesses.is_some();
+            let fatal = answer.as_ref().err().filter(|error| error.class() == Class::Fatal && !must_stay).cloned();
             let (acknowledged, event) = event(answer.map_err(|error| error.to_string()));
             if acknowledged.is_some() {
+                actor.has_joined = true;
                 actor.parts.metrics.acknowledged(acknowledged);
             }
             actor.step(event, ctx);
@@ -227,8 +232,13 @@ impl Election {
     fn reigns(&mut self, Running { handle, mut ended }: Running, ctx: &mut Context<Self>) {
         // A load that nobody waits for was cancelled.
         let Some(reign) = &mut self.reign else { return };
-        reign.handle = Some(handle);
+        reign.handle = Some(handle.clone());
         let id = reign.id;
+        ctx.spawn(async move { handle.yields().await }.into_actor(self).map(move |yields, actor, ctx| {
+            if yields {
+                actor.step(Event::Yield(id), ctx);
+            }
+        }));
         let end = async move {
             match ended.wait_for(Option::is_some).await {
                 Ok(end) => end.clone().unwrap_or(LeadershipEnd::Stopped),

@@ -4,6 +4,7 @@
 use super::gate::Gate;
 use super::handle::ManagerHandle;
 use super::older_managers::OlderManagers;
+use super::witness::Witness;
 use async_trait::async_trait;
 use futures::StreamExt;
 use leasehold_model::error::{CallError, Refusal};
@@ -23,6 +24,7 @@ use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
+use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -70,19 +72,70 @@ pub struct ManagerFront {
     standing: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
     older: Arc<OlderManagers>,
+    witness: Option<Arc<Witness>>,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        Self { standing, roster: None, older: Arc::default() }
+        Self { standing, roster: None, older: Arc::default(), witness: None }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
     #[must_use]
     pub fn with_roster(self, roster: Arc<dyn Roster>) -> Self {
         Self { roster: Some(roster), ..self }
+    }
+
+    /// Makes this process answer as a witness.
+    #[must_use]
+    pub fn with_witness(self, witness: Witness) -> Self {
+        Self { witness: Some(Arc::new(witness)), ..self }
+    }
+
+    /// W8: says who rides through, whether this process leads or not. A leader also names the witnesses that fail.
+    async fn full_status(&self) -> Result<ClusterStatus, CallError> {
+        let check = async { self.leadership()?.handle.check_witnesses().await };
+        let (status, failing) = tokio::join!(self.cluster_status(), check);
+        let riding = self.witness.as_ref().and_then(|witness| witness.riding_through());
+        let no_leader = |cause: &str, riding| {
+            Err(Refusal::StoreUnavailable { why: format!("{riding}; nothing joins or moves: {cause}") }.into())
+        };
+        match (status, riding) {
+            (Ok(mut status), riding) => {
+                failing?.into_iter().chain(riding.map(|it| it.to_string())).for_each(|it| status.add_trouble(it));
+                Ok(status)
+            }
+            (Err(CallError::Refused(Refusal::StoreUnavailable { why })), Some(riding)) => no_leader(&why, riding),
+            (Err(CallError::Refused(Refusal::NotLeader { leader: None })), Some(riding)) => {
+                no_leader("no manager has been elected", riding)
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// The leader's status, the managers and the store's members.
+    async fn cluster_status(&self) -> Result<ClusterStatus, CallError> {
+        let status = async { self.leadership()?.handle.status(Detail::Full).await }.await;
+        let Some(roster) = &self.roster else { return status };
+        let mut status = match status {
+            Ok(status) => status,
+            Err(error) => {
+                return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
+            }
+        };
+        let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
+        match (managers, outage) {
+            (Ok(managers), _) => status.add_managers(managers),
+            (Err(_), Some(outage)) => {
+                status.block_restarts(&outage);
+                status.troubles.insert(0, outage);
+            }
+            (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
+        }
+        status.add_store_members(members);
+        Ok(status)
     }
 
     /// This process's leadership.
@@ -121,6 +174,10 @@ impl Manager for ManagerFront {
         leadership.still(leadership.handle.renew(renewal).await)
     }
 
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        Some(self.witness.clone()?)
+    }
+
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
         let leadership = self.leadership()?;
         let gate = leadership.gate.clone();
@@ -157,25 +214,10 @@ impl Manager for ManagerFront {
     }
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
-        let status = async { self.leadership()?.handle.status(detail).await }.await;
-        let (Some(roster), Detail::Full) = (&self.roster, detail) else { return status };
-        let mut status = match status {
-            Ok(status) => status,
-            Err(error) => {
-                return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
-            }
-        };
-        let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
-        match (managers, outage) {
-            (Ok(managers), _) => status.add_managers(managers),
-            (Err(_), Some(outage)) => {
-                status.block_restarts(&outage);
-                status.troubles.insert(0, outage);
-            }
-            (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
+        match detail {
+            Detail::Brief => self.leadership()?.handle.status(detail).await,
+            Detail::Full => self.full_status().await,
         }
-        status.add_store_members(members);
-        Ok(status)
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {

@@ -4,6 +4,7 @@ use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway};
 use super::leader::placement::{AskPreviewer, SteerPlacement};
+use super::leader::polling::{AwaitYield, CheckWitnesses};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
@@ -32,6 +33,7 @@ use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::blocking;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
+use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 
@@ -122,6 +124,17 @@ impl ManagerHandle {
         let _ = self.leader.send(AreYouThere).await;
     }
 
+    /// Waits until the leader wants a standby to take its place. `false` if it ends without that.
+    pub(super) async fn yields(&self) -> bool {
+        let (election, told) = oneshot::channel();
+        self.leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
+    }
+
+    /// A sentence for each witness that does not answer the leader.
+    pub(super) async fn check_witnesses(&self) -> Result<Vec<String>, CallError> {
+        self.leader.send(CheckWitnesses).await.map_err(closed)
+    }
+
     /// Ends the leadership once no write is in flight.
     pub async fn stop(&self) {
         // An error means that it has stopped already.
@@ -187,6 +200,10 @@ impl Manager for ManagerHandle {
         let (reply, answer) = oneshot::channel();
         self.renewals.push(&self.leader, renewal, reply)?;
         answer.await.unwrap_or_else(unanswered)
+    }
+
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        None
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {

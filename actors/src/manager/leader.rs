@@ -9,6 +9,7 @@ pub(super) mod departures;
 pub(super) mod membership;
 mod notes;
 pub(super) mod placement;
+pub(super) mod polling;
 pub(super) mod quotas;
 mod sessions;
 
@@ -144,6 +145,7 @@ pub struct Leader {
     push_deadline: Duration,
     sessions: sessions::Sessions,
     followers: Followers,
+    polling: polling::Polling,
     pub(super) members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
@@ -173,6 +175,7 @@ impl Leader {
         let (calendar, grace) =
             (Calendar { origin: now, origin_ms: wall_ms }, settings.leader.membership.reconnect_grace);
         let members = MembersReader::new(Arc::clone(&with.clock), calendar, grace);
+        let terms = settings.leader.witnesses.as_ref().map(|witnesses| witnesses.terms.clone());
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
@@ -187,6 +190,7 @@ impl Leader {
             push_deadline: settings.push_deadline,
             sessions: sessions::Sessions::default(),
             followers: Followers::default(),
+            polling: polling::Polling::new(with.witnesses, terms),
             members,
             replies: HashMap::new(),
             next_request: 0,
@@ -225,6 +229,8 @@ impl Leader {
                     self.persistence.do_send(Commit { batch, commands, to: ctx.address().recipient() });
                 }
                 Effect::Confirm => self.persistence.do_send(ConfirmLeadership { to: ctx.address().recipient() }),
+                Effect::Poll { id, poll, within } => self.poll_witness(id, poll, within, ctx),
+                Effect::Yield(why) => self.polling.give_way(&why),
                 Effect::Reply(request, reply) => self.reply(request, reply),
                 Effect::Probe { request, address } => {
                     self.inspect(&address, ctx, move |answered_by| Event::Probed { request, answered_by });

@@ -28,6 +28,7 @@ mod registration_queue;
 mod renewal_queue;
 mod routing_feed;
 mod stage;
+mod witness;
 
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
 pub use election_metrics::ElectionMetrics;
@@ -40,6 +41,7 @@ pub use leader::{Leader, LeadershipEnd, Stop};
 pub use metrics::ManagerMetrics;
 pub use persistence::Persistence;
 pub use stage::Stage;
+pub use witness::Witness;
 
 /// Another name for [`LeaderStatus`], kept for compatibility.
 pub use LeaderStatus as Standing;
@@ -51,6 +53,7 @@ use leasehold_model::quota::Definitions;
 use leasehold_model::{ClusterName, ManagerId, ShardCount};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Error as StoreError;
+use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -88,6 +91,8 @@ pub struct Running {
 pub struct ManagerContext {
     /// How executors are reached.
     pub links: Arc<dyn ExecutorLinks>,
+    /// How witnesses are reached. `None` for a manager that runs alone.
+    pub witnesses: Option<Arc<dyn Witnesses>>,
     /// The granter's clock.
     pub clock: SharedClock,
     /// Counters.
@@ -103,7 +108,8 @@ pub async fn start(
     store: Arc<dyn StateStore>,
     with: ManagerContext,
 ) -> Result<Running, StoreError> {
-    let state = Arc::new(store.load(&settings.cluster, settings.shard_count).await?);
+    let state = store.load(&settings.cluster, settings.shard_count).await?;
+    let state = Arc::new(state.read_on_timeline(store.timeline().await?));
     let manager = ManagerId(uuid::Uuid::new_v4());
     tracing::info!(
         manager = %manager,

@@ -32,6 +32,11 @@ impl QuotaKeeper {
         });
     }
 
+    /// Witnesses have extended the lease.
+    pub(crate) fn extend_lease(&self, deadline: Tick) {
+        self.0.change_all(|accounts, now| accounts.set_deadline(now, deadline));
+    }
+
     pub(crate) fn end_lease(&self) {
         self.0.change_all(|accounts, now| accounts.set_deadline(now, Tick::ZERO));
         self.0.lease_changed.notify_waiters();

@@ -167,13 +167,7 @@ impl ScriptedManager {
                 Conduct::Grant | Conduct::LoseAnswers | Conduct::Deaf | Conduct::Down | Conduct::Panic => {
                     script.seq += 1;
                     script.deadline = script.deadline.max(now.plus(script.ttl.as_duration()));
-                    Ok(Grant {
-                        set: script.set.clone(),
-                        ttl: script.ttl,
-                        seq: GrantSeq(script.seq),
-                        quotas: None,
-                        advice: None,
-                    })
+                    Ok(Grant::new(script.set.clone(), script.ttl, GrantSeq(script.seq)))
                 }
             };
             (answer, script.answer_takes)

@@ -49,6 +49,7 @@ impl Manager {
             clock: Arc::new(clock.clone()),
             manager: settings(shards),
             with: ManagerContext {
+                witnesses: None,
                 links: Arc::clone(network) as _,
                 clock: Arc::new(VirtualClock::start()),
                 metrics: ManagerMetrics::register(&mut registry),

@@ -45,6 +45,7 @@ async fn leading(
             clock: Arc::new(HolderClock),
             manager: settings(8),
             with: ManagerContext {
+                witnesses: None,
                 links: Arc::new(Network::default()),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut Registry::default()),

@@ -242,6 +242,7 @@ pub fn settings(shards: u32) -> Settings {
             program: Default::default(),
             placement: Default::default(),
             membership: Default::default(),
+            witnesses: None,
         },
         quotas: Default::default(),
         push_deadline: Duration::from_secs(10),
@@ -267,6 +268,7 @@ impl World {
     async fn start(store: Arc<MemoryClusterStore>, network: Arc<Network>, settings: Settings) -> Self {
         let mut registry = Registry::default();
         let with = ManagerContext {
+            witnesses: None,
             links: Arc::clone(&network) as _,
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut registry),

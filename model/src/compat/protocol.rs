@@ -161,6 +161,7 @@ impl From<(Registration, RegistrationExtras)> for protocol::Registration {
             program,
             tunnel_hash,
             progress,
+            asks_witnesses: false,
         }
     }
 }
@@ -189,7 +190,15 @@ impl From<protocol::Registration> for (Registration, RegistrationExtras) {
 impl From<(Renewal, RenewalExtras)> for protocol::Renewal {
     fn from((renewal, RenewalExtras { report, program, quotas, progress }): (Renewal, RenewalExtras)) -> Self {
         let Renewal { executor, lease_key, claim, heard, epoch_floors, condition } = renewal;
-        Self { executor, lease_key, claim, heard, epoch_floors, condition, report, program, quotas, progress }
+        Self {
+            epoch_floors,
+            condition,
+            report,
+            program,
+            quotas,
+            progress,
+            ..Self::new(executor, lease_key, claim, heard)
+        }
     }
 }
 
@@ -206,6 +215,7 @@ impl From<protocol::Renewal> for (Renewal, RenewalExtras) {
             program,
             quotas,
             progress,
+            ..
         } = it;
         (
             Renewal { executor, lease_key, claim, heard, epoch_floors, condition },
@@ -216,12 +226,12 @@ impl From<protocol::Renewal> for (Renewal, RenewalExtras) {
 
 impl From<Granted> for protocol::Grant {
     fn from(Granted { grant: Grant { set, ttl, seq }, quotas, advice }: Granted) -> Self {
-        Self { set, ttl, seq, quotas, advice }
+        Self { quotas, advice, ..Self::new(set, ttl, seq) }
     }
 }
 
 impl From<protocol::Grant> for Granted {
-    fn from(protocol::Grant { set, ttl, seq, quotas, advice }: protocol::Grant) -> Self {
+    fn from(protocol::Grant { set, ttl, seq, quotas, advice, .. }: protocol::Grant) -> Self {
         Self { grant: Grant { set, ttl, seq }, quotas, advice }
     }
 }

@@ -51,6 +51,8 @@ pub enum Event {
     LeaderAnswered(CandidacyId),
     /// Nothing of the leadership answers, pushes or writes any more; says why it ended.
     Ended(CandidacyId, String),
+    /// The leader asks that a standby take its place.
+    Yield(CandidacyId),
     /// [`Effect::Leave`] was answered.
     Left(CandidacyId, Result<(), String>),
     /// The process is to end.
@@ -91,7 +93,7 @@ pub enum Effect {
 /// Why a leadership is taken down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// The process is to end: the write in flight may finish first.
+    /// The process is to end, or its leader yields: the write in flight may finish first.
     Asked,
     /// It is lost; says how.
     Lost(String),

@@ -19,6 +19,7 @@
 //! works, and one that has not answered for `patience` is given up (R45).
 
 mod event;
+mod yielding;
 
 pub use event::{Call, CandidacyId, Effect, End, Event, Kept, Leading, Note};
 
@@ -127,6 +128,7 @@ pub struct Election {
     own: Option<CandidacyId>,
     followed: Option<Address>,
     armed: Option<Tick>,
+    absence: yielding::Absence,
 }
 
 impl Election {
@@ -145,6 +147,7 @@ impl Election {
             own: None,
             followed: None,
             armed: None,
+            absence: yielding::Absence::NONE,
         }
     }
 
@@ -168,6 +171,7 @@ impl Election {
             Event::Observed(result) => self.observed(now, result, out),
             Event::LeaderAnswered(id) => self.leader_answered(id),
             Event::Ended(id, why) => self.ended(now, id, why, out),
+            Event::Yield(id) => self.give_way(now, id, out),
             Event::Left(id, result) => self.left(now, id, result, out),
             Event::Stop => self.stop(now, out),
         }
@@ -324,6 +328,7 @@ impl Election {
         self.blind_since = None;
         self.observe = Repeat::Due(now);
         self.leader.clone_from(&leader);
+        self.stay_out(now);
         let Stage::In(member) = &mut self.stage else { return };
         let first = leader.filter(|leader| leader.candidacy == member.id);
         match (member.role, first) {
@@ -420,6 +425,7 @@ impl Election {
             out.push(Effect::Exit);
         } else {
             self.stage = Stage::Out { retry_at: now.plus(pause(self.failures)) };
+            self.stay_out(now);
         }
     }
 

@@ -116,7 +116,8 @@ impl Holder {
     /// R13: how long one attempt may take.
     pub(super) fn within(&self) -> Duration {
         let floor = self.settings.call_deadline_floor;
-        self.ttl.map_or(floor, |ttl| attempt_deadline(ttl, floor))
+        let plain = self.ttl.map_or(floor, |ttl| attempt_deadline(ttl, floor));
+        self.witnessed_lease().map_or(plain, |lease| lease / 2)
     }
 
     /// How long an attempt may take before the first lease. A busy manager is slow to answer, and cutting the attempt off
@@ -184,7 +185,7 @@ impl Holder {
             followed: self.following.is_some_and(|following| following.manager == grant.set.manager),
             seq: grant.seq,
             noted: attempt.noted,
-            expires: holder_deadline(attempt.noted, grant.ttl, self.settings.allowance),
+            expires: holder_deadline(attempt.noted, self.usable_ttl(grant), self.settings.allowance),
             deadline: self.deadline(),
             allowance: self.settings.allowance,
         })
@@ -196,18 +197,21 @@ impl Holder {
             return self.refuse_count(now, set.shard_count, out);
         }
         let before = self.following.map(|following| following.manager);
-        let counts = self.lease.grant(attempt.noted, grant.ttl, self.settings.allowance);
+        let ttl = self.usable_ttl(grant);
+        let counts = self.lease.grant(attempt.noted, ttl, self.settings.allowance);
         self.follow(grant, before, out);
         self.size_fence(set.shard_count, out);
         if set.revision >= self.applied() {
             self.advice.clone_from(&grant.advice);
+            self.keep_only = grant.keep_only;
         }
         self.continue_drain(out);
         // Admission of what is lost closes before the lease is made longer (R20).
         self.apply(set, out);
         if counts {
             self.failures = 0;
-            self.ttl = Some(grant.ttl);
+            self.ttl = Some(ttl);
+            self.take_terms(attempt.noted, grant, out);
             self.ever_granted = true;
             self.arm(now, out);
         }
@@ -277,6 +281,9 @@ impl Holder {
 
     /// R13. Also never longer than one attempt, so that an executor without a lease does not sleep through a short one.
     fn pause(&mut self, now: Tick) -> Duration {
+        if let Some(pause) = self.riding_pause(now) {
+            return pause - self.random.jitter().of(pause / 2);
+        }
         let left = self.lease.deadline().since(now);
         retry_pause(self.failures, left, self.random.jitter()).min(self.within())
     }
@@ -288,7 +295,7 @@ impl Holder {
         self.end_lease(out);
         self.tell_lost(Loss::Unregistered, |_, _| true, out);
         self.lose(Duration::ZERO, |_, _| Some(Loss::Unregistered), out);
-        (self.following, self.advice) = (None, None);
+        (self.following, self.advice, self.stored_ttl) = (None, None, None);
         self.again = false;
         self.next_call = None;
         self.fenced.clear();

@@ -11,6 +11,7 @@ use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
 use crate::protocol::{Deregistration, Grant, Registration, Renewal};
 use crate::time::Tick;
+use crate::witness::{ExtensionAnswer, ExtensionRequest};
 use std::time::Duration;
 
 /// What an executor is told to be, the same for all its lives.
@@ -56,6 +57,17 @@ pub struct Attempt {
     pub executor: ExecutorId,
 }
 
+/// One call to a witness.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct WitnessCall {
+    /// Which witness.
+    pub witness: Address,
+    /// The instant before the call was first polled.
+    pub noted: Tick,
+    /// The life that asks.
+    pub executor: ExecutorId,
+}
+
 /// Names a sweep or a recovery until it is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkId(pub u64);
@@ -75,6 +87,8 @@ pub enum Purpose {
     Patience,
     /// The longest wait for sweeps or for the deregistration on the way out (R37).
     Leave,
+    /// The next call to the witnesses.
+    Witnesses,
 }
 
 /// What happened.
@@ -94,6 +108,8 @@ pub enum Event {
         /// How.
         result: Result<Grant, CallError>,
     },
+    /// A witness answered.
+    Witnessed(WitnessCall, ExtensionAnswer),
     /// A deregistration ended.
     Deregistered {
         /// Which call.
@@ -147,9 +163,9 @@ pub enum Event {
 /// A call to the manager.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Introduces this life. The shell fills in the tunnel.
+    /// Introduces this life. The shell fills in the tunnel, and whether it can call witnesses.
     Register(Box<Registration>),
-    /// Claims and asks for more time. The shell fills in the condition and the quotas.
+    /// Claims and asks for more time. The shell fills in the condition, the quotas, and whether it can call witnesses.
     Renew(Box<Renewal>),
     /// Gives everything back. The shell fills in the quotas.
     Deregister(Deregistration),
@@ -176,6 +192,17 @@ pub enum Effect {
         /// Then the outcome is unknown.
         within: Duration,
     },
+    /// Call a witness, once. Only an answer is reported, as [`Event::Witnessed`].
+    AskWitness {
+        /// To answer it by.
+        call: WitnessCall,
+        /// What to ask.
+        request: ExtensionRequest,
+        /// Then the call is given up.
+        within: Duration,
+    },
+    /// Witnesses have extended the lease to this instant. Quota allotments last as long.
+    Extended(Tick),
     /// Stop waiting for the call in flight (R17).
     CancelCall,
     /// Wake up at an instant.
@@ -346,6 +373,13 @@ pub enum Note {
         /// When.
         deadline: Tick,
     },
+    /// Witnesses have extended the lease for the first time since the last grant.
+    RidingThrough {
+        /// When the lease ends without a grant.
+        until: Tick,
+    },
+    /// A leader grants again.
+    RodeThrough,
     /// Another manager process answered than before.
     Following {
         /// Which.

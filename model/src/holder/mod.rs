@@ -17,8 +17,11 @@ mod leaving;
 mod receipt;
 mod shards;
 mod stopping;
+mod witnesses;
 
-pub use event::{Attempt, Effect, Event, Exit, Identity, Ignored, Life, Loss, Note, Purpose, Request, Token, WorkId};
+pub use event::{
+    Attempt, Effect, Event, Exit, Identity, Ignored, Life, Loss, Note, Purpose, Request, Token, WitnessCall, WorkId,
+};
 pub use host::HostEvent;
 pub use leaving::{DEREGISTER_LIMIT, SWEEP_SLACK};
 
@@ -99,6 +102,12 @@ pub struct Holder {
     lease: HolderLease,
     /// Length of the last lease that counted.
     ttl: Option<Ttl>,
+    /// The same, of a manager that supports witnesses.
+    stored_ttl: Option<Ttl>,
+    /// `None` if the last grant named no witnesses.
+    extensions: Option<witnesses::Extensions>,
+    /// Whether the last grant forbade opening shards.
+    keep_only: bool,
     /// Whether the lease was live when it was last looked at.
     live: bool,
     shards: Shards,
@@ -149,6 +158,9 @@ impl Holder {
             following: None,
             lease: HolderLease::default(),
             ttl: None,
+            stored_ttl: None,
+            extensions: None,
+            keep_only: false,
             live: false,
             shards: Shards::default(),
             floors: BTreeMap::new(),
@@ -182,6 +194,7 @@ impl Holder {
             Event::Started { seed } => self.start(now, seed, out),
             Event::Timer(purpose) => self.timer(now, purpose, out),
             Event::Answered { attempt, result } => self.answered(now, attempt, result, out),
+            Event::Witnessed(call, answer) => self.witnessed(now, call, answer, out),
             Event::Deregistered { attempt, result } => self.deregistered(now, attempt, result, out),
             Event::Pushed { token, proven, push } => {
                 let answer = self.pushed(now, proven, &push, out);
@@ -229,6 +242,7 @@ impl Holder {
             // Every step begins by noticing it.
             Purpose::Lapse => {}
             Purpose::Patience => self.lose_patience(now, out),
+            Purpose::Witnesses => self.ask_witnesses(now, out),
             Purpose::Leave => self.stop_waiting(now, out),
         }
     }

@@ -133,7 +133,7 @@ impl Holder {
     /// Opens and recovers what is assigned and neither open nor draining. Without a live lease it stays pending, and the grant that
     /// makes the lease live comes here again, whether or not its set changed anything (R21).
     pub(super) fn open_waiting(&mut self, out: &mut Vec<Effect>) {
-        if !self.live || self.phase != Phase::Active {
+        if !self.live || self.keep_only || self.phase != Phase::Active {
             return;
         }
         let is_used = |shard, epoch| self.used.get(&shard).is_some_and(|used| epoch <= *used);
@@ -208,6 +208,7 @@ impl Holder {
         }
         out.push(Effect::ArmFence(deadline));
         out.push(Effect::Arm { purpose: Purpose::Lapse, at: deadline });
+        self.arm_witnesses(out);
         if !self.live {
             self.live = true;
             out.push(Effect::Note(Note::LeaseLive { deadline }));
@@ -220,6 +221,10 @@ impl Holder {
             return;
         }
         let deadline = self.lease.deadline();
+        if self.riding_pause(now).is_some() {
+            // No witness will say any more that a leader is back.
+            self.look_for_leader(now, out);
+        }
         self.live = false;
         out.push(Effect::CloseFence);
         out.push(Effect::Note(Note::LeaseLapsed { deadline }));
@@ -236,7 +241,7 @@ impl Holder {
 
     /// There is no lease any more, whatever the clock says.
     pub(super) fn end_lease(&mut self, out: &mut Vec<Effect>) {
-        self.live = false;
+        (self.live, self.extensions) = (false, None);
         if self.lease != HolderLease::default() {
             self.lease = HolderLease::default();
             out.push(Effect::CloseFence);

@@ -11,11 +11,16 @@ impl Leader {
     /// The full set of `id` as committed.
     pub(super) fn set_of(&self, id: ExecutorId) -> ShardSet {
         let (revision, shard_count) = (self.state.revision, self.state.shard_count);
-        ShardSet { manager: self.manager, revision, shard_count, shards: self.state.set_of(id) }
+        let shards = self.reconciliation.as_ref().map_or_else(|| self.state.set_of(id), |it| it.confirmed(id));
+        ShardSet { manager: self.manager, revision, shard_count, shards }
     }
 
     /// Pushes `id` its committed set, which has changed.
     pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
+        // Sets then depend on what renewals say, so only grants carry them.
+        if self.reconciliation.is_some() {
+            return;
+        }
         let (Some(row), Some(record)) = (self.state.executor(id), self.records.get_mut(id)) else { return };
         record.changed = self.state.revision;
         if record.lagging_since.is_none() {

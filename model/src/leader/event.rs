@@ -1,6 +1,6 @@
 //! What goes into a leader's step, and what comes out.
 
-use super::{GatewayCall, Note};
+use super::{GatewayCall, Note, PollId};
 use crate::command::{Changes, Command, Outcome};
 use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardId, StoreMark};
@@ -12,7 +12,9 @@ use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::steering::Steer;
 use crate::time::Tick;
+use crate::witness::{Poll, PollAnswer};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Ties a reply to the request that waits for it. Minted by the shell, unique within one leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -145,6 +147,8 @@ pub enum Event {
     SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].
     Confirmed(Confirmation),
+    /// This witness answered [`Effect::Poll`].
+    Polled(PollId, Address, PollAnswer),
     /// A gateway called, and presented the key with this hash.
     Gateway(RequestId, GatewayCall, SecretHash),
     /// A commit ended.
@@ -196,6 +200,18 @@ pub enum Effect {
     },
     /// Check that this process still leads; answered by [`Event::Confirmed`]. One at a time (R7).
     Confirm,
+    /// Call a witness, once. Only an answer is reported, as [`Event::Polled`]. If this machine has slept meanwhile, that
+    /// time must be taken off the silences, because the leader's clock has not counted it.
+    Poll {
+        /// Names the poll in the answer.
+        id: PollId,
+        /// What to ask.
+        poll: Poll,
+        /// Then the call is given up.
+        within: Duration,
+    },
+    /// A standby should lead instead, for this reason (W7). The leader works on until it is stopped.
+    Yield(String),
     /// Answer a request.
     Reply(RequestId, Reply),
     /// Ask `address` who is there; answered by [`Event::Probed`] within a bounded time.

@@ -1,6 +1,7 @@
 //! What follows from the state and the executors' records at one instant. Placement and views both read it.
 
 use super::Settings;
+use super::leases::{self, Lease};
 use super::records::Records;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ShardId};
@@ -16,6 +17,7 @@ pub(super) struct Fleet<'a> {
     pub settings: &'a Settings,
     pub state: &'a ClusterState,
     pub records: &'a Records,
+    pub leases: &'a leases::Table,
 }
 
 impl Hosts for Fleet<'_> {
@@ -23,9 +25,9 @@ impl Hosts for Fleet<'_> {
     /// its address, the fault is the manager's.
     fn may_gain(&self, id: ExecutorId) -> bool {
         self.records.get(id).is_some_and(|record| {
-            let unheard = record.unheard.is_some_and(|(_, given)| self.now.since(given) > self.half_lease());
+            let unheard = self.unheard_for(id).is_some();
             let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
-            record.talks(self.now, self.half_lease())
+            record.talks(self.now, self.half_lease(id))
                 && !(unheard || record.is_unreported() || record.lags(self.now, self.settings.lag_after()))
                 && !(self.state.lacks_tunnel(id) || (record.is_found() == Some(false) && some_are_found()))
         })
@@ -49,21 +51,31 @@ impl Hosts for Fleet<'_> {
 }
 
 impl Fleet<'_> {
-    fn half_lease(self) -> Duration {
-        self.settings.lease.as_duration() / 2
+    /// The length of the leases that `id` is granted.
+    pub fn lease_length(self, id: ExecutorId) -> Duration {
+        self.leases.get(id).map_or(self.settings.lease.as_duration(), Lease::length)
+    }
+
+    fn half_lease(self, id: ExecutorId) -> Duration {
+        self.lease_length(id) / 2
+    }
+
+    /// How long a grant to `id` has gone unheard, if a renewal should have confirmed it by now.
+    fn unheard_for(self, id: ExecutorId) -> Option<Duration> {
+        Some(self.leases.get(id)?.unheard_for(self.now)).filter(|unheard| *unheard > self.half_lease(id))
     }
 
     /// Whether `id` is heard as often as one that renews its lease, and may renew.
     pub fn renews(self, id: ExecutorId) -> bool {
         self.state.executor(id).is_some_and(|row| !row.superseded)
-            && self.records.get(id).is_some_and(|record| record.talks(self.now, self.half_lease()))
+            && self.records.get(id).is_some_and(|record| record.talks(self.now, self.half_lease(id)))
     }
 
     /// How long grants to `id` have gone unheard, if that is trouble and it has asked for more since (R46).
     pub fn deaf_for(self, id: ExecutorId) -> Option<Duration> {
-        let record = self.records.get(id).filter(|record| record.talks(self.now, self.half_lease()))?;
-        let (_, given) = record.unheard.filter(|(seq, _)| record.granted > *seq)?;
-        Some(self.now.since(given)).filter(|unheard| *unheard > self.half_lease())
+        let asks_again =
+            self.records.get(id)?.talks(self.now, self.half_lease(id)) && self.leases.get(id)?.missed_a_grant();
+        self.unheard_for(id).filter(|_| asks_again)
     }
 
     fn has_refused(self, id: ExecutorId, shard: ShardId) -> bool {

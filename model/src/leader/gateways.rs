@@ -1,6 +1,5 @@
-//! The leases of gateways, and the changes to the stored members that their calls and the passing of time bring.
+//! The changes to the stored members that the calls of gateways and the passing of time bring.
 
-use super::standstill::Pause;
 use super::{Effect, Leader, Note, Purpose, Reply, RequestId, millis};
 use crate::command::Command;
 use crate::error::Refusal;
@@ -11,7 +10,6 @@ use crate::membership::{
 use crate::refusal::Mismatch;
 use crate::time::{Tick, Ttl};
 use imbl::OrdSet;
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 /// What a gateway asks, with its secrets hashed by the shell.
@@ -41,33 +39,21 @@ pub(super) enum Answer {
     Left,
 }
 
-#[derive(Debug, Clone, Copy, Hash)]
-pub(super) struct Lease {
-    /// Its join or the take-over.
-    pub since: Tick,
-    /// Its last beat; before the first, `since`.
-    pub heard_at: Tick,
-    pub deadline: Tick,
-}
-
 /// What a leader remembers of its gateways. None of it is stored.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Gateways {
-    pub leases: BTreeMap<MembershipId, Lease>,
     /// Set by the first reading of the wall clock.
     pub calendar: Option<Calendar>,
     /// When leases and departures are looked at next. `None` in a cluster without tunnels.
     next_check: Option<Tick>,
     /// Whether the write of the last check is under way.
     expiring: bool,
-    /// When the leader last woke from a pause that was long for a gateway.
-    woke: Tick,
 }
 
 /// The calendar only dates departures, so the model checker need not tell states apart by it.
 impl Hash for Gateways {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.leases, self.next_check, self.expiring).hash(state);
+        (self.next_check, self.expiring).hash(state);
     }
 }
 
@@ -82,22 +68,16 @@ impl Gateways {
 }
 
 impl Leader {
-    /// Takes in the members of a committed state. A new one's lease runs in full from now.
+    /// Takes in the members of a committed state.
     pub(super) fn observe_gateways(&mut self, now: Tick) {
-        let (members, leases) = (self.state.members(), &mut self.gateways.leases);
-        leases.retain(|membership, _| members.member(*membership).is_ok());
-        for (id, row) in members.gateways.iter() {
-            let deadline = now.plus(row.liveness.as_duration().max(self.settings.membership.liveness));
-            leases.entry((*id, row.membership)).or_insert(Lease { since: now, heard_at: now, deadline });
-        }
+        self.leases.gateways_mut().observe(now, self.state.members());
         if self.gateways.next_check.is_none() {
             self.schedule_gateway_check(now);
         }
     }
 
     fn schedule_gateway_check(&mut self, now: Tick) {
-        let deadlines = self.gateways.leases.values().map(|lease| lease.deadline).filter(|deadline| *deadline > now);
-        let next = deadlines.fold(now.plus(self.settings.membership.liveness / 6), Tick::min);
+        let next = self.leases.gateways().next_end(now).min(now.plus(self.settings.membership.liveness / 6));
         self.gateways.next_check = (!self.state.members().is_empty()).then_some(next);
     }
 
@@ -149,7 +129,7 @@ impl Leader {
         let has_news = !notices.is_empty() || (leaving && !row.leaving) || liveness > row.liveness;
         let change =
             has_news.then_some(Change::Beat { from, leaving, liveness, notices, at_ms: self.gateways.unix_ms(now) });
-        self.renew_gateway(now, from);
+        self.leases.gateways_mut().renew(now, from);
         Ok((change, Answer::Beat(unknown.iter().map(|notice| notice.executor).collect())))
     }
 
@@ -170,7 +150,7 @@ impl Leader {
         let reply = match answer {
             Answer::Joined(gateway) => match self.state.members().gateways.get(&gateway).map(|row| row.membership) {
                 Some(membership) => {
-                    self.renew_gateway(now, (gateway, membership));
+                    self.leases.gateways_mut().renew(now, (gateway, membership));
                     Reply::Joined(Joined { membership, heartbeat })
                 }
                 // The same write ended the membership.
@@ -186,25 +166,6 @@ impl Leader {
         Ttl::from_ms(millis(self.settings.membership.liveness).clamp(1, Ttl::MAX_MS)).expect("clamped to the range")
     }
 
-    fn renew_gateway(&mut self, now: Tick, membership: MembershipId) {
-        if let Some(lease) = self.gateways.leases.get_mut(&membership) {
-            lease.heard_at = now;
-            lease.deadline = lease.deadline.max(now.plus(self.settings.membership.liveness));
-        }
-    }
-
-    /// A gateway's lease may be shorter than an executor's, so a shorter pause counts: a sixth of it.
-    pub(super) fn excuse_gateways(&mut self, pause: Pause) {
-        let (liveness, gateways) = (self.settings.membership.liveness, &mut self.gateways);
-        if pause.late <= liveness / 6 {
-            return;
-        }
-        for lease in gateways.leases.values_mut() {
-            lease.deadline = pause.extend(lease.deadline, lease.heard_at >= gateways.woke, liveness);
-        }
-        gateways.woke = pause.end;
-    }
-
     /// G3, G7: reaps silent gateways and purges old records. What is not committed is found again by the next check.
     pub(super) fn check_gateways(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.schedule_gateway_check(now);
@@ -213,7 +174,7 @@ impl Leader {
             return;
         }
         let (gateways, now_ms) = (&self.gateways, self.gateways.unix_ms(now));
-        let lapsed = || gateways.leases.iter().filter(|(_, lease)| lease.deadline <= now);
+        let lapsed = || self.leases.gateways().ended(now);
         let until_ms = now_ms.saturating_sub_unsigned(millis(self.settings.membership.retention()));
         let commands: Vec<_> = (lapsed().map(|(id, lease)| Change::Remove(*id, gateways.unix_ms(lease.heard_at))))
             .chain(self.state.held_for_nobody().next().map(|_| Change::EndUnregistered(now_ms)))

@@ -38,7 +38,13 @@ impl Refused {
 
 impl Leader {
     pub(super) fn fleet(&self, now: Tick) -> Fleet<'_> {
-        Fleet { now, settings: &self.settings, state: &self.state, records: &self.records }
+        Fleet {
+            now,
+            settings: &self.settings,
+            state: &self.state,
+            records: &self.records,
+            leases: self.leases.executors(),
+        }
     }
 
     pub(super) fn hear_program(&mut self, id: ExecutorId, program: &Program) {
@@ -78,7 +84,13 @@ impl Leader {
         let mut placement = self.with_planner(now, Some(state), Planner::plan);
         self.announce(&mut placement, out);
         let Placement { mut plan, refused, .. } = placement;
-        let fleet = Fleet { now, settings: &self.settings, state: &self.state, records: &self.records };
+        let fleet = Fleet {
+            now,
+            settings: &self.settings,
+            state: &self.state,
+            records: &self.records,
+            leases: self.leases.executors(),
+        };
         self.refused.offers.retain(|shard, _| !fleet.is_accepted(*shard));
         let unfit = self.records.reports().filter(|(_, report)| report.unfit.is_some()).count();
         let unable = (unfit, fleet.refused_by_all().len());

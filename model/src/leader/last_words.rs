@@ -47,6 +47,8 @@ fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
         | Command::Members(_)
         | Command::Quota(_)
         | Command::SetLeaseLength(..)
+        | Command::SetWitnessedLease(..)
+        | Command::SetTimeline(_)
         | Command::SetDraining(..)
         | Command::DrainLife(_)
         | Command::Forget(_)

@@ -42,7 +42,7 @@ impl Leader {
         let missing = Arc::make_mut(&mut self.missing.0);
         let back: BTreeSet<_> = changes.executors.values().filter(|row| !row.superseded).map(|row| &row.name).collect();
         missing.retain(|(name, ..)| !back.contains(name));
-        let reaped = changes.removed.iter().filter(|id| self.records.get(**id).is_some_and(|it| it.is_reaping()));
+        let reaped = changes.removed.iter().filter(|id| self.leases.is_reaping(**id));
         for row in reaped.filter_map(|id| self.state.executor(*id)).take(LIMIT) {
             if !row.superseded && next.named(&row.name).is_none() {
                 missing.push_back((row.name.clone(), row.address.clone(), next.revision, now));

@@ -12,11 +12,13 @@ mod gateways;
 mod handovers;
 mod hosts;
 mod last_words;
+mod leases;
 mod missing;
 mod moves;
 mod note;
 mod pass;
 mod quotas;
+mod reconciliation;
 mod records;
 mod registration;
 mod renewal;
@@ -28,6 +30,7 @@ pub use crate::compat::status::Overview;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
 pub use failures::Failures;
 pub use gateways::GatewayCall;
+pub use leases::PollId;
 pub use note::Note;
 pub(crate) use views::millis;
 pub use views::{ClusterOverview, Previewer, Published, View, routing_table};
@@ -46,6 +49,9 @@ use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::state::{ClusterState, Executor};
 use crate::steering;
 use crate::time::{Tick, Ttl};
+use crate::witness;
+use leases::{Leases, Waiting};
+use reconciliation::Reconciliation;
 use records::Records;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,8 +60,10 @@ use std::time::Duration;
 /// What an operator can set of a leader's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// How long a lease lasts (R1).
+    /// How long a lease without witnesses lasts (R1). The pauses of placement follow it.
     pub lease: Ttl,
+    /// `None` without witnesses.
+    pub witnesses: Option<witness::Settings>,
     /// How long a cold cluster waits after its first registration (R33); at most 10 s.
     pub settle: Duration,
     /// How many shards may be on their way at a time (R28).
@@ -69,10 +77,14 @@ pub struct Settings {
 }
 
 impl Settings {
+    fn shortest_lease(&self) -> Duration {
+        self.witnesses.as_ref().map_or(self.lease, |witnesses| witnesses.terms.lease.min(self.lease)).as_duration()
+    }
+
     /// How often a pass runs at least (R30): a third of a lease.
     #[must_use]
     pub fn pass_interval(&self) -> Duration {
-        self.lease.as_duration() / 3
+        self.shortest_lease() / 3
     }
 
     /// After this long without an answer to a push, or past its usual renewal, an executor is given nothing new.
@@ -97,16 +109,6 @@ impl Settings {
     pub fn wedged_after(&self) -> Duration {
         (self.lease.as_duration() / 6).max(Duration::from_secs(5))
     }
-}
-
-/// A request that waits for a grant.
-#[derive(Debug, Clone, Copy, Hash)]
-struct Waiting {
-    request: RequestId,
-    executor: ExecutorId,
-    since: Tick,
-    /// The version of its quota catalog, if it is to be told of quotas.
-    catalog: Option<u64>,
 }
 
 /// Why a batch was committed: what to do when it ends.
@@ -141,7 +143,7 @@ impl Purpose {
     }
 }
 
-/// The leader's memory. Deadlines live only here (R6).
+/// The leader's memory.
 #[derive(Debug, Clone, Hash)]
 pub struct Leader {
     settings: Settings,
@@ -152,6 +154,9 @@ pub struct Leader {
     /// When it took over, or last woke after having stood still.
     woke: Tick,
     state: Arc<ClusterState>,
+    leases: Leases,
+    /// `None` unless PostgreSQL has just failed over.
+    reconciliation: Option<Reconciliation>,
     records: Records,
     gateways: gateways::Gateways,
     planner: Planner,
@@ -159,10 +164,6 @@ pub struct Leader {
     noted_moving: (usize, usize),
     missing: missing::Missing,
     registrations: registration::Registrations,
-    /// Requests that wait for a confirmation that has not begun.
-    waiting: Vec<Waiting>,
-    /// Requests that the confirmation in flight serves; `None` when there is none.
-    confirming: Option<Vec<Waiting>>,
     batches: BTreeMap<BatchId, Purpose>,
     next_batch: u64,
     pass: pass::Pass,
@@ -172,7 +173,7 @@ pub struct Leader {
     quotas: Allocator,
     /// When leases and passes need the timer.
     due: Tick,
-    /// When the timer fires: at `due`, or earlier for quotas or gateways.
+    /// When the timer fires: at `due`, or earlier for quotas, gateways or witnesses.
     armed: Tick,
     search: search::Search,
     over: bool,
@@ -187,7 +188,12 @@ impl Leader {
         now: Tick,
         out: &mut Vec<Effect>,
     ) -> Self {
+        let reconciliation = Reconciliation::begin(&settings, &state, now);
+        out.extend(reconciliation.iter().map(|it| Effect::Note(Note::Reconciling(it.describe(now)))));
+        let grants_from = reconciliation.as_ref().map_or(now, Reconciliation::grants_from);
         let mut leader = Self {
+            leases: Leases::take_over(&settings, &state, grants_from),
+            reconciliation,
             quotas: Allocator::take_over(now, settings.lease.as_duration(), &state),
             planner: Planner::new(&state, settings.rules()),
             settings,
@@ -201,8 +207,6 @@ impl Leader {
             noted_moving: (0, 0),
             missing: missing::Missing::default(),
             registrations: registration::Registrations::default(),
-            waiting: Vec::new(),
-            confirming: None,
             batches: BTreeMap::new(),
             next_batch: 0,
             pass: pass::Pass::default(),
@@ -261,6 +265,7 @@ impl Leader {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
+            Event::Polled(id, witness, answer) => self.on_polled(now, (id, witness), &answer, out),
             Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, (call, key_hash), out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
@@ -268,7 +273,8 @@ impl Leader {
         }
         if !self.over {
             self.plan_quotas(now, out);
-            self.set_timer(self.gateways.next_check(), out);
+            self.leases.poll(now, &self.state, out);
+            self.set_timer(self.gateways.next_check().min(self.leases.next_poll()), out);
         }
     }
 
@@ -291,6 +297,7 @@ impl Leader {
             Event::Probed { .. }
             | Event::Looked { .. }
             | Event::Confirmed(_)
+            | Event::Polled(..)
             | Event::CommitEnded { .. }
             | Event::PushAnswered { .. }
             | Event::Withdraw(..)
@@ -341,18 +348,18 @@ impl Leader {
         if gateways_due {
             self.check_gateways(now, out);
         }
-        // Gateways, and callers that wait for a quota, need the timer often. That must not cost a pass each time.
-        if (gateways_due || self.quotas.next_wake() <= now) && now < self.due {
+        // Gateways, polls and callers that wait for a quota, need the timer often. That must not cost a pass each time.
+        if (gateways_due || self.quotas.next_wake().min(self.leases.next_poll()) <= now) && now < self.due {
             return self.set_timer(self.due, out);
         }
         self.due = Tick::NEVER;
         // Also while nobody renews: a leadership that is over must not be noticed by chance.
-        self.confirm_now(out);
+        self.leases.confirm(now, out);
         self.look_around(now, out);
         self.quotas.review_all();
         self.planner.wake_all();
         self.want_pass(now, out);
-        let next = self.records.next_deadline(now).min(now.plus(self.settings.pass_interval()));
+        let next = self.leases.executors().next_end(now).min(now.plus(self.settings.pass_interval()));
         self.arm(next, out);
     }
 
@@ -477,7 +484,7 @@ impl Leader {
                 self.pass.refused = Some((now, why));
             }
             Purpose::Reap(ids) => {
-                self.unpark(&ids, out);
+                self.leases.cancel_reaping(now, &ids, out);
                 self.retry_pass(now, why, out);
             }
             Purpose::Pass { .. } => self.retry_pass(now, why, out),
@@ -496,6 +503,9 @@ impl Leader {
         self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));
         let (before, changes) = (std::mem::replace(&mut self.state, Arc::clone(&committed.state)), &committed.changes);
         self.pass.observe(changes);
+        if self.reconciliation.take_if(|it| Some(it.timeline()) == self.state.stored_timeline()).is_some() {
+            out.push(Effect::Note(Note::Reconciled));
+        }
         self.note_moving(out);
         for (id, ..) in self.state.members().tunnels.changes_since(&before.members().tunnels) {
             self.planner.touch(*id);
@@ -514,7 +524,7 @@ impl Leader {
         }
     }
 
-    /// A new executor has its stored lease in full from now (R6, R39), and a session.
+    /// A new executor gets a record, a lease and a session.
     fn enter(&mut self, id: ExecutorId, row: &Executor, now: Tick, out: &mut Vec<Effect>) {
         if self.records.get(id).is_some() {
             return;
@@ -523,18 +533,15 @@ impl Leader {
         if kind == ExecutorKind::Dialled {
             out.push(Effect::OpenSession(id, row.address.clone()));
         }
-        if row.lease_length != self.settings.lease {
-            self.pass.other_lengths.set(id, now);
-        }
-        let deadline = now.plus(row.lease_length.as_duration());
-        self.records.add(id, kind, deadline);
+        self.records.add(id, kind);
+        let deadline = self.leases.add(now, &self.state, id);
         self.arm(deadline, out);
     }
 
     fn leave(&mut self, id: ExecutorId, out: &mut Vec<Effect>) {
-        if let Some(mut record) = self.records.remove(id) {
+        if self.records.remove(id).is_some() {
             out.push(Effect::CloseSession(id));
-            for Waiting { request, .. } in record.take_parked() {
+            for Waiting { request, .. } in self.leases.remove(id) {
                 Self::refuse(request, Refusal::UnknownExecutor, out);
             }
         }
@@ -552,10 +559,7 @@ impl Leader {
             .collect();
         quotas::reply_to_all(self.quotas.dismiss_waiting(), out);
         out.extend(writing.into_iter().map(|request| Effect::Reply(request, unknown.clone())));
-        let waiting = std::mem::take(&mut self.waiting).into_iter().chain(self.confirming.take().into_iter().flatten());
-        let reaping: Vec<_> = self.records.iter().filter(|(_, record)| record.is_reaping()).map(|it| it.0).collect();
-        let parked = reaping.into_iter().filter_map(|id| Some(self.records.get_mut(id)?.take_parked())).flatten();
-        let requests = waiting.chain(parked).map(|waiting| waiting.request).chain(self.registrations.take_probing());
+        let requests = self.leases.abandon().into_iter().chain(self.registrations.take_probing());
         let not_leader = Reply::Refused(Refusal::NotLeader { leader: None });
         out.extend(requests.map(|request| Effect::Reply(request, not_leader.clone())));
         out.push(Effect::EndLeadership(why));

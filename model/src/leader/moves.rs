@@ -28,7 +28,13 @@ impl Leader {
         work: impl FnOnce(&mut Planner, &Input<'_>) -> T,
     ) -> T {
         let now_ms = self.unix_ms(now);
-        let fleet = Fleet { now, settings: &self.settings, state: &self.state, records: &self.records };
+        let fleet = Fleet {
+            now,
+            settings: &self.settings,
+            state: &self.state,
+            records: &self.records,
+            leases: self.leases.executors(),
+        };
         work(&mut self.planner, &Input { state: state.unwrap_or(&self.state), hosts: &fleet, now, now_ms })
     }
 

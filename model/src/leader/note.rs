@@ -12,6 +12,12 @@ pub enum Note {
     ClaimMismatch(ExecutorId),
     /// These leases have ended.
     Lapsed(Vec<ExecutorId>),
+    /// This executor reaches the witnesses but not the leader. They are told to refuse it (W6).
+    StaysAway(ExecutorId),
+    /// PostgreSQL has failed over. Says what follows (W9).
+    Reconciling(String),
+    /// Shards move again after that.
+    Reconciled,
     /// A pass ended: shards released and granted by its plan.
     Passed {
         /// Taken out of a set.

@@ -1,14 +1,13 @@
 //! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed.
 
-use super::records::Phase;
+use super::reconciliation::unstored_timeline;
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Changes, Command, Draft};
-use crate::deadlines::Deadlines;
 use crate::history::Lapse;
 use crate::ids::{ExecutorId, Revision, ShardEpoch, ShardId};
 use crate::plan::Plan;
 use crate::time::Tick;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,8 +29,6 @@ pub(super) struct Pass {
     floors: BTreeMap<ShardId, ShardEpoch>,
     /// Shards that their holders have proven to have let go, each with the revision that the claim named (R26).
     let_go: BTreeMap<ShardId, (ExecutorId, Revision)>,
-    /// Executors whose stored lease length may differ from the configured one, and when to look again (R6).
-    pub other_lengths: Deadlines<ExecutorId>,
     /// Lapses that have ended and are not in the history yet.
     pub lapses: Vec<Lapse>,
     /// What the store said when the last pass failed; `None` when it did not.
@@ -84,52 +81,27 @@ impl Leader {
     /// R31: lapsed leases first, in a commit of their own.
     fn begin_pass(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.pass.again = false;
-        let lapsed = self.lapsed(now);
+        let lapsed = self.leases.begin_reaping(now, &self.state, out);
         if lapsed.is_empty() {
             return self.plan(now, out);
         }
-        let mut news = Vec::new();
-        for id in &lapsed {
-            let Some(record) = self.records.get_mut(*id) else { continue };
-            record.phase = Phase::Reaping(Box::new(record.take_parked()));
-            if !std::mem::replace(&mut record.lapse_noted, true) {
-                news.push(*id);
-            }
-        }
         self.pass.running = true;
-        if !news.is_empty() {
-            out.push(Effect::Note(Note::Lapsed(news)));
-        }
         let commands = self.after_last_totals(&lapsed, Command::Reap(lapsed.clone()));
         self.commit(Purpose::Reap(lapsed), commands, out);
     }
 
-    /// Those whose lease has ended. Skips executors whose renewal awaits the store's confirmation (L2).
-    fn lapsed(&self, now: Tick) -> Vec<ExecutorId> {
-        let ended: BTreeSet<_> = self.records.ended(now).collect();
-        if ended.is_empty() {
-            return Vec::new();
-        }
-        ended.difference(&self.asking(now)).copied().collect()
-    }
-
-    /// The write that reaps failed: renewals that came meanwhile are decided now.
-    pub(super) fn unpark(&mut self, ids: &[ExecutorId], out: &mut Vec<Effect>) {
-        for id in ids {
-            let Some(record) = self.records.get_mut(*id) else { continue };
-            for waiting in record.take_parked() {
-                self.go_on_waiting(waiting, out);
-            }
-        }
-    }
-
     pub(super) fn plan(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let mut commands = self.lease_lengths(now);
-        commands.extend(self.floors());
+        let mut commands = self.leases.lengths_to_store(now, &self.state);
+        if let Some(reconciliation) = &self.reconciliation {
+            commands.extend(reconciliation.finish(now, &self.state));
+        } else {
+            commands.extend(unstored_timeline(&self.settings, &self.state).map(Command::SetTimeline));
+            commands.extend(self.floors());
+        }
         commands.extend(self.pass.confirmed_releases());
         commands.extend(self.pass.lapses.drain(..).map(Command::RecordLapse));
         let (mut released, mut granted) = (0, 0);
-        if self.settled(now, out) {
+        if self.reconciliation.is_none() && self.settled(now, out) {
             let plan = self.place_after(now, &commands, out);
             (released, granted) = (plan.releases.len(), plan.grants.len());
             if released + granted > 0 {
@@ -160,26 +132,6 @@ impl Leader {
         // The write may fail, and then the planner must read these again.
         self.planner.observe(draft.changes());
         plan
-    }
-
-    /// R6: stored before the first longer grant; lowered only when no longer lease can be outstanding.
-    fn lease_lengths(&mut self, now: Tick) -> Vec<Command> {
-        let (length, due) = (self.settings.lease, Vec::from_iter(self.pass.other_lengths.due(now).copied()));
-        let mut commands = Vec::new();
-        for id in due {
-            let stored = self.state.executor(id).map(|row| row.lease_length).filter(|stored| *stored != length);
-            let Some((stored, record)) = stored.zip(self.records.get(id)) else {
-                self.pass.other_lengths.remove(&id);
-                continue;
-            };
-            let lower_at = record.deadline().minus(length.as_duration());
-            if stored > length && now < lower_at {
-                self.pass.other_lengths.set(id, lower_at);
-            } else {
-                commands.push(Command::SetLeaseLength(id, length));
-            }
-        }
-        commands
     }
 
     fn floors(&mut self) -> Vec<Command> {

@@ -1,38 +1,21 @@
 //! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
 
-use super::Waiting;
 use crate::follow::ExecutorKind;
 use crate::host_report::HostReport;
-use crate::ids::{ExecutorId, GrantSeq, Revision};
+use crate::ids::{ExecutorId, Revision};
 use crate::message::Condition;
 use crate::program::Program;
 use crate::progress::Progress;
-use crate::time::{Tick, Ttl};
+use crate::time::Tick;
 use imbl::{OrdMap, OrdSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where an executor's lease is.
-#[derive(Debug, Clone, Hash, Default)]
-pub(super) enum Phase {
-    #[default]
-    Running,
-    /// A commit that removes it is under way. These renewals wait for its outcome.
-    #[expect(clippy::box_collection, reason = "every record has a phase, and few are in this one")]
-    Reaping(Box<Vec<Waiting>>),
-}
-
 /// One executor as this leadership knows it. Only [`Records`] changes the private fields, to keep its indexes.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct ExecutorRecord {
     pub kind: ExecutorKind,
-    deadline: Tick,
-    pub phase: Phase,
-    /// The last grant given to it; 0 if none by this leadership.
-    pub granted: GrantSeq,
-    /// The oldest grant that it has not been seen to hear, and when it was given (R46).
-    pub unheard: Option<(GrantSeq, Tick)>,
     /// When it last said anything; `None` until it did under this leadership.
     pub heard_at: Option<Tick>,
     /// Whether it was found at its address, and when that was known last: callers look for it there.
@@ -45,8 +28,6 @@ pub(super) struct ExecutorRecord {
     pub awaited: Revision,
     /// Since when it has not been seen to have applied `awaited`.
     pub lagging_since: Option<Tick>,
-    /// Whether the passing of `deadline` was noted: once, however often the store refuses the write that removes it.
-    pub lapse_noted: bool,
     condition: Condition,
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
@@ -57,11 +38,6 @@ pub(super) struct ExecutorRecord {
 }
 
 impl ExecutorRecord {
-    /// When its lease ends, on the manager's clock (R5).
-    pub const fn deadline(&self) -> Tick {
-        self.deadline
-    }
-
     /// How it said it is doing.
     pub const fn condition(&self) -> Condition {
         self.condition
@@ -75,20 +51,6 @@ impl ExecutorRecord {
     /// Whether it is a follower that has sent this leader no report.
     pub fn is_unreported(&self) -> bool {
         self.kind == ExecutorKind::Follower && self.report.is_none()
-    }
-
-    pub const fn is_reaping(&self) -> bool {
-        matches!(self.phase, Phase::Reaping(_))
-    }
-
-    /// Ends its reaping. Returns the renewals that waited for that.
-    pub fn take_parked(&mut self) -> Vec<Waiting> {
-        if let Phase::Reaping(parked) = std::mem::take(&mut self.phase) { *parked } else { Vec::new() }
-    }
-
-    /// Whether grants to it have gone unheard for a whole lease (R46).
-    pub fn is_deaf(&self, now: Tick, lease: Ttl) -> bool {
-        self.unheard.is_some_and(|(_, given)| now.since(given) >= lease.as_duration())
     }
 
     /// Whether it said anything within `span`.
@@ -111,7 +73,6 @@ impl ExecutorRecord {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Records {
     by_id: OrdMap<ExecutorId, Arc<ExecutorRecord>>,
-    by_deadline: OrdSet<(Tick, ExecutorId)>,
     /// Those that keep oplogs, by the store that they name.
     by_oplog_store: OrdSet<(u64, ExecutorId)>,
     /// Those that are unfit or refuse a shard.
@@ -166,40 +127,19 @@ impl Records {
         self.iter().filter(|(_, record)| record.kind == ExecutorKind::Dialled).take(self.dialled)
     }
 
-    pub fn add(&mut self, id: ExecutorId, kind: ExecutorKind, deadline: Tick) {
-        self.by_id.insert(id, Arc::new(ExecutorRecord { kind, deadline, ..ExecutorRecord::default() }));
-        self.by_deadline.insert((deadline, id));
+    pub fn add(&mut self, id: ExecutorId, kind: ExecutorKind) {
+        self.by_id.insert(id, Arc::new(ExecutorRecord { kind, ..ExecutorRecord::default() }));
         self.dialled += usize::from(kind == ExecutorKind::Dialled);
         self.unreported += usize::from(kind == ExecutorKind::Follower);
     }
 
     pub fn remove(&mut self, id: ExecutorId) -> Option<ExecutorRecord> {
         let record = Arc::unwrap_or_clone(self.by_id.remove(&id)?);
-        self.by_deadline.remove(&(record.deadline, id));
         self.by_oplog_store.remove(&(record.condition.oplog_store, id));
         self.restricted.remove(&id);
         self.dialled -= usize::from(record.kind == ExecutorKind::Dialled);
         self.unreported -= usize::from(record.is_unreported());
         Some(record)
-    }
-
-    pub fn set_deadline(&mut self, id: ExecutorId, deadline: Tick) {
-        let Some(record) = self.get_mut(id) else { return };
-        let before = std::mem::replace(&mut record.deadline, deadline);
-        record.lapse_noted &= before == deadline;
-        self.by_deadline.remove(&(before, id));
-        self.by_deadline.insert((deadline, id));
-    }
-
-    /// Those whose lease has ended at `now`.
-    pub fn ended(&self, now: Tick) -> impl Iterator<Item = ExecutorId> {
-        self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now).map(|(_, id)| *id)
-    }
-
-    /// The earliest deadline after `now`.
-    pub fn next_deadline(&self, now: Tick) -> Tick {
-        let later = (now.plus(Duration::from_nanos(1)), ExecutorId::from_u128(0));
-        self.by_deadline.get_next(&later).map_or(Tick::NEVER, |(deadline, _)| *deadline)
     }
 
     /// Returns whether it names another oplog store than before.

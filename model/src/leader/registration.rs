@@ -1,16 +1,18 @@
 //! Registering: who may come in, and what becomes of a predecessor of the same name (R34, R35).
 
+use super::leases::Lease;
 use super::{Effect, Leader, Purpose, RequestId};
 use crate::command::Command;
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
-use crate::ids::{ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash};
+use crate::ids::{ExecutorId, ExecutorName, InvalidValue, LeaseKeyHash};
 use crate::membership::Change;
 use crate::protocol::Registration;
 use crate::refusal::Mismatch;
 use crate::routing::HASH_SCHEME;
 use crate::state::Executor;
 use crate::time::Tick;
+use crate::witness::WitnessedLease;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A registration that is being decided on, with the row that it would become.
@@ -92,15 +94,16 @@ impl Leader {
         (key_hash, registered_at_ms): (LeaseKeyHash, i64),
         out: &mut Vec<Effect>,
     ) {
-        if let Err(refusal) = self.screen(&registration) {
+        if let Err(refusal) = self.screen(&registration).and_then(|()| self.check_granting()) {
             return Self::refuse(request, refusal, out);
         }
+        let terms = self.leases.terms_for(registration.asks_witnesses);
         let row = Executor {
             name: registration.name.clone(),
             address: registration.address.clone(),
             zone: registration.zone.clone(),
             weight: registration.weight,
-            lease_length: self.settings.lease,
+            lease_length: terms.map_or(self.settings.lease, |terms| terms.ride_through),
             key_hash,
             draining: false,
             superseded: false,
@@ -164,9 +167,15 @@ impl Leader {
             return self.store_registration(request, applicant.registration, vec![command], out);
         }
         match self.authenticated(id, applicant.row.key_hash) {
-            Ok(_) => self.await_confirmation(request, id, Some(0), out),
+            Ok(_) => self.await_first_grant(request, id, applicant.registration.asks_witnesses, out),
             Err(refusal) => Self::refuse(request, refusal, out),
         }
+    }
+
+    /// An earlier leader may have stored the executor without witnesses. The next pass stores them.
+    fn await_first_grant(&mut self, request: RequestId, id: ExecutorId, asks_witnesses: bool, out: &mut Vec<Effect>) {
+        self.leases.hear_witness_support(self.active, (&self.state, id), asks_witnesses, false);
+        self.await_confirmation(request, id, Some(0), out);
     }
 
     /// R35: a port is bound once. So if the new process itself answers, its predecessor at that address is gone; and if it does not, it is
@@ -203,7 +212,8 @@ impl Leader {
             return Ok(());
         }
         // A registration alone is no sign of life: it may arrive after its process has died.
-        let seen = self.records.get(holder).is_some_and(|it| it.is_found() == Some(true) || it.granted > GrantSeq(1));
+        let seen = self.records.get(holder).is_some_and(|it| it.is_found() == Some(true))
+            || self.leases.executors().get(holder).is_some_and(Lease::was_renewed);
         if seen && self.fleet(self.active).renews(holder) {
             return Err(Refusal::Superseded);
         }
@@ -223,6 +233,10 @@ impl Leader {
         }
         let mut commands = self.after_last_totals(replaces.as_slice(), command);
         commands.extend(tunnel);
+        if let Some(terms) = self.leases.terms_for(registration.asks_witnesses) {
+            let lease = WitnessedLease { terms: vec![terms.clone()], longest_grant: None };
+            commands.push(Command::SetWitnessedLease(registration.executor, Some(lease)));
+        }
         self.store_registration(request, registration, commands, out);
     }
 
@@ -242,7 +256,7 @@ impl Leader {
         self.hear_report(id, registration.report, out);
         self.hear_progress(now, (id, None), registration.progress, out);
         self.settle_if_cold(now, out);
-        self.await_confirmation(request, id, Some(0), out);
+        self.await_first_grant(request, id, registration.asks_witnesses, out);
         self.want_pass(now, out);
     }
 

@@ -1,16 +1,14 @@
 //! Granting: the renewal path. Nothing here waits for a write (R6); one confirmation serves everyone who waited when it began (R7).
 
-use super::records::Phase;
+use super::leases::{Granted, PollId, Withheld};
 use super::{Confirmation, Effect, Leader, Note, Reply, RequestId, Waiting};
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
-use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
-use crate::lease::granter_deadline;
+use crate::ids::{Address, ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
 use crate::protocol::{Grant, Renewal};
 use crate::set::Claim;
-use crate::state::Executor;
-use crate::time::{Tick, Ttl};
-use std::collections::BTreeSet;
+use crate::time::Tick;
+use crate::witness::PollAnswer;
 
 impl Leader {
     pub(super) fn on_renew(
@@ -21,7 +19,7 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let id = renewal.executor;
-        if let Err(refusal) = self.authenticated(id, key_hash) {
+        if let Err(refusal) = self.authenticated(id, key_hash).and_then(|_| self.check_granting()) {
             return Self::refuse(request, refusal, out);
         }
         self.hear_program(id, &renewal.program);
@@ -29,18 +27,11 @@ impl Leader {
         if let Err(refusal) = self.settings.program.accept(&renewal.program) {
             return Self::refuse(request, refusal, out);
         }
+        let unstored = self.hear_lease(now, &renewal);
         let catalog = self.hear_quotas(now, &renewal);
         self.note_mismatch(now, id, &renewal.claim, out);
         let progressed = self.hear_progress(now, (id, Some(&renewal.claim)), renewal.progress, out);
         let released = self.hear_claim(now, id, &renewal.claim, out);
-        let Some(record) = self.records.get_mut(id) else {
-            return Self::refuse(request, Refusal::UnknownExecutor, out);
-        };
-        // A claim that names another manager has heard nothing of this one.
-        let heard = if renewal.claim.manager == self.manager { renewal.heard } else { GrantSeq(0) };
-        if record.unheard.is_some_and(|(seq, _)| heard >= seq) {
-            record.unheard = None;
-        }
         let woke = self.planner.wake(id);
         if self.records.set_condition(id, renewal.condition)
             && let Some(other) = self.records.with_another_store(renewal.condition.oplog_store)
@@ -50,7 +41,7 @@ impl Leader {
         let floors = self.hear_floors(id, &renewal.epoch_floors, out);
         let reported = self.hear_report(id, renewal.report, out);
         self.await_confirmation(request, id, catalog, out);
-        if released || woke || floors || reported || progressed {
+        if unstored || released || woke || floors || reported || progressed {
             self.want_pass(now, out);
         }
     }
@@ -77,7 +68,7 @@ impl Leader {
                 claim.manager != self.manager && (record.follows_soon || record.kind == ExecutorKind::Follower);
             follows_soon || !record.lags(now, self.settings.lag_after())
         };
-        if !fits {
+        if !fits && self.reconciliation.is_none() {
             out.push(Effect::Note(Note::ClaimMismatch(id)));
         }
     }
@@ -100,7 +91,23 @@ impl Leader {
         any
     }
 
-    /// A grant waits for a confirmation that begins after its request arrived.
+    /// Takes in what a renewal says about its lease. Returns whether a pass has something to store.
+    fn hear_lease(&mut self, now: Tick, renewal: &Renewal) -> bool {
+        // A claim that names another manager has heard nothing of this one.
+        let (id, follows) = (renewal.executor, renewal.claim.manager == self.manager);
+        let heard = if follows { renewal.heard } else { GrantSeq(0) };
+        self.leases.hear(now, id, heard, renewal.progress.as_ref().is_some_and(|progress| progress.lapsed));
+        if let Some(reconciliation) = &mut self.reconciliation {
+            reconciliation.hear(&self.state, renewal, follows);
+        }
+        self.leases.hear_witness_support(now, (&self.state, id), renewal.asks_witnesses, follows)
+    }
+
+    /// Refuses while a leader on a former primary may still grant.
+    pub(super) fn check_granting(&self) -> Result<(), Refusal> {
+        self.reconciliation.as_ref().and_then(|it| it.refusal(self.active)).map_or(Ok(()), Err)
+    }
+
     pub(super) fn await_confirmation(
         &mut self,
         request: RequestId,
@@ -108,38 +115,18 @@ impl Leader {
         catalog: Option<u64>,
         out: &mut Vec<Effect>,
     ) {
-        self.go_on_waiting(Waiting { request, executor, since: self.active, catalog }, out);
-    }
-
-    pub(super) fn go_on_waiting(&mut self, waiting: Waiting, out: &mut Vec<Effect>) {
-        self.waiting.push(waiting);
-        self.confirm_if_idle(out);
-    }
-
-    /// Begins a confirmation for whoever waits, if anybody does, unless one is under way.
-    pub(super) fn confirm_now(&mut self, out: &mut Vec<Effect>) {
-        if self.confirming.is_none() {
-            self.confirming = Some(std::mem::take(&mut self.waiting));
-            out.push(Effect::Confirm);
-        }
-    }
-
-    fn confirm_if_idle(&mut self, out: &mut Vec<Effect>) {
-        if !self.waiting.is_empty() {
-            self.confirm_now(out);
-        }
+        self.leases.await_confirmation(self.active, Waiting { request, executor, since: self.active, catalog }, out);
     }
 
     pub(super) fn on_confirmed(&mut self, now: Tick, confirmation: Confirmation, out: &mut Vec<Effect>) {
+        let served = self.leases.end_confirmation(now);
         match confirmation {
             Confirmation::Leads => {
-                for waiting in self.confirming.take().unwrap_or_default() {
-                    self.grant(now, waiting, out);
-                }
-                self.confirm_if_idle(out);
+                served.into_iter().for_each(|waiting| self.grant(now, waiting, out));
+                self.leases.confirm_if_awaited(now, out);
             }
             Confirmation::Lost(why) => {
-                for Waiting { request, .. } in self.confirming.take().unwrap_or_default() {
+                for Waiting { request, .. } in served {
                     Self::refuse(request, Refusal::LeadershipUnconfirmed { why: why.clone() }, out);
                 }
                 self.end(why, out);
@@ -147,56 +134,35 @@ impl Leader {
         }
     }
 
-    /// Who has asked for a grant and lacks only the store's answer. Whoever would be refused is not among them: it could put its end off
-    /// by asking (L1).
-    pub(super) fn asking(&self, now: Tick) -> BTreeSet<ExecutorId> {
-        let waiting = self.waiting.iter().chain(self.confirming.iter().flatten()).map(|waiting| waiting.executor);
-        let grantable = |id: &ExecutorId| {
-            let (row, record) = (self.state.executor(*id), self.records.get(*id));
-            row.zip(record).is_some_and(|(row, record)| !row.superseded && !record.is_deaf(now, self.ttl(row)))
-        };
-        waiting.filter(grantable).collect()
-    }
-
-    /// R6: never longer than what is stored.
-    fn ttl(&self, row: &Executor) -> Ttl {
-        self.settings.lease.min(row.lease_length)
-    }
-
-    /// R5: the deadline is moved, never back, before the answer leaves. R6: never longer than what is stored. R46: not to one that cannot hear.
     fn grant(&mut self, now: Tick, waiting: Waiting, out: &mut Vec<Effect>) {
-        let Waiting { request, executor: id, since, catalog } = waiting;
-        let late = now.since(since) >= self.settings.lag_after();
-        let row = self.state.executor(id).map(|row| (row, self.ttl(row)));
-        let (Some((row, ttl)), Some(record)) = (row, self.records.get_mut(id)) else {
-            return Self::refuse(request, Refusal::UnknownExecutor, out);
+        let Waiting { request, executor: id, catalog, .. } = waiting;
+        let Granted { ttl, seq, witnessing, deadline } = match self.leases.grant(now, &self.state, waiting) {
+            Ok(granted) => granted,
+            Err(Withheld::Reaping) => return,
+            Err(Withheld::Unknown) => return Self::refuse(request, Refusal::UnknownExecutor, out),
+            Err(Withheld::Superseded) => {
+                let successor = self.state.executor(id).and_then(|row| self.state.named(&row.name));
+                out.extend(successor.map(|(_, row)| Effect::Note(Note::Displaced(id, row.address.clone()))));
+                return Self::refuse(request, Refusal::Superseded, out);
+            }
+            Err(Withheld::Unheard) => {
+                out.push(Effect::Note(Note::Unheard(id)));
+                return Self::refuse(request, Refusal::Unheard, out);
+            }
         };
-        if row.superseded {
-            let successor = self.state.named(&row.name).map(|(_, successor)| successor.address.clone());
-            out.extend(successor.map(|address| Effect::Note(Note::Displaced(id, address))));
-            return Self::refuse(request, Refusal::Superseded, out);
+        if let Some(record) = self.records.get_mut(id) {
+            record.heard_at = Some(now);
         }
-        if let Phase::Reaping(parked) = &mut record.phase {
-            return parked.push(waiting);
-        }
-        if record.is_deaf(now, ttl) {
-            out.push(Effect::Note(Note::Unheard(id)));
-            return Self::refuse(request, Refusal::Unheard, out);
-        }
-        record.heard_at = Some(now);
-        let deadline = granter_deadline(record.deadline(), now, ttl);
-        record.granted = record.granted.next();
-        if late {
-            // Its caller has given up on it, most likely: that nobody hears it says nothing, nor does what was before (L2).
-            record.unheard = record.unheard.map(|(seq, _)| (seq, now));
-        } else {
-            record.unheard.get_or_insert((record.granted, now));
-        }
-        let seq = record.granted;
-        self.records.set_deadline(id, deadline);
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
-        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice: self.advice_for(id) };
+        let (advice, keep_only) = (self.advice_for(id), self.reconciliation.is_some());
+        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, witnessing, keep_only };
         out.push(Effect::Reply(request, Reply::Granted(grant)));
         self.arm(deadline, out);
+    }
+
+    pub(super) fn on_polled(&mut self, now: Tick, from: (PollId, Address), answer: &PollAnswer, out: &mut Vec<Effect>) {
+        if self.leases.hear_witness(now, &self.state, from, answer) {
+            self.want_pass(now, out);
+        }
     }
 }

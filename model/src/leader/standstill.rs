@@ -14,7 +14,7 @@ impl Settings {
     /// after a third (R11), in an attempt of at most a sixth (R13), has half of it left.
     #[must_use]
     pub fn stands_still_after(&self) -> Duration {
-        self.lease.as_duration() / 2
+        self.shortest_lease() / 2
     }
 }
 
@@ -41,20 +41,18 @@ impl Leader {
     pub(super) fn notice_standstill(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let last_step = std::mem::replace(&mut self.active, now);
         let (span, pause) = (now.since(last_step), Pause { end: now, late: now.since(self.armed.max(last_step)) });
-        self.excuse_gateways(pause);
+        self.leases.gateways_mut().excuse(pause);
         if span <= self.settings.stands_still_after() {
             return;
         }
         let mut in_full = 0;
-        for (id, row) in self.state.executors() {
+        for (id, _) in self.state.executors() {
             let Some(record) = self.records.get_mut(id) else { continue };
             // The time in which the leader was paused is not held against it.
-            record.unheard = record.unheard.map(|(seq, given)| (seq, given.plus(pause.late)));
             record.lagging_since = record.lagging_since.map(|_| now);
             let heard = record.heard_at.is_some_and(|at| at >= self.woke);
             in_full += usize::from(heard);
-            let deadline = pause.extend(record.deadline(), heard, row.lease_length.as_duration());
-            self.records.set_deadline(id, deadline);
+            self.leases.excuse(pause, &self.state, id, heard);
         }
         self.quotas.restart_ttls(now, &self.state);
         self.woke = now;

@@ -82,7 +82,7 @@ pub struct Executor {
     pub zone: Option<String>,
     /// Its share relative to others.
     pub weight: Weight,
-    /// The longest lease that may still be outstanding to it (R6).
+    /// The longest lease that may still be outstanding to it, with all extensions (R6).
     pub lease_length: Ttl,
     /// Hash of its secret.
     pub key_hash: LeaseKeyHash,
@@ -118,6 +118,8 @@ pub struct ClusterState {
     pub(crate) executors: Executors,
     pub(crate) oplog_store: Option<Arc<OplogStoreRef>>,
     pub(crate) records: Records,
+    /// The timeline of the PostgreSQL server that it was read from. Not stored.
+    pub(crate) server_timeline: Option<u32>,
 }
 
 /// A stored or computed state that breaks an invariant; says which and where.
@@ -142,6 +144,7 @@ impl ClusterState {
             executors: Executors::default(),
             oplog_store: None,
             records: Records::default(),
+            server_timeline: None,
         }
     }
 

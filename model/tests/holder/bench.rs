@@ -43,7 +43,7 @@ pub fn claim(manager: ManagerId, applied: u64, pairs: &[(u32, u64)]) -> Claim {
 }
 
 pub fn grant(seq: u64, set: ShardSet) -> Grant {
-    Grant { set, ttl: Ttl::from_ms(TTL_MS).unwrap(), seq: GrantSeq(seq), quotas: None, advice: None }
+    Grant::new(set, Ttl::from_ms(TTL_MS).unwrap(), GrantSeq(seq))
 }
 
 pub fn life(number: u128) -> Life {
@@ -144,7 +144,9 @@ impl Bench {
                     self.armed.retain(|(armed, _)| armed != purpose);
                     self.armed.push((*purpose, *at));
                 }
-                Effect::CancelCall
+                Effect::AskWitness { .. }
+                | Effect::Extended(_)
+                | Effect::CancelCall
                 | Effect::SizeFence(_)
                 | Effect::OpenShard(..)
                 | Effect::CloseShard(_)

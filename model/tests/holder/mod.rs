@@ -6,3 +6,4 @@ mod leaving;
 mod properties;
 mod receiving;
 mod renewing;
+mod riding;

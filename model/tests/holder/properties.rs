@@ -139,6 +139,7 @@ impl World {
                 assert!(self.call.is_none(), "R11: two calls in flight");
                 self.call = Some((attempt, request));
             }
+            Effect::AskWitness { .. } | Effect::Extended(_) => unreachable!("no grant names witnesses"),
             Effect::CancelCall => {
                 let call = self.call.take().expect("there is something to cancel");
                 self.given_up.push(call);

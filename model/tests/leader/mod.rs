@@ -11,4 +11,5 @@ mod registering;
 mod returning;
 mod standing_still;
 mod viewing;
+mod witnesses;
 mod world;

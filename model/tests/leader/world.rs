@@ -31,6 +31,7 @@ pub fn settings() -> Settings {
         program: Default::default(),
         placement: Default::default(),
         membership: Default::default(),
+        witnesses: None,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     Decoded, Path, bytes32, committed, condition, executor_id, holdings, host_report, membership, pairs, placement,
-    quota, required, text, zone,
+    quota, required, text, witness, zone,
 };
 use crate::bounds::MAX_HASH_SCHEME;
 use crate::wire;
@@ -52,7 +52,9 @@ pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
         let set = set(&required("set", wire.set)?).within("set")?;
         let quotas = wire.quotas.map(quota::grant).transpose().within("quotas")?;
         let advice = wire.advice.map(placement::advice).transpose().within("advice")?;
-        Ok(Grant { set, ttl: ttl(wire.ttl_ms)?, seq: seq(wire.seq)?, quotas, advice })
+        let ttl = ttl(wire.ttl_ms)?;
+        let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
+        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, witnessing, keep_only: wire.keep_only })
     };
     decoded().within("grant")
 }
@@ -68,6 +70,7 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
         executor,
         name: ExecutorName::new(wire.name)?,
         address: Address::new(wire.address)?,
+        asks_witnesses: wire.asks_witnesses,
         zone: zone(wire.zone)?,
         weight: Weight::new(wire.weight)?,
         lease_key: LeaseKey::from_slice(&wire.lease_key)?,
@@ -108,6 +111,7 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
         claim,
         heard,
         epoch_floors,
+        asks_witnesses: wire.asks_witnesses,
         condition: condition(wire.condition)?,
         report: host_report(wire.report)?,
         program: program(wire.program)?,

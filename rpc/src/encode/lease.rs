@@ -1,6 +1,6 @@
 //! What executors and managers say to each other about leases.
 
-use super::{condition, holdings, host_report, pairs, placement, quota};
+use super::{condition, holdings, host_report, pairs, placement, quota, witness};
 use crate::wire;
 use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -33,6 +33,8 @@ pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
         seq: grant.seq.0,
         advice: grant.advice.as_ref().map(placement::advice),
         quotas: grant.quotas.as_ref().map(quota::grant),
+        witnessing: witness::witnessing(&grant.witnessing),
+        keep_only: grant.keep_only,
     })
 }
 
@@ -41,6 +43,7 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
     wire::RegisterRequest {
         cluster: registration.cluster.into(),
         shard_count: registration.shard_count.map(|count| count.get()),
+        asks_witnesses: registration.asks_witnesses,
         hash_scheme: registration.hash_scheme,
         executor_id: registration.executor.as_bytes().to_vec(),
         name: registration.name.into(),
@@ -76,6 +79,7 @@ pub(crate) fn renewal(renewal: Renewal) -> wire::RenewShardLeaseRequest {
         claim: Some(claim(&renewal.claim)),
         heard_grant: renewal.heard.0,
         condition: condition(renewal.condition),
+        asks_witnesses: renewal.asks_witnesses,
         floor_shards,
         floor_epochs,
         report: host_report(renewal.report),

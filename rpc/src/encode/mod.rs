@@ -11,6 +11,7 @@ pub(crate) mod placement;
 pub(crate) mod quota;
 pub(crate) mod routing;
 mod status;
+pub(crate) mod witness;
 
 pub(crate) use agent::{
     agent_page, agent_query, answer, batched_call, batched_outcome, deletion, deletion_answer, inspection, invocation,

@@ -54,6 +54,8 @@ impl Rule {
             "/v1/agents/{type}/{id}/{method}" | "/v1/agents/{type}/{id}" => Self::Caller,
             "/v1/quotas/{name}/reservations" | "/v1/quotas/{name}/reservations/{id}" => Self::Caller,
             "/leasehold.v1.ManagerService/Register"
+            | "/leasehold.v1.ManagerService/ExtendLease"
+            | "/leasehold.v1.ManagerService/PollWitness"
             | "/leasehold.v1.ManagerService/GetRoutingTable"
             | "/leasehold.v1.ManagerService/WatchRoutingTable"
             | "/leasehold.v1.MembershipService/JoinGateway"

@@ -13,6 +13,7 @@ use crate::status::{invalid, refused, status};
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer, SERVICE_NAME};
 use crate::wire::membership_service_server::MembershipServiceServer;
 use crate::wire::quota_service_server::QuotaServiceServer;
+use crate::witness::not_a_witness;
 use crate::{blocking, decode, encode, wire};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
@@ -105,6 +106,25 @@ impl ManagerService for Handlers {
         let subject = format!("{} ({})", registration.name, registration.executor);
         let outcome = requester.audit("register", subject, self.api.register(registration)).await;
         answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
+    }
+
+    // A witness waits for nothing, so its calls take no slot. Renewals that wait for the store cannot crowd them out.
+    async fn extend_lease(
+        &self,
+        request: Request<wire::ExtendLeaseRequest>,
+    ) -> Result<Response<wire::ExtendLeaseResponse>, Status> {
+        let request = decode::witness::extension_request(request.into_inner()).map_err(invalid)?;
+        let witness = self.api.witnesses().ok_or_else(not_a_witness)?;
+        answered(witness.extend(request).await, encode::witness::extension_answer)
+    }
+
+    async fn poll_witness(
+        &self,
+        request: Request<wire::PollWitnessRequest>,
+    ) -> Result<Response<wire::PollWitnessResponse>, Status> {
+        let poll = decode::witness::poll(request.into_inner()).map_err(invalid)?;
+        let witness = self.api.witnesses().ok_or_else(not_a_witness)?;
+        answered(witness.poll(poll).await, encode::witness::poll_answer)
     }
 
     async fn renew_shard_lease(

@@ -6,6 +6,7 @@ use leasehold_model::message::*;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::status::{ClusterStatus, ExecutorStatus};
+use leasehold_model::witness::{Terms, Witnessing};
 use leasehold_model::*;
 use quickcheck::{Arbitrary, Gen};
 
@@ -139,9 +140,14 @@ impl Make for Grant {
     fn make(g: &mut Gen) -> Self {
         let any = u64::arbitrary(g) % Ttl::MAX_MS + 1;
         let ttl = *g.choose(&[1, Ttl::MAX_MS, any]).unwrap();
+        let ttl = Ttl::from_ms(ttl).unwrap();
+        let managers = ["a:1", "b:2", "[::1]:3"].map(|it| it.parse().unwrap()).to_vec().try_into().unwrap();
+        let terms = Terms { managers, lease: ttl, ride_through: Ttl::from_ms(any).unwrap() };
         Self {
+            witnessing: g.choose(&[Witnessing::Unsupported, Witnessing::Off, Witnessing::On(terms)]).unwrap().clone(),
+            keep_only: bool::arbitrary(g),
             set: set(g),
-            ttl: Ttl::from_ms(ttl).unwrap(),
+            ttl,
             seq: GrantSeq(signed(g).max(1)),
             quotas: None,
             advice: maybe(g, advice),
@@ -168,6 +174,7 @@ impl Make for Registration {
             report: Default::default(),
             program: Default::default(),
             progress: maybe(g, |g| progress(g, 0)),
+            asks_witnesses: bool::arbitrary(g),
             tunnel_hash: maybe(g, |g| LeaseKeyHash(bytes32(g))),
         }
     }
@@ -178,6 +185,7 @@ impl Make for Renewal {
         let claim = claim(g);
         Self {
             progress: maybe(g, |g| progress(g, claim.shards.len())),
+            asks_witnesses: bool::arbitrary(g),
             epoch_floors: some(g, |g| (ShardId(u32::arbitrary(g) % 65_536), epoch(g))),
             condition: condition(g),
             ..Self::new(executor(g), LeaseKey(bytes32(g)), claim, GrantSeq(signed(g)))

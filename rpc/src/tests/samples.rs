@@ -51,7 +51,7 @@ pub(crate) fn set() -> ShardSet {
 }
 
 pub(crate) fn grant() -> Grant {
-    Grant { set: set(), ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None, advice: None }
+    Grant::new(set(), Ttl::from_ms(60_000).unwrap(), GrantSeq(5))
 }
 
 pub(crate) fn registration() -> Registration {

@@ -1856,6 +1856,74 @@ pub struct HotShard {
     #[prost(uint64, tag = "3")]
     pub load_per_min: u64,
 }
+/// What a grant says about witnesses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Witnessing {
+    /// The witnesses: none, or 1, 3 or 5 different host:port. With none, the lease cannot be extended.
+    #[prost(string, repeated, tag = "1")]
+    pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// No extension reaches further than this from before the executor asked for the grant: 1 to 86400000, with witnesses.
+    #[prost(uint64, tag = "2")]
+    pub ride_through_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtendLeaseRequest {
+    /// The witness, as the grant names it. A manager with another address refuses.
+    #[prost(string, tag = "1")]
+    pub witness: ::prost::alloc::string::String,
+    /// The executor's secret: 32 bytes.
+    #[prost(bytes = "vec", tag = "2")]
+    pub lease_key: ::prost::alloc::vec::Vec<u8>,
+    /// The ttl of its last grant: 1 to 86400000. For the status only.
+    #[prost(uint64, tag = "3")]
+    pub lease_ms: u64,
+    /// How much longer it can ride through. For the status only.
+    #[prost(uint64, tag = "4")]
+    pub ride_through_left_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExtendLeaseResponse {
+    /// Whether this answer counts towards a majority.
+    #[prost(bool, tag = "1")]
+    pub extended: bool,
+    /// Whether the witness knows of a leader.
+    #[prost(bool, tag = "2")]
+    pub has_leader: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollWitnessRequest {
+    /// The witness, as grants name it. A manager with another address refuses.
+    #[prost(string, tag = "1")]
+    pub witness: ::prost::alloc::string::String,
+    /// Whom the leader asks about: at most 32768 hashes of lease keys, 32 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub executors: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Whom the witness is to refuse, in the same form.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub refuse: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// For how long: 1 to 86400000.
+    #[prost(uint64, tag = "4")]
+    pub refuse_for_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PollWitnessResponse {
+    /// One for each executor that was asked about, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub silences: ::prost::alloc::vec::Vec<Silence>,
+    /// Whether the witness is a standby that sees the election.
+    #[prost(bool, tag = "2")]
+    pub is_standby: bool,
+}
+/// How long a witness has certainly not extended an executor's lease.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Silence {
+    /// Rounded down.
+    #[prost(uint64, tag = "1")]
+    pub span_ms: u64,
+    /// Whether an extension came before it. Otherwise the witness remembers nothing earlier.
+    #[prost(bool, tag = "2")]
+    pub after_extension: bool,
+}
 /// A set and the time for which it may be used. Only Register and RenewShardLease answer with one.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Grant {
@@ -1871,6 +1939,13 @@ pub struct Grant {
     /// Absent if the host reports no progress.
     #[prost(message, optional, tag = "4")]
     pub advice: ::core::option::Option<Advice>,
+    /// Absent from a manager of a release without witnesses. An executor takes no longer ttl from such a manager than that of
+    /// its last grant with this field.
+    #[prost(message, optional, tag = "30")]
+    pub witnessing: ::core::option::Option<Witnessing>,
+    /// The executor may keep the shards of the set that are open, and must open none until another grant allows it.
+    #[prost(bool, tag = "31")]
+    pub keep_only: bool,
     /// Absent if no resource is defined, or the renewal had no quota report.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaGrant>,
@@ -1919,6 +1994,9 @@ pub struct RegisterRequest {
     /// Its service and version. Absent: not checked.
     #[prost(message, optional, tag = "31")]
     pub program: ::core::option::Option<Program>,
+    /// Whether it can call each witness at its own address.
+    #[prost(bool, tag = "35")]
+    pub asks_witnesses: bool,
     /// SHA-256 of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     #[prost(bytes = "vec", optional, tag = "70")]
     pub tunnel_hash: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
@@ -1980,6 +2058,9 @@ pub struct RenewShardLeaseRequest {
     /// As in its registration, for a leader that did not see that.
     #[prost(message, optional, tag = "31")]
     pub program: ::core::option::Option<Program>,
+    /// Whether it can call each witness at its own address.
+    #[prost(bool, tag = "35")]
+    pub asks_witnesses: bool,
     /// Absent if the executor does not support quotas.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaReport>,
@@ -2752,6 +2833,57 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// An executor asks a witness, leading or not. If a majority extends while the lease still runs, the lease lasts the ttl of
+        /// its last grant from before the asking.
+        pub async fn extend_lease(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExtendLeaseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendLeaseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/ExtendLease",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "ExtendLease"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The leader asks a witness how long it has not extended some leases.
+        pub async fn poll_witness(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PollWitnessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PollWitnessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/PollWitness",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "PollWitness"));
+            self.inner.unary(req, path, codec).await
+        }
         /// A follower's set now, then again after each change; the newest wins, so that one may be skipped. The follower answers
         /// each set with a renewal. Ends with the leadership, with the registration, or when the follower opens another stream.
         pub async fn follow_shards(
@@ -3123,6 +3255,23 @@ pub mod manager_service_server {
             tonic::Response<super::RenewShardLeaseResponse>,
             tonic::Status,
         >;
+        /// An executor asks a witness, leading or not. If a majority extends while the lease still runs, the lease lasts the ttl of
+        /// its last grant from before the asking.
+        async fn extend_lease(
+            &self,
+            request: tonic::Request<super::ExtendLeaseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExtendLeaseResponse>,
+            tonic::Status,
+        >;
+        /// The leader asks a witness how long it has not extended some leases.
+        async fn poll_witness(
+            &self,
+            request: tonic::Request<super::PollWitnessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PollWitnessResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the FollowShards method.
         type FollowShardsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::FollowShardsResponse, tonic::Status>,
@@ -3397,6 +3546,96 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewShardLeaseSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/ExtendLease" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExtendLeaseSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::ExtendLeaseRequest>
+                    for ExtendLeaseSvc<T> {
+                        type Response = super::ExtendLeaseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExtendLeaseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::extend_lease(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExtendLeaseSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/PollWitness" => {
+                    #[allow(non_camel_case_types)]
+                    struct PollWitnessSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::PollWitnessRequest>
+                    for PollWitnessSvc<T> {
+                        type Response = super::PollWitnessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PollWitnessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::poll_witness(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PollWitnessSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

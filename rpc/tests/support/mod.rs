@@ -50,7 +50,7 @@ pub fn grant() -> Grant {
         shard_count: ShardCount::new(64).unwrap(),
         shards: holdings(&[(3, 7)]),
     };
-    Grant { set, ttl: Ttl::from_ms(60_000).unwrap(), seq: GrantSeq(5), quotas: None, advice: None }
+    Grant::new(set, Ttl::from_ms(60_000).unwrap(), GrantSeq(5))
 }
 
 pub fn owner() -> Owner {

@@ -112,12 +112,14 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
                 program: Default::default(),
                 placement,
                 membership: Default::default(),
+                witnesses: None,
             },
             quotas: Default::default(),
             push_deadline: LEASE / 6,
             store_patience: LEASE,
         };
         let with = manager::ManagerContext {
+            witnesses: None,
             links: Arc::new(NeverDialled),
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut prometheus_client::registry::Registry::default()),

@@ -118,7 +118,9 @@ impl State {
                     }
                     Effect::Note(note) => self.note(&note),
                     Effect::OpenShard(..) if !opens => {}
-                    Effect::CancelCall
+                    Effect::AskWitness { .. }
+                    | Effect::Extended(_)
+                    | Effect::CancelCall
                     | Effect::Arm { .. }
                     | Effect::SizeFence(_)
                     | Effect::OpenShard(..)
@@ -280,6 +282,8 @@ impl State {
             Note::ShardGained { .. }
             | Note::ShardClosed { .. }
             | Note::ShardSwept { .. }
+            | Note::RidingThrough { .. }
+            | Note::RodeThrough
             | Note::RecoveryDone { .. }
             | Note::Following { .. }
             | Note::PushApplied { .. }
@@ -303,6 +307,7 @@ impl Process {
             Event::Started { .. }
             | Event::Timer(_)
             | Event::Answered { .. }
+            | Event::Witnessed(..)
             | Event::Deregistered { .. }
             | Event::Pushed { .. }
             | Event::Cleared { .. }
@@ -341,6 +346,7 @@ impl Process {
     fn perform(&mut self, bug: Option<Bug>, effect: Effect, late: Duration) {
         let stays_open = bug == Some(Bug::LeavesWithOpenFence) && self.holder.is_leaving();
         match effect {
+            Effect::AskWitness { .. } | Effect::Extended(_) => unreachable!("no grant names witnesses"),
             Effect::CancelCall => self.call = None,
             Effect::Arm { purpose, at } => {
                 self.timers.insert(purpose, at);

@@ -67,6 +67,7 @@ impl State {
             program: Default::default(),
             placement: Default::default(),
             membership: Default::default(),
+            witnesses: None,
         };
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
         let state = self.loaded(protocol.bug, lease);
@@ -505,6 +506,7 @@ impl State {
                 });
             }
             Effect::Reply(request, reply) => return self.reply(protocol, at, request, reply),
+            Effect::Poll { .. } | Effect::Yield(_) => unreachable!("there are no witnesses"),
             Effect::Probe { request, address } => queue.push_back(self.probe(protocol, at, request, &address)),
             Effect::Look(executor, _) => queue.push_back(Event::Looked { executor, found: true }),
             Effect::Push(push) => return self.push(protocol, at, push, queue),

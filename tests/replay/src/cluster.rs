@@ -68,7 +68,8 @@ impl Cluster {
         let mut placement = plan::Settings::default();
         placement.by = By::Load;
         let (program, membership) = Default::default();
-        let settings = Settings { lease, settle: Duration::ZERO, max_moves: 128, placement, program, membership };
+        let settings =
+            Settings { lease, settle: Duration::ZERO, max_moves: 128, placement, program, membership, witnesses: None };
         let (state, now) = (Arc::new(draft.finish().0), Tick(1));
         let leader = Leader::take_over(settings, ManagerId::from_u128(1), state, now, &mut Vec::new());
         let mut cluster = Self { leader, now, executors, totals: vec![0; shards], calls: 0, pushed: BTreeSet::new() };

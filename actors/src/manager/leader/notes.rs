@@ -19,19 +19,29 @@ impl Leader {
         tracing::warn!(%name, why, "a move failed; further moves to this executor pause");
     }
 
+    fn lapsed(&self, executors: &[ExecutorId]) {
+        self.metrics.lapsed(executors.len());
+        for executor in executors {
+            let (name, _) = self.whereabouts(*executor);
+            tracing::warn!(%executor, name, "a lease has ended; its shards go to others");
+        }
+    }
+
+    fn stays_away(&self, executor: ExecutorId) {
+        let (name, address) = self.whereabouts(executor);
+        tracing::warn!(%executor, name, address, "this executor reaches the witnesses but not the leader; they refuse it, and its shards go to others");
+    }
+
     pub(super) fn note(&mut self, note: &Note) {
         match note {
             Note::ClaimMismatch(executor) => {
                 self.metrics.mismatch();
                 tracing::warn!(%executor, "a claim had to be corrected: pushes to this executor are not landing");
             }
-            Note::Lapsed(executors) => {
-                self.metrics.lapsed(executors.len());
-                for executor in executors {
-                    let name = self.core.state().executor(*executor).map(|row| row.name.to_string());
-                    tracing::warn!(%executor, name, "a lease has ended; its shards go to others");
-                }
-            }
+            Note::Lapsed(executors) => self.lapsed(executors),
+            Note::StaysAway(executor) => self.stays_away(*executor),
+            Note::Reconciling(why) => tracing::warn!(why, "the store is on a later timeline"),
+            Note::Reconciled => tracing::info!("no lease of the earlier timeline is left; shards move again"),
             Note::Passed { released, granted } => {
                 self.metrics.passed("committed");
                 tracing::debug!(released, granted, "a pass ended");

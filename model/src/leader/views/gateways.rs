@@ -2,7 +2,7 @@
 
 use super::{View, millis};
 use crate::ids::{Address, ExecutorId, GatewayId};
-use crate::leader::gateways::Lease;
+use crate::leader::leases::GatewayLease;
 use crate::membership::{GatewayStatus, Members, Presence, PresenceReport};
 use crate::report::span;
 use crate::status::ClusterStatus;
@@ -19,7 +19,7 @@ impl View {
         }
         for (id, row) in members.gateways.iter() {
             let left =
-                self.gateways.leases.get(&(*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
+                self.gateway_leases.get((*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
             let (address, tunnels) = (row.address.clone(), held.get(id).copied().unwrap_or(0));
             if left < millis(self.settings.membership.liveness / 2) {
                 let left = span(left);
@@ -52,9 +52,9 @@ impl View {
 
     /// The addresses at which several gateways were heard after the last of them joined. A restart is not such a case.
     fn shared_addresses<'m>(&self, members: &'m Members) -> Vec<&'m Address> {
-        let mut by_address = BTreeMap::<_, Vec<&Lease>>::new();
+        let mut by_address = BTreeMap::<_, Vec<&GatewayLease>>::new();
         for (id, row) in members.gateways.iter().filter(|(_, row)| !row.leaving) {
-            by_address.entry(&row.address).or_default().extend(self.gateways.leases.get(&(*id, row.membership)));
+            by_address.entry(&row.address).or_default().extend(self.gateway_leases.get((*id, row.membership)));
         }
         by_address.retain(|_, leases| {
             let newest = leases.iter().map(|lease| lease.since).max();

@@ -1,6 +1,7 @@
 //! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
 
 mod gateways;
+mod leases;
 mod overview;
 mod placement;
 mod programs;
@@ -14,7 +15,9 @@ pub use routing::{Published, routing_table};
 
 use super::fleet::Fleet;
 use super::gateways::Gateways;
+use super::leases::{GatewayLeases, Lease, Table};
 use super::missing::Missing;
+use super::reconciliation::Reconciliation;
 use super::records::Records;
 use super::{Leader, Settings};
 use crate::ids::{ExecutorId, ManagerId, ShardId};
@@ -42,6 +45,9 @@ pub struct View {
     began: Tick,
     state: Arc<ClusterState>,
     records: Records,
+    leases: Table,
+    gateway_leases: GatewayLeases,
+    reconciliation: Option<Reconciliation>,
     gateways: Gateways,
     missing: Missing,
     /// Those whose renewal waits for the store.
@@ -53,7 +59,13 @@ pub struct View {
 
 impl View {
     fn fleet(&self) -> Fleet<'_> {
-        Fleet { now: self.now, settings: &self.settings, state: &self.state, records: &self.records }
+        Fleet {
+            now: self.now,
+            settings: &self.settings,
+            state: &self.state,
+            records: &self.records,
+            leases: &self.leases,
+        }
     }
 }
 
@@ -70,10 +82,10 @@ impl Leader {
         &self.state
     }
 
-    /// When the lease of `id` ends on the manager's clock.
+    /// When the grants to `id` end on the manager's clock. Witnesses may extend its lease beyond that.
     #[must_use]
     pub fn deadline(&self, id: ExecutorId) -> Option<Tick> {
-        self.records.get(id).map(|record| record.deadline())
+        self.leases.executors().get(id).map(Lease::deadline)
     }
 
     /// A snapshot at `now`.
@@ -88,9 +100,12 @@ impl Leader {
             began: self.began,
             state: Arc::clone(&self.state),
             records: self.records.clone(),
+            leases: self.leases.executors().clone(),
+            gateway_leases: self.leases.gateways().clone(),
+            reconciliation: self.reconciliation.clone(),
             gateways: self.gateways.clone(),
             missing: self.missing.clone(),
-            asking: self.asking(now),
+            asking: self.leases.asking(now, &self.state),
             settle_until: self.pass.settle_until,
             pass_trouble: self.pass.trouble.clone(),
             refused_write: self.pass.refused.clone(),

@@ -68,13 +68,13 @@ impl View {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),
         });
-        let (state, lease_ms) = (Arc::clone(&self.state), self.settings.lease.as_ms());
+        let (state, lease_ms) = (Arc::clone(&self.state), millis(self.settings.shortest_lease()));
         ClusterOverview { status, state, lease_ms, doubts, reports: reports.collect(), view: self.clone() }
     }
 
     fn missed_renewal(&self, executor: &ExecutorStatus) -> bool {
-        let due = self.settings.lease.as_duration() * 2 / 3;
-        executor.lease_remaining_ms < millis(due - LATE.min(self.settings.lag_after()))
+        let lease = self.fleet().lease_length(executor.id);
+        executor.lease_remaining_ms < millis(lease * 2 / 3 - LATE.min(lease / 6))
     }
 
     /// Why an executor may not be serving its shards. The text follows its name.
@@ -86,6 +86,8 @@ impl View {
             format!("has no answer: {UNCONFIRMED}")
         } else if let Some(unheard) = self.fleet().deaf_for(executor.id) {
             format!("has not heard its grants for {}", span(millis(unheard)))
+        } else if let Some(extension) = self.extension(executor.id) {
+            extension
         } else if missed {
             format!("has been silent for {}", span(millis(self.now.since(record.heard_at.unwrap_or(self.began)))))
         } else if executor.condition.oplog_failing_ms > 0 {
@@ -111,6 +113,7 @@ impl View {
             shards.retain(|shard| self.state.shard(*shard).is_some_and(|row| row.state != ShardState::Unassigned));
             shards.extend(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|it| it.0));
         }
+        shards.extend(self.withheld());
         (!shards.is_empty()).then(|| {
             let (subject, age) = (self.subject(shards.len()), age(self.now, shards.into_iter(), history));
             format!("{subject} not served{age}: {}.", self.why_unassigned(None))
@@ -126,7 +129,10 @@ impl View {
         let owners = || status.executors.iter().filter(|it| it.owned > 0 && doubts.contains_key(&it.id));
         let left = span(owners().map(|it| it.lease_remaining_ms).max()?);
         let takes = |it: &ExecutorStatus| !it.draining && !doubts.contains_key(&it.id) && !self.fleet().is_unfit(it.id);
-        let outlook = if !owners().all(|it| self.missed_renewal(it) && !asking.contains(&it.id)) {
+        let lapses = |it: &ExecutorStatus| {
+            self.missed_renewal(it) && !asking.contains(&it.id) && self.extension(it.id).is_none()
+        };
+        let outlook = if !owners().all(lapses) || self.reconciliation.is_some() {
             String::new()
         } else if self.pass_trouble.is_some() {
             " Nothing can move until the store takes writes again.".to_owned()

@@ -109,7 +109,7 @@ impl View {
             loading: count(self.placement.loading.count(id)),
             preparing: 0,
             load_per_min: self.load_of(id),
-            lease_remaining_ms: record.map_or(0, |record| millis(record.deadline().since(self.now))),
+            lease_remaining_ms: self.lease_remaining_ms(id),
             draining: row.draining || record.and_then(|it| it.progress.as_ref()).is_some_and(|it| it.stopping),
             superseded: row.superseded,
             lagging_ms: record.and_then(|record| record.lagging_since).map(|since| millis(self.now.since(since))),
@@ -123,6 +123,7 @@ impl View {
         let store =
             self.pass_trouble.iter().map(|why| (Severity::Store, format!("the store does not take writes: {why}")));
         let mut troubles: Vec<(Severity, String)> = store.collect();
+        troubles.extend(self.reconciling().map(|told| (Severity::Store, told)));
         if let (None, Some((at, why))) = (&self.pass_trouble, &self.refused_write)
             && self.now.since(*at) < REFUSED_SHOWN
         {
@@ -195,10 +196,12 @@ impl View {
         let (name, left) = (&executor.name, executor.lease_remaining_ms);
         Some(if let Some(ms) = self.fleet().deaf_for(executor.id).map(millis) {
             (Severity::Silent, format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms"))
-        } else if left >= millis(self.settings.lease.as_duration() / 2) {
+        } else if left >= millis(self.fleet().lease_length(executor.id) / 2) {
             return None;
         } else if self.asking.contains(&executor.id) {
             (Severity::Store, format!("{name}: {UNCONFIRMED}"))
+        } else if let Some(extension) = self.extension(executor.id) {
+            (Severity::Silent, format!("{name} {extension}"))
         } else if left == 0 {
             (Severity::Silent, format!("{name} is silent: its lease has lapsed; {}", self.removal()))
         } else {
@@ -218,6 +221,9 @@ impl View {
     pub(super) fn why_unassigned(&self, shard: Option<ShardId>) -> String {
         if self.state.executors().len() == 0 {
             return "no executor is registered".to_owned();
+        }
+        if let Some(why) = self.reconciling() {
+            return why;
         }
         if let Some(until) = self.settle_until.filter(|until| self.now < *until) {
             return format!("the cluster is new and waits {} ms for more executors", millis(until.since(self.now)));
@@ -252,12 +258,13 @@ impl View {
         let holder = row.state.executor();
         let owner = holder.and_then(|id| self.state.owner(id));
         let record = holder.and_then(|id| self.records.get(id));
-        let remaining = record.map(|record| millis(record.deadline().since(self.now)));
+        let remaining = holder.map(|id| self.lease_remaining_ms(id));
         let name = owner.as_ref().map(|owner| owner.name.to_string()).unwrap_or_default();
         let left = remaining.unwrap_or(0);
         let asks = holder.is_some_and(|id| self.asking.contains(&id));
         let removal = if asks { UNCONFIRMED } else { self.removal() };
-        let mut because = Vec::new();
+        let extension = holder.and_then(|id| self.extension(id)).map(|extension| format!("{name} {extension}"));
+        let mut because = Vec::from_iter(self.reconciling().filter(|_| self.withheld().any(|it| it == shard)));
         let state = match row.state {
             ShardState::Unassigned => {
                 because.push(self.why_unassigned(Some(shard)));
@@ -265,7 +272,7 @@ impl View {
             }
             ShardState::Owned(_) => {
                 let lease = match left {
-                    0 => format!("its lease has lapsed; {removal}"),
+                    0 => extension.unwrap_or_else(|| format!("its lease has lapsed; {removal}")),
                     left => format!("its lease ends in {left} ms unless renewed"),
                 };
                 because.push(format!("{name} owns it at epoch {}; {lease}", row.epoch));
@@ -280,7 +287,7 @@ impl View {
             ShardState::Releasing { since, .. } => {
                 because.push(format!("{name} was told at revision {since} to let go"));
                 because.push(match left {
-                    0 => format!("the lease of {name} has lapsed; {removal}"),
+                    0 => extension.unwrap_or_else(|| format!("the lease of {name} has lapsed; {removal}")),
                     left => format!(
                         "it goes to its next owner when {name} proves that it let go, or in {left} ms when its lease ends"
                     ),

@@ -105,7 +105,9 @@ impl Cluster {
                     Effect::Sweep { id, .. } => events.push_back(Event::Swept(id)),
                     Effect::Recover { id, .. } => events.push_back(Event::Recovered(id)),
                     Effect::Exit(_) => return,
-                    Effect::CancelCall
+                    Effect::AskWitness { .. }
+                    | Effect::Extended(_)
+                    | Effect::CancelCall
                     | Effect::Arm { .. }
                     | Effect::SizeFence(_)
                     | Effect::OpenShard(..)

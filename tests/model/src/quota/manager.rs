@@ -44,6 +44,7 @@ impl Manager {
                 program: Default::default(),
                 placement: Default::default(),
                 membership: Default::default(),
+                witnesses: None,
             },
             Arc::new(state),
         );
@@ -167,6 +168,7 @@ impl Cluster {
                 let ended = self.manager.commits.add(batch, commands, ());
                 self.tell_ended(ended, effects);
             }
+            Effect::Poll { .. } | Effect::Yield(_) => unreachable!("there are no witnesses"),
             Effect::Probe { request, .. } => {
                 let process = self.processes[self.manager.callers[&request].0].as_ref();
                 let answered_by = process.map(|process| process.holder.life().executor);

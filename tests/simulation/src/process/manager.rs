@@ -69,6 +69,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             program: Default::default(),
             placement: Default::default(),
             membership: super::gateway::MEMBERSHIP,
+            witnesses: None,
         },
         quotas: crate::quotas::configured(site),
         push_deadline: Duration::from_millis(500),
@@ -87,6 +88,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         clock: Arc::clone(&holder) as _,
         manager,
         with: ManagerContext {
+            witnesses: None,
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),
             metrics: ManagerMetrics::register(&mut registry),

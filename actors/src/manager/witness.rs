@@ -1,0 +1,104 @@
+//! This process as a witness. It answers on the caller's thread, and waits for neither the leader nor the store.
+
+use super::front::LeaderStatus;
+use crate::clock::SharedClock;
+use crate::lease_key::key_hash;
+use async_trait::async_trait;
+use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::witness::{self, ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, RidingThrough};
+use leasehold_model::{Address, Tick};
+use leasehold_rpc::witness::Witnesses;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+/// See the module. Clones are the same witness.
+#[derive(Clone)]
+pub struct Witness {
+    /// `None` once the process stops.
+    core: Arc<Mutex<Option<witness::Witness>>>,
+    clock: SharedClock,
+    status: watch::Receiver<LeaderStatus>,
+    extended: Counter,
+    refused: Counter,
+    polls: Counter,
+}
+
+impl Witness {
+    /// Starts the witness at `address`, on the granter's clock. Its port must be bound already, so that its predecessor is gone.
+    pub fn start(
+        address: Address,
+        clock: SharedClock,
+        status: watch::Receiver<LeaderStatus>,
+        registry: &mut Registry,
+    ) -> Self {
+        let requests = Family::<[(&str, &str); 1], Counter>::default();
+        let [extended, refused, polls] =
+            ["extended", "refused", "poll"].map(|kind| requests.get_or_create(&[("kind", kind)]).clone());
+        let core = Arc::new(Mutex::new(Some(witness::Witness::start(address, clock.now()))));
+        let witness = Self { core, clock, status, extended, refused, polls };
+        registry.register("leasehold_witness_requests", "Requests that this manager answered as a witness", requests);
+        registry.register_collector(Box::new(witness.clone()));
+        witness
+    }
+
+    /// Answers nobody any more. Call it before the port is closed: open connections outlast that, and a successor may bind it.
+    pub fn stop(&self) {
+        self.core.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    /// The executors whose leases it has extended lately.
+    #[must_use]
+    pub fn riding_through(&self) -> Option<RidingThrough> {
+        self.with_core(|core, now| Ok(core.riding_through(now))).ok()?
+    }
+
+    /// Reads the clock under the lock, so that answers and polls are in the order of their instants.
+    fn with_core<T>(
+        &self,
+        work: impl FnOnce(&mut witness::Witness, Tick) -> Result<T, Refusal>,
+    ) -> Result<T, CallError> {
+        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let core = core.as_mut().ok_or_else(|| CallError::Unreachable("this manager is stopping".to_owned()))?;
+        Ok(work(core, self.clock.now())?)
+    }
+}
+
+#[async_trait]
+impl Witnesses for Witness {
+    async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError> {
+        let key_hash = key_hash(&request.lease_key);
+        let extended = self.with_core(|core, now| core.extend(now, &request, key_hash))?;
+        if extended { &self.extended } else { &self.refused }.inc();
+        let status = self.status.borrow();
+        Ok(ExtensionAnswer { extended, has_leader: status.leadership().is_some() || status.leader().is_some() })
+    }
+
+    async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
+        let silences = self.with_core(|core, now| core.poll(now, &poll))?;
+        // An empty poll is an operator's `status`.
+        self.polls.inc_by(u64::from(!silences.is_empty()));
+        Ok(PollAnswer { silences, is_standby: self.status.borrow().leader().is_some() })
+    }
+}
+
+impl fmt::Debug for Witness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Witness").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Witness {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let executors = self.riding_through().map_or(0, |riding| riding.executors);
+        let gauge = ConstGauge::new(i64::try_from(executors).unwrap_or(i64::MAX));
+        let help = "Executors whose last extension by this witness still runs";
+        gauge.encode(encoder.encode_descriptor("leasehold_witness_riding_through", help, None, gauge.metric_type())?)
+    }
+}

@@ -1,0 +1,146 @@
+//! `[witness]` of a manager, and `leadership.demotion_time`, which needs it.
+
+use crate::key::{Default, Key};
+use crate::keys::{self, key};
+use crate::kind::{self, Kind, StorageUrl, show_duration};
+use crate::leadership::warn_if_set;
+use crate::reader::Reader;
+use leasehold_model::witness::{List, MAX_LEASE, Settings, Terms};
+use leasehold_model::{Address, Ttl};
+use std::time::Duration;
+
+key!(
+    MANAGERS,
+    "witness.managers",
+    Kind::Addresses,
+    unset "no witnesses" e.g. "m1:7470,m2:7470,m3:7470",
+    "The leadership.address of 1, 3 or 5 managers. They extend leases while no leader grants. Needs standby_grpc = redirect."
+);
+key!(
+    LEASE,
+    "witness.lease",
+    Kind::Duration { min: Duration::from_millis(500), max: MAX_LEASE },
+    "6s",
+    "With witnesses: how long a vanished executor keeps its shards. A process may stall for half of it."
+);
+key!(
+    RIDE_THROUGH,
+    "witness.ride_through",
+    Kind::Duration { min: Duration::from_secs(1), max: Duration::from_millis(Ttl::MAX_MS) },
+    "5m",
+    "With witnesses: how long executors serve without a leader. At least 2 x witness.lease + leadership.demotion_time."
+);
+key!(
+    DEMOTION_TIME,
+    "leadership.demotion_time",
+    Kind::Duration { min: Duration::from_millis(1), max: Duration::from_secs(3600) },
+    unset "a failover must lose no commit" e.g. "30s",
+    "PostgreSQL with asynchronous replicas: how long a former primary may go on committing. Needs witnesses."
+);
+
+/// `None` without witnesses, and for a binary whose `keys` have no such section.
+pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
+    if !keys.contains(&&MANAGERS) {
+        return None;
+    }
+    let managers = reader.optional(&MANAGERS, kind::addresses);
+    let (lease, ride_through) = (reader.duration(&LEASE), reader.duration(&RIDE_THROUGH));
+    let demotion_time = reader.optional_duration(&DEMOTION_TIME);
+    for key in [&MANAGERS, &DEMOTION_TIME] {
+        if let Default::Unset { then, .. } = key.default {
+            reader.show_unset(key, "", format!("unset: {then}"));
+        }
+    }
+    let Some(managers) = managers else {
+        warn_if_set(reader, &[&LEASE, &RIDE_THROUGH], "witness.managers is unset");
+        if demotion_time.is_some() {
+            let why = "set, but witness.managers is not: without witnesses, leases would lapse during that time";
+            reader.contradiction(&DEMOTION_TIME, why.to_owned());
+        }
+        return None;
+    };
+    check_election(reader, &managers);
+    let least = lease * 2 + demotion_time.unwrap_or_default();
+    if ride_through < least {
+        let [set, least] = [ride_through, least].map(show_duration);
+        reader.contradiction(
+            &RIDE_THROUGH,
+            format!("{set} is below 2 × witness.lease + leadership.demotion_time = {least}"),
+        );
+    }
+    let refuse = |invalid: leasehold_model::InvalidValue| {
+        reader.contradiction(&MANAGERS, format!("{}; list {}", invalid.value, invalid.accepted));
+    };
+    let managers = List::try_from(managers).map_err(refuse).ok()?;
+    let [lease, ride_through] =
+        [lease, ride_through].map(|span| Ttl::from_duration(span).expect("the keys' ranges fit"));
+    Some(Settings { terms: Terms { managers, lease, ride_through }, demotion_time })
+}
+
+/// A witness is a manager with standbys whose port is always open.
+fn check_election(reader: &mut Reader, managers: &[Address]) {
+    let store = reader.peek(&keys::STORE_URL, kind::shared_storage);
+    if matches!(store, Some(StorageUrl::Etcd(_))) {
+        warn_if_set(reader, &[&DEMOTION_TIME], "the store is etcd");
+    } else if reader.peek(&keys::STANDBYS, kind::yes) != Some(true) {
+        reader.contradiction(
+            &MANAGERS,
+            "set, but witnesses need etcd, or PostgreSQL with leadership.standbys".to_owned(),
+        );
+    }
+    if reader.peek(&keys::STANDBY_GRPC, |text| Some(text == "redirect")) != Some(true) {
+        let why = "closed, but witness.managers is set: a standby must answer as a witness; set it to redirect";
+        reader.contradiction(&keys::STANDBY_GRPC, why.to_owned());
+    }
+    let address = |key| reader.peek(key, |text| Address::new(text).ok());
+    if let Some(own) = address(&keys::LEADERSHIP_ADDRESS).or_else(|| address(&keys::MANAGER_GRPC))
+        && !managers.contains(&own)
+    {
+        reader.warnings.push(format!(
+            "this manager is no witness: its address {own} is not in witness.managers. If it is meant to be one, set \
+             leadership.address exactly as it is listed"
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{ConfigError, Loaded, ManagerConfig, Sources, load_with_security};
+
+    fn with(set: &[&str]) -> Result<Loaded<ManagerConfig>, ConfigError> {
+        let good = [
+            "store.url=postgres://me@db/x",
+            "leadership.standbys=true",
+            "leadership.standby_grpc=redirect",
+            "leadership.address=b:1",
+            "witness.managers=c:1,a:1,b:1",
+        ];
+        let overrides = good.iter().chain(set).map(ToString::to_string).collect();
+        load_with_security(&Sources { overrides, ..Sources::default() })
+    }
+
+    #[test]
+    fn witnesses_give_leases_of_six_seconds_that_ride_through_five_minutes() {
+        let loaded = with(&[]).unwrap();
+        assert_eq!(loaded.warnings, [""; 0]);
+        let terms = loaded.witnesses.unwrap().terms;
+        assert_eq!((terms.managers.majority(), terms.lease.as_ms(), terms.ride_through.as_ms()), (2, 6000, 300_000));
+        assert_eq!(with(&["witness.managers="]).unwrap().witnesses, None);
+        assert!(with(&["leadership.address=B:1"]).unwrap().warnings[0].contains("B:1 is not in witness.managers"));
+    }
+
+    #[test]
+    fn witness_settings_that_cannot_work_are_refused_with_their_key() {
+        for (set, key, why) in [
+            (&["witness.managers=a:1,b:1"][..], "witness.managers", "2 addresses; list 1, 3 or 5"),
+            (&["witness.managers=a:1,b:1,a:1"], "witness.managers", "1, 3 or 5 different"),
+            (&["leadership.standbys=false"], "witness.managers", "leadership.standbys"),
+            (&["leadership.standby_grpc=closed"], "leadership.standby_grpc", "set it to redirect"),
+            (&["witness.ride_through=41s", "leadership.demotion_time=30s"], "witness.ride_through", "= 42s"),
+            (&["witness.managers=", "leadership.demotion_time=30s"], "leadership.demotion_time", "without witnesses"),
+        ] {
+            let refused = with(set).unwrap_err().to_string();
+            assert!(refused.contains(key) && refused.contains(why), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! R7: a grant waits for a confirmation that begins after its request arrived. One serves all that waited when it began.
+
+use super::Leases;
+use crate::ids::ExecutorId;
+use crate::leader::{Effect, RequestId};
+use crate::time::Tick;
+
+/// A request that waits for a grant.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(in crate::leader) struct Waiting {
+    pub request: RequestId,
+    pub executor: ExecutorId,
+    pub since: Tick,
+    /// The version of its quota catalog, if it is to be told of quotas.
+    pub catalog: Option<u64>,
+}
+
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct Confirmations {
+    /// Requests that wait for a confirmation that has not begun.
+    next: Vec<Waiting>,
+    /// Requests that the confirmation in flight serves; `None` when there is none.
+    running: Option<Vec<Waiting>>,
+}
+
+impl Confirmations {
+    pub fn iter(&self) -> impl Iterator<Item = &Waiting> {
+        self.next.iter().chain(self.running.iter().flatten())
+    }
+}
+
+impl Leases {
+    pub fn await_confirmation(&mut self, now: Tick, waiting: Waiting, out: &mut Vec<Effect>) {
+        self.confirmations.next.push(waiting);
+        self.confirm(now, out);
+    }
+
+    /// Begins a confirmation, unless one is under way.
+    pub fn confirm(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if self.confirmations.running.is_none() {
+            self.confirmations.running = Some(std::mem::take(&mut self.confirmations.next));
+            self.polls.iter_mut().for_each(|polls| polls.confirmation_began(now));
+            out.push(Effect::Confirm);
+        }
+    }
+
+    /// The same, if any request waits.
+    pub fn confirm_if_awaited(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if !self.confirmations.next.is_empty() {
+            self.confirm(now, out);
+        }
+    }
+
+    /// The store has answered. Returns the requests that its answer decides.
+    pub fn end_confirmation(&mut self, now: Tick) -> Vec<Waiting> {
+        self.polls.iter_mut().for_each(|polls| polls.confirmation_ended(now));
+        self.confirmations.running.take().unwrap_or_default()
+    }
+}

@@ -1,0 +1,257 @@
+//! The leases that a leader has granted to executors and gateways. Deadlines live only here (R6).
+//!
+//! The rest of the leader asks for grants and asks who has lapsed. It changes no deadline.
+
+mod confirmation;
+mod gateways;
+mod lengths;
+mod polls;
+mod table;
+
+pub(super) use confirmation::Waiting;
+pub(super) use gateways::{GatewayLease, GatewayLeases};
+pub use polls::PollId;
+pub(super) use table::{Lease, Table};
+
+use super::standstill::Pause;
+use super::{Effect, Note, RequestId, Settings};
+use crate::deadlines::Deadlines;
+use crate::ids::{ExecutorId, GrantSeq};
+use crate::lease::granter_deadline;
+use crate::state::ClusterState;
+use crate::time::{Tick, Ttl};
+use crate::witness::{Terms, Witnessing};
+use confirmation::Confirmations;
+use polls::Polls;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A lease that was granted.
+pub(super) struct Granted {
+    pub ttl: Ttl,
+    pub seq: GrantSeq,
+    pub witnessing: Witnessing,
+    pub deadline: Tick,
+}
+
+/// Why a lease was not granted.
+pub(super) enum Withheld {
+    Unknown,
+    Superseded,
+    /// The request waits for the outcome of the write that reaps its executor.
+    Reaping,
+    Unheard,
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Leases {
+    /// The length of a lease without witnesses.
+    plain: Ttl,
+    terms: Option<Terms>,
+    executors: Table,
+    gateways: GatewayLeases,
+    confirmations: Confirmations,
+    /// The executors that a write is removing, with the renewals that wait for its outcome.
+    reaping: BTreeMap<ExecutorId, Vec<Waiting>>,
+    /// The executors whose stored lengths may need a change, and when to look.
+    unstored: Deadlines<ExecutorId>,
+    /// `None` if no executor can have witnesses.
+    polls: Option<Polls>,
+}
+
+impl Leases {
+    /// R39: every stored lease runs in full from `from`, the last instant at which an earlier leader may grant.
+    pub fn take_over(settings: &Settings, state: &ClusterState, from: Tick) -> Self {
+        let terms = settings.witnesses.as_ref().map(|witnesses| witnesses.terms.clone());
+        let stored = &state.records.witnessed_leases;
+        let any_terms = terms.iter().chain(stored.iter().flat_map(|(_, lease)| &lease.terms)).next();
+        let mut leases = Self {
+            polls: any_terms.map(|terms| Polls::new(terms.lease, from)),
+            plain: settings.lease,
+            terms,
+            executors: Table::default(),
+            gateways: GatewayLeases::new(settings.membership.liveness),
+            confirmations: Confirmations::default(),
+            reaping: BTreeMap::new(),
+            unstored: Deadlines::default(),
+        };
+        for (id, row) in state.executors() {
+            let longest_grant = state.longest_grant(id).unwrap_or(row.lease_length);
+            let mut lease = leases.new_lease(state, id, |_| from.plus(longest_grant.as_duration()));
+            if stored.contains_key(&id) {
+                lease.ceiling = from.plus(row.lease_length.as_duration());
+            }
+            leases.executors.add(id, lease);
+            leases.review_lengths(state, id);
+        }
+        // An older manager removes executors and leaves their records.
+        for (id, _) in stored.iter().filter(|(id, _)| state.executor(**id).is_none()) {
+            leases.unstored.set(*id, Tick::ZERO);
+        }
+        leases
+    }
+
+    pub const fn executors(&self) -> &Table {
+        &self.executors
+    }
+
+    pub const fn gateways(&self) -> &GatewayLeases {
+        &self.gateways
+    }
+
+    pub const fn gateways_mut(&mut self) -> &mut GatewayLeases {
+        &mut self.gateways
+    }
+
+    /// Starts the lease of an executor that has just been stored, unless it has one. Returns its deadline.
+    pub fn add(&mut self, now: Tick, state: &ClusterState, id: ExecutorId) -> Tick {
+        if let Some(lease) = self.executors.get(id) {
+            return lease.deadline();
+        }
+        let lease = self.new_lease(state, id, |length| now.plus(length.as_duration()));
+        let deadline = lease.deadline();
+        self.executors.add(id, lease);
+        deadline
+    }
+
+    fn new_lease(&self, state: &ClusterState, id: ExecutorId, deadline: impl FnOnce(Ttl) -> Tick) -> Lease {
+        let terms = self.terms_for(state.witnessed_lease(id).is_some());
+        let length = terms.map_or(self.plain, |terms| terms.lease);
+        let mut lease = Lease::new(length, deadline(length));
+        lease.is_witnessed = terms.is_some();
+        lease
+    }
+
+    /// The terms for an executor that can ask witnesses.
+    pub fn terms_for(&self, asks_witnesses: bool) -> Option<&Terms> {
+        self.terms.as_ref().filter(|_| asks_witnesses)
+    }
+
+    /// An executor has left the store. Returns the requests that waited for that.
+    pub fn remove(&mut self, id: ExecutorId) -> Vec<Waiting> {
+        self.executors.remove(id);
+        self.reaping.remove(&id).unwrap_or_default()
+    }
+
+    /// Takes in a renewal. `heard` is the last grant of this leader that the executor has heard.
+    pub fn hear(&mut self, now: Tick, id: ExecutorId, heard: GrantSeq, reports_lapse: bool) {
+        let Some(lease) = self.executors.get_mut(id) else { return };
+        lease.unheard.take_if(|(seq, _)| heard >= *seq);
+        if self.polls.is_none() {
+            return;
+        }
+        lease.reports_lapse = reports_lapse;
+        // An executor that rode through a cut has missed one grant. It was not deaf for all that time.
+        let away = lease.asked_at.replace(now).map(|before| now.since(before).saturating_sub(lease.length()));
+        if let Some((away, (_, given))) = away.zip(lease.unheard.as_mut()).filter(|_| lease.is_witnessed) {
+            *given = given.plus(away);
+        }
+    }
+
+    /// R46. Being refused would cost its shards to an executor that rides through, so that one has as long as a plain lease.
+    fn is_deaf(&self, now: Tick, lease: &Lease, ttl: Ttl) -> bool {
+        let patience = if lease.is_witnessed && !lease.reports_lapse { ttl.max(self.plain) } else { ttl };
+        lease.unheard_for(now) >= patience.as_duration()
+    }
+
+    /// R6: never longer than what is stored.
+    fn grantable(&self, now: Tick, state: &ClusterState, id: ExecutorId) -> Result<(&Lease, Ttl), Withheld> {
+        let (row, lease) = state.executor(id).zip(self.executors.get(id)).ok_or(Withheld::Unknown)?;
+        let ttl = lease.length.min(state.longest_grant(id).unwrap_or(row.lease_length));
+        if row.superseded {
+            Err(Withheld::Superseded)
+        } else if self.is_reaping(id) {
+            Err(Withheld::Reaping)
+        } else if self.is_deaf(now, lease, ttl) {
+            Err(Withheld::Unheard)
+        } else {
+            Ok((lease, ttl))
+        }
+    }
+
+    /// R5: the deadline is moved, never back, before the answer leaves. For requests that a confirmation has served.
+    pub fn grant(&mut self, now: Tick, state: &ClusterState, waiting: Waiting) -> Result<Granted, Withheld> {
+        let id = waiting.executor;
+        let (lease, ttl) = match self.grantable(now, state, id) {
+            Err(Withheld::Reaping) => {
+                self.reaping.entry(id).or_default().push(waiting);
+                return Err(Withheld::Reaping);
+            }
+            grantable => grantable?,
+        };
+        let terms = self.terms_for(lease.is_witnessed).filter(|terms| lengths::covers(state, id, terms)).cloned();
+        let deadline = granter_deadline(lease.deadline(), now, ttl);
+        self.executors.set_deadline(id, deadline);
+        let lease = self.executors.get_mut(id).ok_or(Withheld::Unknown)?;
+        if let Some(terms) = &terms {
+            lease.ceiling = granter_deadline(lease.ceiling, now, terms.ride_through);
+        }
+        lease.granted = lease.granted.next();
+        if now.since(waiting.since) >= lease.length() / 6 {
+            // Its caller has most likely given up. That nobody hears this grant says nothing, nor do the earlier ones (L2).
+            lease.unheard = lease.unheard.map(|(seq, _)| (seq, now));
+        } else {
+            lease.unheard.get_or_insert((lease.granted, now));
+        }
+        Ok(Granted { ttl, seq: lease.granted, witnessing: terms.map_or(Witnessing::Off, Witnessing::On), deadline })
+    }
+
+    /// Who has asked for a grant and lacks only the store's answer. One that would be refused is left out: it could put
+    /// its end off by asking (L1).
+    pub fn asking(&self, now: Tick, state: &ClusterState) -> BTreeSet<ExecutorId> {
+        let waiting = self.confirmations.iter().map(|waiting| waiting.executor);
+        waiting.filter(|id| self.grantable(now, state, *id).is_ok()).collect()
+    }
+
+    /// Returns those whose lease has ended, and grants them nothing until the write that removes them has ended. Skips
+    /// executors whose renewal awaits the store's confirmation (L2).
+    pub fn begin_reaping(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) -> Vec<ExecutorId> {
+        let ended = self.executors.overdue(now).filter(|(_, lease)| lease.has_ended(now));
+        let ended: BTreeSet<_> = ended.map(|(id, _)| id).collect();
+        if ended.is_empty() {
+            return Vec::new();
+        }
+        let lapsed: Vec<_> = ended.difference(&self.asking(now, state)).copied().collect();
+        let mut news = Vec::new();
+        for id in &lapsed {
+            self.reaping.entry(*id).or_default();
+            if self.executors.get_mut(*id).is_some_and(|lease| !std::mem::replace(&mut lease.end_noted, true)) {
+                news.push(*id);
+            }
+        }
+        if !news.is_empty() {
+            out.push(Effect::Note(Note::Lapsed(news)));
+        }
+        lapsed
+    }
+
+    pub fn is_reaping(&self, id: ExecutorId) -> bool {
+        self.reaping.contains_key(&id)
+    }
+
+    /// The write that reaps has failed. Renewals that came meanwhile are decided after all.
+    pub fn cancel_reaping(&mut self, now: Tick, ids: &[ExecutorId], out: &mut Vec<Effect>) {
+        for id in ids {
+            for waiting in self.reaping.remove(id).unwrap_or_default() {
+                self.await_confirmation(now, waiting, out);
+            }
+        }
+    }
+
+    /// Extends an executor's deadline by a pause of the leader. `heard` says whether it has spoken since the last one.
+    pub fn excuse(&mut self, pause: Pause, state: &ClusterState, id: ExecutorId, heard: bool) {
+        let Some((row, lease)) = state.executor(id).zip(self.executors.get_mut(id)) else { return };
+        lease.unheard = lease.unheard.map(|(seq, given)| (seq, given.plus(pause.late)));
+        let length = if state.witnessed_lease(id).is_some() { lease.length } else { row.lease_length };
+        let deadline = pause.extend(lease.deadline(), heard, length.as_duration());
+        self.executors.set_deadline(id, deadline);
+        if let Some(polls) = &mut self.polls {
+            polls.unable_until(pause.end);
+        }
+    }
+
+    /// The leadership is over. Returns every request that still waits.
+    pub fn abandon(&mut self) -> Vec<RequestId> {
+        let (confirmations, reaping) = (std::mem::take(&mut self.confirmations), std::mem::take(&mut self.reaping));
+        confirmations.iter().chain(reaping.values().flatten()).map(|waiting| waiting.request).collect()
+    }
+}

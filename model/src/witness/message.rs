@@ -1,0 +1,65 @@
+//! What executors and leaders ask a witness.
+//!
+//! A witness knows an executor by the hash of its lease key. So only the executor can ask for an extension, and only a
+//! manager can have it refused.
+
+use crate::ids::{Address, LeaseKeyHash};
+use crate::message::LeaseKey;
+use crate::time::Ttl;
+use std::time::Duration;
+
+/// The most executors in one poll.
+pub const MAX_POLLED: usize = 32_768;
+
+/// `ExtendLease`: an executor asks one witness.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ExtensionRequest {
+    /// The witness, as the grant names it.
+    pub witness: Address,
+    /// The executor's secret.
+    pub lease_key: LeaseKey,
+    /// The length of an extension. For `status` only.
+    pub lease: Ttl,
+    /// How much longer the executor can ride through. For `status` only.
+    pub ride_through_left: Duration,
+}
+
+/// A witness's answer to an executor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ExtensionAnswer {
+    /// Whether the answer counts towards a majority.
+    pub extended: bool,
+    /// Whether the witness knows of a leader, so that a renewal is worth trying.
+    pub has_leader: bool,
+}
+
+/// `PollWitness`: the leader asks one witness about executors that have not renewed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Poll {
+    /// The witness, as grants name it.
+    pub witness: Address,
+    /// Whom it asks about.
+    pub executors: Vec<LeaseKeyHash>,
+    /// Whom the witness is to refuse (W6).
+    pub refuse: Vec<LeaseKeyHash>,
+    /// For how long.
+    pub refuse_for: Ttl,
+}
+
+/// A witness's answer to the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct PollAnswer {
+    /// One for each of [`Poll::executors`].
+    pub silences: Vec<Silence>,
+    /// Whether the witness is a standby that sees the election.
+    pub is_standby: bool,
+}
+
+/// How long a witness has certainly not extended an executor's lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Silence {
+    /// On the witness's clock.
+    pub span: Duration,
+    /// Whether an extension came before it. Otherwise the witness remembers nothing earlier.
+    pub after_extension: bool,
+}

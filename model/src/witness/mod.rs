@@ -1,0 +1,96 @@
+//! Witnesses: managers that extend short leases while no leader grants.
+//!
+//! A witness remembers when it last answered each executor, and needs no store. An executor whose lease still runs extends it
+//! with the answers of a majority. The leader ends a lease only when a majority has been silent towards that executor for a
+//! whole lease. Two majorities share a witness, so the two never disagree.
+//!
+//! This module has the witness and what all three sides share. The executor's side is in [`crate::holder`], and the leader's
+//! in [`crate::leader`].
+
+mod memory;
+mod message;
+mod stored;
+
+pub use memory::{RidingThrough, Witness};
+pub use message::{ExtensionAnswer, ExtensionRequest, MAX_POLLED, Poll, PollAnswer, Silence};
+pub use stored::WitnessedLease;
+
+use crate::ids::{Address, InvalidValue};
+use crate::time::Ttl;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest lease that witnesses extend.
+pub const MAX_LEASE: Duration = Duration::from_secs(10 * 60);
+
+/// The addresses of one, three or five managers, sorted. Cheap to clone.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "Vec<Address>", into = "Vec<Address>")]
+pub struct List(Arc<[Address]>);
+
+impl List {
+    /// The addresses.
+    #[must_use]
+    pub fn addresses(&self) -> &[Address] {
+        &self.0
+    }
+
+    /// How many of them are a majority.
+    #[must_use]
+    pub fn majority(&self) -> usize {
+        self.0.len() / 2 + 1
+    }
+}
+
+impl TryFrom<Vec<Address>> for List {
+    type Error = InvalidValue;
+
+    fn try_from(mut addresses: Vec<Address>) -> Result<Self, InvalidValue> {
+        let invalid = |found: String| Err(InvalidValue::new("managers", found, "1, 3 or 5 different addresses"));
+        addresses.sort_unstable();
+        match addresses.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(pair) => invalid(format!("{} twice", pair[0])),
+            None if matches!(addresses.len(), 1 | 3 | 5) => Ok(Self(addresses.into())),
+            None => invalid(format!("{} addresses", addresses.len())),
+        }
+    }
+}
+
+impl From<List> for Vec<Address> {
+    fn from(list: List) -> Self {
+        list.0.to_vec()
+    }
+}
+
+/// Who may extend a lease, and for how long (W1).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Terms {
+    /// The witnesses.
+    pub managers: List,
+    /// The length of a grant, and of an extension.
+    pub lease: Ttl,
+    /// No extension reaches further than this from the last grant.
+    pub ride_through: Ttl,
+}
+
+/// What an operator sets to switch witnesses on.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Settings {
+    /// What grants say.
+    pub terms: Terms,
+    /// How long a former PostgreSQL primary may go on committing (W9). `None` if a failover loses no commit.
+    pub demotion_time: Option<Duration>,
+}
+
+/// What a grant says about witnesses.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub enum Witnessing {
+    /// Nothing: its manager is of a release without witnesses.
+    #[default]
+    Unsupported,
+    /// Nobody may extend this lease.
+    Off,
+    /// Witnesses may extend it.
+    On(Terms),
+}

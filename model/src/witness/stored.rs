@@ -1,0 +1,45 @@
+//! What the store keeps of a lease that witnesses may extend.
+
+use super::Terms;
+use crate::ids::ExecutorId;
+use crate::records::Record;
+use crate::state::ClusterState;
+use crate::time::Ttl;
+use serde::{Deserialize, Serialize};
+
+/// Lets a new leader end a lease before the length in the executor's row, which covers all extensions.
+///
+/// Without this record that whole length applies. So an older manager may ignore it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct WitnessedLease {
+    /// All terms that the executor may hold (W5).
+    pub terms: Vec<Terms>,
+    /// The longest grant that may be outstanding. `None` until the executor is known to have heard one: only from then on
+    /// does it cut the grants of an older manager to this length.
+    pub longest_grant: Option<Ttl>,
+}
+
+impl Record for WitnessedLease {
+    type Key = ExecutorId;
+    const TABLE: &'static str = "witnessed_leases";
+    const EXCLUDES_OLDER_MANAGERS: bool = false;
+}
+
+impl ClusterState {
+    /// What is stored about the witnesses of `id`.
+    #[must_use]
+    pub fn witnessed_lease(&self, id: ExecutorId) -> Option<&WitnessedLease> {
+        self.records.witnessed_leases.get(&id)
+    }
+
+    /// All terms that `id` may hold.
+    pub(crate) fn witness_terms(&self, id: ExecutorId) -> &[Terms] {
+        self.witnessed_lease(id).map_or(&[], |lease| &lease.terms)
+    }
+
+    /// The longest grant to `id` that may be outstanding, without extensions. `None` if it is not registered.
+    pub(crate) fn longest_grant(&self, id: ExecutorId) -> Option<Ttl> {
+        let whole = self.executor(id)?.lease_length;
+        Some(self.witnessed_lease(id).and_then(|lease| lease.longest_grant).map_or(whole, |grant| grant.min(whole)))
+    }
+}

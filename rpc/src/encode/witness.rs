@@ -1,0 +1,52 @@
+//! What is said to witnesses, and about them.
+
+use crate::wire;
+use leasehold_model::LeaseKeyHash;
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, Silence, Witnessing};
+use std::time::Duration;
+
+fn millis(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn witnessing(witnessing: &Witnessing) -> Option<wire::Witnessing> {
+    match witnessing {
+        Witnessing::Unsupported => None,
+        Witnessing::Off => Some(wire::Witnessing::default()),
+        Witnessing::On(terms) => Some(wire::Witnessing {
+            managers: terms.managers.addresses().iter().map(ToString::to_string).collect(),
+            ride_through_ms: terms.ride_through.as_ms(),
+        }),
+    }
+}
+
+pub(crate) fn extension_request(request: ExtensionRequest) -> wire::ExtendLeaseRequest {
+    wire::ExtendLeaseRequest {
+        witness: request.witness.into(),
+        lease_key: request.lease_key.0.to_vec(),
+        lease_ms: request.lease.as_ms(),
+        ride_through_left_ms: millis(request.ride_through_left),
+    }
+}
+
+pub(crate) const fn extension_answer(answer: ExtensionAnswer) -> wire::ExtendLeaseResponse {
+    wire::ExtendLeaseResponse { extended: answer.extended, has_leader: answer.has_leader }
+}
+
+pub(crate) fn poll(poll: Poll) -> wire::PollWitnessRequest {
+    let hashes = |hashes: &[LeaseKeyHash]| hashes.iter().map(|hash| hash.0.to_vec()).collect();
+    wire::PollWitnessRequest {
+        witness: poll.witness.into(),
+        executors: hashes(&poll.executors),
+        refuse: hashes(&poll.refuse),
+        refuse_for_ms: poll.refuse_for.as_ms(),
+    }
+}
+
+pub(crate) fn poll_answer(answer: PollAnswer) -> wire::PollWitnessResponse {
+    let silence = |Silence { span, after_extension }| wire::Silence { span_ms: millis(span), after_extension };
+    wire::PollWitnessResponse {
+        silences: answer.silences.into_iter().map(silence).collect(),
+        is_standby: answer.is_standby,
+    }
+}

@@ -1,0 +1,106 @@
+//! Calls to witnesses. Each goes to the one manager that it names, whether that leads or not.
+
+use crate::channel::{Channel, Dialer};
+use crate::client::send;
+use crate::manager::unknown_method;
+use crate::wire::manager_service_client::ManagerServiceClient;
+use crate::{decode, encode, status};
+use async_trait::async_trait;
+use leasehold_model::Address;
+use leasehold_model::error::CallError;
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, MAX_LEASE, Poll, PollAnswer};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use tonic::{Code, Status};
+
+/// The most connections that are kept: enough for three lists of five.
+const MAX_CHANNELS: usize = 15;
+
+/// Witnesses, as executors and leaders see them. The caller bounds the time of each call.
+#[async_trait]
+pub trait Witnesses: Send + Sync + 'static {
+    /// `ExtendLease`.
+    async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError>;
+
+    /// `PollWitness`.
+    async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError>;
+}
+
+/// Witnesses over the network. Each is dialled by the first call to it. Dropping this closes the connections.
+#[derive(Debug)]
+pub struct WitnessClient {
+    dialer: Dialer,
+    channels: Mutex<BTreeMap<Address, Channel>>,
+}
+
+impl WitnessClient {
+    /// Dials with `dialer`.
+    #[must_use]
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer, channels: Mutex::default() }
+    }
+
+    fn channel(&self, witness: &Address) -> Channel {
+        let mut channels = lock(&self.channels);
+        if channels.len() >= MAX_CHANNELS && !channels.contains_key(witness) {
+            channels.clear();
+        }
+        channels.entry(witness.clone()).or_insert_with(|| self.dialer.dial(witness)).clone()
+    }
+}
+
+#[async_trait]
+impl Witnesses for WitnessClient {
+    async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError> {
+        let mut client = ManagerServiceClient::new(self.channel(&request.witness).inner);
+        let call = move |request| async move { client.extend_lease(request).await.map_err(from_older_manager) };
+        send(encode::witness::extension_request(request), MAX_LEASE, call).await.map(decode::witness::extension_answer)
+    }
+
+    async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
+        let mut client = ManagerServiceClient::new(self.channel(&poll.witness).inner);
+        let call = move |request| async move { client.poll_witness(request).await.map_err(from_older_manager) };
+        send(encode::witness::poll(poll), MAX_LEASE, call).await.map(decode::witness::poll_answer)
+    }
+}
+
+/// Dials managers for one executor. While it rides through, its renewals share the connections to the witnesses, so that an
+/// outage does not use up the managers' connections.
+pub(crate) struct ManagerDialer {
+    dialer: Dialer,
+    witnesses: Mutex<Weak<WitnessClient>>,
+}
+
+impl ManagerDialer {
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer, witnesses: Mutex::default() }
+    }
+
+    pub fn dial(&self, manager: &Address) -> Channel {
+        let shared = lock(&self.witnesses).upgrade().and_then(|client| lock(&client.channels).get(manager).cloned());
+        shared.unwrap_or_else(|| self.dialer.dial(manager))
+    }
+
+    /// `None` if a gateway chooses the manager that a connection leads to.
+    pub fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        if !self.dialer.is_direct() {
+            return None;
+        }
+        let client = Arc::new(WitnessClient::new(self.dialer.clone()));
+        *lock(&self.witnesses) = Arc::downgrade(&client);
+        Some(client)
+    }
+}
+
+/// What a manager answers that is no witness.
+pub(crate) fn not_a_witness() -> Status {
+    status::status(&unknown_method("being a witness; upgrade this manager, and set leadership.standby_grpc = redirect"))
+}
+
+fn from_older_manager(status: Status) -> Status {
+    if status.code() == Code::Unimplemented { not_a_witness() } else { status }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
