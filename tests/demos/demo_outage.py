@@ -43,6 +43,7 @@ def interrupt(number: int, _frame: object) -> None:
 def run_row(row: str, options: argparse.Namespace, results: Connection) -> None:
     """Runs in a process of its own, because it enters a network namespace."""
     allow(time.monotonic() - BEGAN + ROW_S)
+    options.shards = 64 if row == "short" else 1024
     folder, findings = tempfile.mkdtemp(prefix=f"leasehold-{row}-"), []
     say(f"{row}: {title(row)}")
     try:
@@ -106,7 +107,6 @@ def main() -> int:
     parser.add_argument("--store", choices=STORES, default="postgres", help="where the managers keep their state")
     parser.add_argument("--jobs", type=int, choices=range(1, 9), default=2, help="how many rows run at once")
     parser.add_argument("--no-witnesses", dest="witnesses", action="store_false", help="see what plain leases cost")
-    parser.set_defaults(shards=1024)
     options = parser.parse_args()
     for number in SIGNALS:
         signal.signal(number, interrupt)
