@@ -11,15 +11,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 /// Nobody in the clear.
-const HBA: &str =
+pub const HBA: &str =
     "hostssl all leasehold all trust\nhostssl all guarded all scram-sha-256\nhostssl all machine all cert\n";
 
-async fn open(url: &str) -> Result<PostgresClusterStore, Error> {
+pub async fn open(url: &str) -> Result<PostgresClusterStore, Error> {
     PostgresClusterStore::open(url, &ClusterName::new("c").unwrap(), Default::default()).await
 }
 
 /// Refused for good, with these words.
-async fn refused(url: &str, parts: &[&str]) {
+pub async fn refused(url: &str, parts: &[&str]) {
     let error = open(url).await.expect_err(url);
     assert!(matches!(error, Error::Incompatible(_)), "{url}: {error}");
     let text = error.to_string();

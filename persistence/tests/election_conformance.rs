@@ -47,8 +47,8 @@ impl Backend for Etcd {
     }
 }
 
-fn postgres_options(url: &str, ttl: Duration) -> PostgresOptions {
-    PostgresOptions { url: url.to_owned(), ttl: Ttl::from_duration(ttl).unwrap(), request_timeout: PATIENCE }
+pub fn postgres_options(url: &str, ttl: Duration) -> PostgresOptions {
+    PostgresOptions::new(url.to_owned(), Ttl::from_duration(ttl).unwrap(), PATIENCE)
 }
 
 /// The URL of PostgreSQL.

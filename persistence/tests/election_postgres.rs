@@ -11,18 +11,18 @@ use leasehold_persistence::{StoreUrl, oplog};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-fn url_of(ports: &[u16]) -> String {
+pub fn url_of(ports: &[u16]) -> String {
     let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     format!("postgres://leasehold@{}/leasehold", hosts.join(","))
 }
 
 /// A leadership that never was, so that observing answers at once.
-fn stranger() -> Leading {
+pub fn stranger() -> Leading {
     Leading { candidacy: CandidacyId(0), since: 0, address: address(9) }
 }
 
 /// Asks until the answer is `Some`.
-async fn eventually<T>(ask: impl AsyncFn() -> Option<T>) -> T {
+pub async fn eventually<T>(ask: impl AsyncFn() -> Option<T>) -> T {
     let asking = async {
         loop {
             match ask().await {

@@ -35,4 +35,10 @@ mod oplog_redis;
 mod oplog_sqlite;
 mod oplog_sqlite_layers;
 mod oplogs;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod postgres_failover;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod postgres_outages;
+#[cfg(feature = "postgres")]
+mod postgres_urls;
 mod writes;

@@ -5,7 +5,7 @@ use super::store_url;
 use crate::cli::{Exit, Failure};
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StorageUrl};
 use leasehold_credentials::File;
-use leasehold_model::Ttl;
+use leasehold_model::{Ttl, witness};
 use leasehold_persistence::cluster::Error as StoreError;
 use leasehold_persistence::election::{
     Elections, EtcdElections, EtcdRoster, PostgresElections, PostgresOptions, PostgresRoster, Roster,
@@ -44,7 +44,7 @@ impl<'a> ElectionStore<'a> {
             leadership.etcd.clone();
         let backend = if let (StorageUrl::Postgres(url), true) = (&config.store, endpoints.is_empty()) {
             configured(config)?;
-            Backend::Postgres(PostgresOptions { url: url.clone(), ttl, request_timeout })
+            Backend::Postgres(PostgresOptions::new(url.clone(), ttl, request_timeout))
         } else {
             let tls = ca_file.map(|ca| EtcdTls { ca, identity });
             let options = EtcdOptions { endpoints, user, tls, request_timeout, compaction_retention_revisions };
@@ -87,14 +87,22 @@ impl<'a> ElectionStore<'a> {
         })
     }
 
-    /// The election, whether or not the store answers yet: who starts before it waits for it. What it refuses later ends the election.
+    /// The election and its roster, whether or not the store answers yet: who starts before it waits for it. What it refuses later ends the election.
     /// Leaderships write on the runtime `storing`.
-    pub async fn elections(&self, storing: Handle) -> Result<Arc<dyn Elections>, Failure> {
+    pub async fn elections(
+        &self,
+        storing: Handle,
+        witnesses: Option<&witness::Settings>,
+    ) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), Failure> {
         let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
         let options = match &self.backend {
             Backend::Etcd(options) => options,
             Backend::Postgres(options) => {
-                return Ok(Arc::new(PostgresElections::new(options, cluster, storing).map_err(failed)?));
+                let has_demotion_time = witnesses.is_some_and(|it| it.demotion_time.is_some());
+                let options = PostgresOptions { is_witness: witnesses.is_some(), has_demotion_time, ..options.clone() };
+                let elections = PostgresElections::new(&options, cluster, storing).map_err(failed)?;
+                let roster = elections.roster();
+                return Ok((Arc::new(elections), Arc::new(roster)));
             }
         };
         let connection = EtcdConnection::driven_by(storing, options.clone()).map_err(failed)?;
@@ -105,6 +113,6 @@ impl<'a> ElectionStore<'a> {
         }
         // R45: a connection of its own, driven by the election's own thread.
         let electing = EtcdConnection::lazy(options.clone()).map_err(failed)?;
-        Ok(Arc::new(EtcdElections::new(electing, cluster.clone()).storing_by(connection)))
+        Ok((Arc::new(EtcdElections::new(electing, cluster.clone()).storing_by(connection)), self.roster()?))
     }
 }

@@ -77,7 +77,7 @@ impl ReplicaProcess {
         let storing = on_own_thread("store", servers.shutdown());
         let storing =
             storing.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))?;
-        let (elections, roster) = (store.elections(storing).await?, store.roster()?);
+        let (elections, roster) = store.elections(storing, loaded.witnesses.as_ref()).await?;
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.

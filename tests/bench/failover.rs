@@ -79,8 +79,7 @@ impl Store {
     }
 
     fn postgres(server: &Postgres) -> Result<Self> {
-        let options =
-            PostgresOptions { url: server.url(), ttl: Ttl::from_duration(PATIENCE)?, request_timeout: PATIENCE };
+        let options = PostgresOptions::new(server.url(), Ttl::from_duration(PATIENCE)?, PATIENCE);
         let roster = Box::new(PostgresRoster::new(&options, &cluster_name()?)?);
         Ok(Self { settings: vec![format!("store.url={}", options.url), "leadership.standbys=true".to_owned()], roster })
     }

@@ -29,6 +29,7 @@ mod oplogs;
 mod page;
 mod placement;
 mod postgres;
+mod postgres_outages;
 mod processes;
 mod proxy;
 mod quota_config;

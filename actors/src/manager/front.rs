@@ -119,13 +119,19 @@ impl ManagerFront {
     async fn cluster_status(&self) -> Result<ClusterStatus, CallError> {
         let status = async { self.leadership()?.handle.status(Detail::Full).await }.await;
         let Some(roster) = &self.roster else { return status };
+        let is_granting = || self.witness.as_ref().is_none_or(|witness| witness.riding_through().is_none());
         let mut status = match status {
             Ok(status) => status,
+            // A leader that grants knows better than a probe from here.
+            Err(error @ CallError::Refused(Refusal::NotLeader { leader: Some(_) })) if is_granting() => {
+                return Err(error);
+            }
             Err(error) => {
                 return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
             }
         };
-        let (managers, members, outage) = tokio::join!(roster.managers(), roster.members(), roster.outage());
+        let (managers, members, outage, findings) =
+            tokio::join!(roster.managers(), roster.members(), roster.outage(), roster.findings());
         match (managers, outage) {
             (Ok(managers), _) => status.add_managers(managers),
             (Err(_), Some(outage)) => {
@@ -135,6 +141,8 @@ impl ManagerFront {
             (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
         }
         status.add_store_members(members);
+        findings.problems.into_iter().for_each(|problem| status.add_trouble(problem));
+        status.notes.extend(findings.notes);
         Ok(status)
     }
 

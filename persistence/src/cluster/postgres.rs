@@ -6,10 +6,14 @@
 pub(crate) mod address;
 pub(crate) mod columns;
 pub(crate) mod error;
+pub(crate) mod host;
 pub(crate) mod lock;
+mod parameters;
 mod passfile;
 pub(crate) mod pooler;
 pub(crate) mod primary;
+pub(crate) mod promotions;
+mod relay;
 pub(crate) mod rows;
 pub(crate) mod server;
 mod timeline;
@@ -27,6 +31,7 @@ use sqlx::postgres::PgConnection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
 /// Overrides server defaults that no store can work with. `idle_session_timeout` exists from PostgreSQL 14 on.
 pub(crate) const SESSION_OVERRIDES: &str = "\
@@ -73,6 +78,8 @@ pub struct PostgresClusterStore {
     jobs: Jobs,
     lock: LockHandle,
     timeline: Option<u32>,
+    /// Empty with one host, and after an election, which watches by itself.
+    _promotions: JoinSet<()>,
 }
 
 impl PostgresClusterStore {
@@ -84,9 +91,9 @@ impl PostgresClusterStore {
     /// credentials, a certificate or the database are wrong, when a newer build wrote the tables, or when a pooler in transaction mode is
     /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
-        let server = Server::new(url, cluster, options)?;
-        let mut holder = server.connect().await.map_err(|error| server.refused(&error))?;
-        let mut second = server.connect().await.map_err(|error| server.refused(&error))?;
+        let server = Arc::new(Server::new(url, cluster, options)?);
+        let mut holder = server.connect().await.map_err(|error| server.refused(&error))?.connection;
+        let mut second = server.connect().await.map_err(|error| server.refused(&error))?.connection;
         // Before any setting is made: a pooler would give it to others.
         pooler::refuse(&server, &mut holder, &mut second).await?;
         server.set_up(&mut holder).await?;
@@ -95,21 +102,22 @@ impl PostgresClusterStore {
         server.prepare(&mut holder).await?;
         let token = uuid::Uuid::new_v4().into_bytes();
         let title = lock::take_over(&server, &mut holder, token, server.options.address.as_deref()).await?;
-        let lock = lock::spawn(&server, holder, key);
-        Ok(Self::owning(Arc::new(server), (lock, title), Some(second), &Handle::current()))
+        let (lock, runtime) = (lock::spawn(&server, holder, key, title.timeline), Handle::current());
+        let promotions = if server.host_count() > 1 { promotions::watch(&server, &runtime) } else { JoinSet::new() };
+        Ok(Self { _promotions: promotions, ..Self::owning(server, (lock, title), second, &runtime) })
     }
 
-    /// The store of whoever has taken over. It writes on `runtime`, by `connection` or else by a new one.
+    /// The store of whoever has taken over. It writes on `runtime`, by `connection`.
     pub(crate) fn owning(
         server: Arc<Server>,
         (lock, title): (LockHandle, Title),
-        connection: Option<PgConnection>,
+        connection: PgConnection,
         runtime: &Handle,
     ) -> Self {
         let (cluster, counters) = (server.cluster.clone(), Arc::<Counters>::default());
         let (jobs, received) = Jobs::new(&counters);
         runtime.spawn(writer::run(server, connection, title, (lock.clone(), counters), received));
-        Self { cluster, jobs, lock, timeline: title.timeline }
+        Self { cluster, jobs, lock, timeline: title.timeline, _promotions: JoinSet::new() }
     }
 
     /// The store of a leadership that is over: it confirms nothing and takes no write.
@@ -119,6 +127,7 @@ impl PostgresClusterStore {
             jobs: Jobs::new(&Arc::default()).0,
             lock: LockHandle::released(),
             timeline: None,
+            _promotions: JoinSet::new(),
         }
     }
 

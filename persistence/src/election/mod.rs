@@ -70,6 +70,15 @@ pub trait Elections: Send + Sync + 'static {
     async fn leave(&self, id: CandidacyId) -> Result<(), Error>;
 }
 
+/// What `status` says about a store as a whole, one sentence each.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// What is wrong now.
+    pub problems: Vec<String>,
+    /// What may be a mistake. A note changes no exit code.
+    pub notes: Vec<String>,
+}
+
 /// Who takes part in an election, and how its store is doing. No lease depends on it. Every question ends within a second.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
@@ -99,4 +108,9 @@ pub trait Roster: Send + Sync + 'static {
 
     /// Why the store cannot elect a leader, or `None` if it can.
     async fn outage(&self) -> Option<String>;
+
+    /// What is wrong or risky beyond the state of single members.
+    async fn findings(&self) -> Findings {
+        Findings::default()
+    }
 }

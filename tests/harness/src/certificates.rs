@@ -34,6 +34,19 @@ impl Certificates {
         Self { dir }
     }
 
+    /// One certificate for 127.0.0.1 that is its own authority. `key` has the arguments of `openssl req` for key and signature.
+    ///
+    /// # Panics
+    /// When that fails.
+    #[must_use]
+    pub fn self_signed(key: &str) -> Self {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let extensions = "-addext basicConstraints=critical,CA:TRUE -addext subjectAltName=IP:127.0.0.1";
+        openssl(dir.path(), &format!("req -x509 {key} -nodes -keyout key.pem -out cert.pem -subj /CN=db {extensions}"));
+        fs::copy(dir.path().join("cert.pem"), dir.path().join("ca.pem")).expect("a file");
+        Self { dir }
+    }
+
     /// Where they are.
     #[must_use]
     pub fn files(&self) -> TlsFiles {

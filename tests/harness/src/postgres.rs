@@ -142,17 +142,27 @@ impl Postgres {
         server.begin()
     }
 
+    /// A running replica that no commit waits for.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    #[must_use]
+    pub fn replica(&self) -> Self {
+        let mut replica = Self::prepare(&[("wal_retrieve_retry_interval", "100ms")]);
+        let mut copy = unprivileged(&bin("pg_basebackup"));
+        copy.args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast", "-h", "127.0.0.1", "-U", ROLE]);
+        checked("pg_basebackup", copy.args(["-p", &self.port.to_string(), "-D"]).arg(replica.data()).output());
+        replica.start_again();
+        replica
+    }
+
     /// A running replica that every commit of this server waits for from now on.
     ///
     /// # Panics
     /// When it cannot be started.
     #[must_use]
     pub fn synchronous_replica(&self) -> Self {
-        let mut replica = Self::prepare(&[("wal_retrieve_retry_interval", "100ms")]);
-        let mut copy = unprivileged(&bin("pg_basebackup"));
-        copy.args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast", "-h", "127.0.0.1", "-U", ROLE]);
-        checked("pg_basebackup", copy.args(["-p", &self.port.to_string(), "-D"]).arg(replica.data()).output());
-        replica.start_again();
+        let replica = self.replica();
         self.set("synchronous_standby_names", "*");
         wait_until("the replica", PATIENCE, || self.sql("SELECT sync_state FROM pg_stat_replication") == "sync");
         replica

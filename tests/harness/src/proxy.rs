@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub enum Relay {
 struct State {
     /// With how many connections there were when it was set.
     relay: Mutex<(Relay, usize)>,
+    server_port: AtomicU16,
     held: AtomicUsize,
     let_go: AtomicUsize,
     connections: AtomicUsize,
@@ -63,10 +64,18 @@ impl Proxy {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let own = listener.local_addr().expect("the listener's address").port();
         let [held, let_go, connections, bytes] = <[AtomicUsize; 4]>::default();
-        let state = Arc::new(State { relay: Mutex::new((Relay::Pass, 0)), held, let_go, connections, bytes });
+        let state = Arc::new(State {
+            server_port: port.into(),
+            relay: Mutex::new((Relay::Pass, 0)),
+            held,
+            let_go,
+            connections,
+            bytes,
+        });
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
+                let port = shared.server_port.load(Ordering::SeqCst);
                 // A server that does not run takes no connection: neither does this.
                 let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) else { continue };
                 let number = shared.connections.fetch_add(1, Ordering::SeqCst);
@@ -86,6 +95,11 @@ impl Proxy {
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Sends later connections to `port`, as a changed DNS name does.
+    pub fn redirect(&self, port: u16) {
+        self.state.server_port.store(port, Ordering::SeqCst);
     }
 
     /// From now on.

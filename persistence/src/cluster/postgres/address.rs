@@ -1,21 +1,17 @@
-//! The URL of a server: which of libpq's parameters it may have, and which files these name.
-//!
-//! What is not understood is refused: the driver would only log it, and `sslmod=verify-full` would pass for no wish at all.
+//! The URL of a database: its hosts, its password and its parameters.
 
-use super::{passfile, primary};
+use super::host::Host;
+use super::parameters::{ENCODE, Parameters};
+use super::relay::{ChannelBinding, Relay};
 use crate::cluster::Error;
-use leasehold_credentials::{Authorities, File, Identity, Reread};
+use leasehold_credentials::{File, Reread};
 use leasehold_model::ClusterName;
 use leasehold_model::secret::keyword_password;
+use percent_encoding::percent_decode_str;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
-use std::env;
 use std::str::FromStr;
-
-/// Read here.
-const OURS: [&str; 6] = ["sslmode", "sslrootcert", "sslcert", "sslkey", "passfile", "target_session_attrs"];
-/// Left to the driver.
-const DRIVERS: [&str; 6] = ["user", "password", "host", "port", "dbname", "options"];
+use std::time::Duration;
 
 /// The most hosts in one URL.
 const MAX_HOSTS: usize = 16;
@@ -24,129 +20,26 @@ const MAX_HOSTS: usize = 16;
 #[derive(Clone)]
 pub(crate) struct Address {
     /// One at least. They differ in host, port and password.
-    pub hosts: Vec<PgConnectOptions>,
+    pub hosts: Vec<Host>,
     /// Whether a password was found.
     pub has_password: bool,
     /// What was asked for of TLS, as the URL would say it.
     pub tls: String,
+    /// How long connecting to one host may take, if the URL says.
+    pub connect_timeout: Option<Duration>,
+    application_name: Option<String>,
 }
 
-/// The parameters of a URL.
-struct Parameters<'a>(Vec<(&'a str, &'a str)>);
-
-impl<'a> Parameters<'a> {
-    fn parse(query: &'a str) -> Result<Self, String> {
-        let known = || OURS.into_iter().chain(DRIVERS);
-        let mut all = Vec::new();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if pair.contains('@') && !known().any(|known| known == key) {
-                return Err("what follows its ? is not a parameter; in a password write %3F for it".to_owned());
-            }
-            if !known().any(|known| known == key) {
-                if let Some(("password", _)) = all.last() {
-                    return Err(
-                        "what follows its password is not a known parameter; in a password write %26 for &".to_owned()
-                    );
-                }
-                let expected = known().collect::<Vec<_>>().join(", ");
-                return Err(format!("the parameter {key:?} is not known here; expected one of {expected}"));
-            }
-            all.push((key, value));
-        }
-        Ok(Self(all))
+/// Takes the password that stands before the host out of `base`, which has no parameters.
+fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
+    let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
+    let Some((login, place)) = rest.rsplit_once('@') else { return Ok((base.to_owned(), None)) };
+    let Some((user, password)) = login.split_once(':') else { return Ok((base.to_owned(), None)) };
+    if login.contains('/') {
+        // Part of a password would be taken for the host or the database, which errors quote.
+        return Err(format!("it has a / before its last @; {ENCODE}"));
     }
-
-    /// The value of `key`, or else of the environment's `variable`, and where it was found.
-    fn value<'n>(&self, key: &'n str, variable: &'n str) -> Result<Option<(&'n str, String)>, String> {
-        let text = self.0.iter().rev().find(|(name, _)| *name == key).map(|(_, text)| text);
-        let value = match text {
-            Some(text) => Some((key, decoded(text).ok_or_else(|| format!("{key} is not percent-encoded"))?)),
-            None => env::var(variable).ok().map(|value| (variable, value)),
-        };
-        Ok(value.filter(|(_, value)| !value.is_empty()))
-    }
-
-    /// Refuses what would have another server than the primary used.
-    fn check_target(&self) -> Result<(), String> {
-        for (key, value) in &self.0 {
-            if *key == "target_session_attrs" && !["read-write", "primary", "any"].contains(value) {
-                return Err(format!("{key}: {value:?} is not accepted; expected read-write, or nothing"));
-            }
-            if ["host", "port"].contains(key) && value.contains(',') {
-                return Err(format!("{key}: name several hosts as in postgres://USER@HOST:PORT,HOST:PORT/DATABASE"));
-            }
-        }
-        Ok(())
-    }
-
-    /// The file that `key` or `variable` names.
-    fn file(&self, key: &'static str, variable: &'static str) -> Result<Option<File>, String> {
-        Ok(self.value(key, variable)?.map(|(name, path)| File::new(name, path)))
-    }
-
-    /// With what is asked for, applied to `connect`; and that in words.
-    fn tls(&self, mut connect: PgConnectOptions) -> Result<(PgConnectOptions, String), String> {
-        let (name, text) = self.value("sslmode", "PGSSLMODE")?.unwrap_or(("sslmode", "prefer".to_owned()));
-        let root = self.value("sslrootcert", "PGSSLROOTCERT")?;
-        let mode = match text.as_str() {
-            "disable" => PgSslMode::Disable,
-            "prefer" => PgSslMode::Prefer,
-            // As libpq has it: whoever names an authority wants it to be asked.
-            "require" if root.is_some() => PgSslMode::VerifyCa,
-            "require" => PgSslMode::Require,
-            "verify-ca" => PgSslMode::VerifyCa,
-            "verify-full" => PgSslMode::VerifyFull,
-            // "allow", too: the driver would never use TLS.
-            _ => {
-                let accepted = "disable, prefer, require, verify-ca or verify-full";
-                return Err(format!("{name}: {text:?} is not accepted; expected {accepted}"));
-            }
-        };
-        connect = connect.ssl_mode(mode);
-        let mut told = format!("sslmode={text}");
-        match root {
-            // Overrules the variable, which the driver reads too.
-            Some((_, root)) if root == "system" => connect = connect.ssl_root_cert_from_pem(Vec::new()),
-            Some((name, root)) => {
-                let authorities = Authorities::parse(&File::new(name, &root).read()?)?;
-                connect = connect.ssl_root_cert_from_pem(authorities.pem.into_bytes());
-                told = format!("{told}, sslrootcert={root}");
-            }
-            None => {}
-        }
-        match (self.file("sslcert", "PGSSLCERT")?, self.file("sslkey", "PGSSLKEY")?) {
-            (Some(cert), Some(key)) => {
-                let Identity { chain_pem, key_pem, .. } = Identity::read_for_store(&cert, &key)?;
-                connect = connect.ssl_client_cert_from_pem(chain_pem).ssl_client_key_from_pem(key_pem);
-            }
-            (None, None) => {}
-            (Some(_), None) | (None, Some(_)) => {
-                return Err("sslcert and sslkey are used together; one of them is missing".to_owned());
-            }
-        }
-        Ok((connect, told))
-    }
-
-    /// The password that is not in the URL.
-    fn password(&self, connect: &PgConnectOptions) -> Result<Option<String>, String> {
-        if let Some(file) = self.file("passfile", "PGPASSFILE")? {
-            return Ok(passfile::password(&file, connect)?);
-        }
-        let Some(file) = env::home_dir().map(|home| home.join(".pgpass")).filter(|file| file.exists()) else {
-            return Ok(None);
-        };
-        Ok(passfile::password(&File::new("passfile", &file), connect).unwrap_or_else(|why| {
-            tracing::warn!(path = %file.display(), %why, "the passfile is not used");
-            None
-        }))
-    }
-}
-
-/// Whether one stands before the host.
-fn has_password(url: &str) -> bool {
-    let server = url.split_once("://").and_then(|(_, rest)| rest.split('/').next());
-    server.and_then(|server| server.rsplit_once('@')).is_some_and(|(user, _)| user.contains(':'))
+    Ok((format!("{scheme}://{user}@{place}"), Some(password).filter(|it| !it.is_empty())))
 }
 
 /// One URL for each host of `base`, which has no parameters.
@@ -161,20 +54,14 @@ fn one_per_host(base: &str) -> Result<Vec<String>, String> {
     Ok(hosts.iter().map(|host| format!("{}{}{}", &base[..start], host.trim(), &base[end..])).collect())
 }
 
-/// `%2F` and the like.
-fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&(mut byte), after)) = rest.split_first() {
-        rest = after;
-        if byte == b'%' {
-            let digits = rest.get(..2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
-            byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-            rest = &rest[2..];
-        }
-        bytes.push(byte);
+/// The host of `driver`, with the relay if it needs that.
+fn host(driver: PgConnectOptions, relay: Relay) -> Result<Host, String> {
+    let is_tcp = driver.get_socket().is_none() && !driver.get_host().starts_with('/');
+    if relay.binding == ChannelBinding::Require && (!is_tcp || matches!(relay.tls.mode, PgSslMode::Disable)) {
+        return Err("channel_binding=require needs TLS, so neither sslmode=disable nor a Unix socket".to_owned());
     }
-    String::from_utf8(bytes).ok()
+    let driver = relay.tls.apply(driver).password(&relay.password);
+    Ok(Host { driver, relay: (is_tcp && relay.is_needed()).then_some(relay) })
 }
 
 impl Address {
@@ -184,25 +71,27 @@ impl Address {
         Self::of(url).map_err(|why| Error::Incompatible(format!("the URL of the PostgreSQL server: {why}")))
     }
 
-    /// The address for each new connection of `application`.
+    /// The address for each new connection. Sessions are named `application`, unless the URL names them.
     ///
     /// # Errors
     /// As [`Self::parse`].
     pub fn for_sessions(url: &str, application: String) -> Result<Reread<Self>, Error> {
         let url = url.to_owned();
         Reread::new(move || {
-            let address = Self::parse(&url)?;
-            // Poolers in session mode take no other parameters at the start of a session than the common ones.
-            let name = |host: PgConnectOptions| host.application_name(&application).extra_float_digits(None);
-            let hosts = address.hosts.into_iter().map(|host| name(host).disable_statement_logging()).collect();
-            Ok(Self { hosts, ..address })
+            let mut address = Self::parse(&url)?;
+            let name = address.application_name.as_ref().unwrap_or(&application);
+            for Host { driver, .. } in &mut address.hosts {
+                // Poolers in session mode take no other parameters at the start of a session than the common ones.
+                *driver = driver.clone().application_name(name).extra_float_digits(None).disable_statement_logging();
+            }
+            Ok(address)
         })
     }
 
     /// Names the store of `cluster` in errors; without a password.
     pub fn place(&self, cluster: &ClusterName) -> String {
-        let endpoints: Vec<_> = self.hosts.iter().map(primary::endpoint).collect();
-        let database = self.hosts[0].get_database().unwrap_or_else(|| self.hosts[0].get_username());
+        let endpoints: Vec<_> = self.hosts.iter().map(Host::endpoint).collect();
+        let database = self.hosts[0].driver.get_database().unwrap_or_else(|| self.hosts[0].driver.get_username());
         format!("PostgreSQL {}/{database}, cluster {cluster}", endpoints.join(","))
     }
 
@@ -218,40 +107,31 @@ impl Address {
             return Err("password= is not one of its parameters; put ? before the first and & between them".to_owned());
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
+        let (base, before_host) = split_password(base)?;
         let parameters = Parameters::parse(query)?;
-        parameters.check_target()?;
-        let mut all = Self { hosts: Vec::new(), has_password: true, tls: String::new() };
-        for base in one_per_host(base)? {
-            let Self { hosts, has_password, tls } = Self::of_one_host(&base, &parameters)?;
-            all.hosts.extend(hosts);
-            (all.has_password, all.tls) = (all.has_password && has_password, tls);
-        }
-        Ok(all)
-    }
-
-    fn of_one_host(base: &str, parameters: &Parameters<'_>) -> Result<Self, String> {
-        let drivers = parameters.0.iter().filter(|(key, _)| DRIVERS.contains(key));
-        // The driver takes a plus for a space, which only forms do.
-        let mut left: Vec<_> = drivers.map(|(key, value)| format!("{key}={}", value.replace('+', "%2B"))).collect();
-        let in_url = has_password(base) || parameters.0.iter().any(|(key, _)| *key == "password");
-        let in_environment = env::var("PGPASSWORD").ok().filter(|password| !password.is_empty());
-        if !in_url {
-            // Keeps the driver from reading passfiles: it would log a line that it cannot read, with the password in it.
-            left.push("password=".to_owned());
-        }
-        let connect =
-            PgConnectOptions::from_str(&format!("{base}?{}", left.join("&"))).map_err(|error| error.to_string())?;
-        let (mut connect, tls) = parameters.tls(connect)?;
-        let mut has_password = in_url;
-        if !in_url {
-            let found = match in_environment {
-                Some(password) => Some(password),
-                None => parameters.password(&connect)?,
+        let in_url = parameters.raw("password").or(before_host).map(|it| percent_decode_str(it).decode_utf8());
+        let in_url = in_url.transpose().map_err(|_| format!("its password is not UTF-8; {ENCODE}"))?;
+        let ((tls, told), keepalives) = (parameters.tls()?, parameters.keepalives()?);
+        let (binding, mut hosts, mut has_password) = (parameters.channel_binding()?, Vec::new(), true);
+        for base in one_per_host(&base.replace('#', "%23"))? {
+            let driver = PgConnectOptions::from_str(&format!("{base}?{}", parameters.for_driver()));
+            let driver = driver.map_err(|error| error.to_string())?;
+            let password = match &in_url {
+                Some(password) => Some(password.to_string()),
+                None => parameters.password(&driver)?,
             };
-            has_password = found.is_some();
-            connect = connect.password(found.as_deref().unwrap_or_default());
+            has_password &= password.is_some();
+            let password = password.unwrap_or_default();
+            hosts.push(host(driver, Relay { keepalives, tls: tls.clone(), binding, password })?);
         }
-        Ok(Self { hosts: vec![connect], has_password, tls })
+        let connect_timeout = parameters.seconds("connect_timeout")?;
+        Ok(Self {
+            hosts,
+            has_password,
+            tls: told,
+            connect_timeout,
+            application_name: parameters.text("application_name")?,
+        })
     }
 }
 
@@ -275,7 +155,14 @@ mod tests {
         fs::write(&file, "").unwrap();
         for (query, part) in [
             ("sslmod=verify-full", "\"sslmod\" is not known here; expected one of sslmode"),
-            ("connect_timeout=3", "\"connect_timeout\" is not known"),
+            ("connect_timeout=3s", "connect_timeout: \"3s\" is not accepted; expected a number"),
+            ("keepalives=yes", "keepalives: \"yes\" is not accepted"),
+            ("keepalives_count=128", "expected a number from 0 to 127"),
+            ("gssencmode=require", "gssencmode: \"require\" is not accepted; expected disable, prefer"),
+            ("channel_binding=on", "channel_binding: \"on\" is not accepted"),
+            ("channel_binding=require&sslmode=disable", "channel_binding=require needs TLS"),
+            ("channel_binding=require&host=/run/pg", "channel_binding=require needs TLS"),
+            ("application_name=a%00b", "application_name is not percent-encoded"),
             ("sslmode=allow", "sslmode: \"allow\" is not accepted; expected disable, prefer"),
             ("sslmode=verify_full", "sslmode: \"verify_full\" is not accepted"),
             ("sslrootcert=/no/such.pem", "sslrootcert: /no/such.pem cannot be read: No such file"),
@@ -293,11 +180,26 @@ mod tests {
     }
 
     #[test]
+    fn a_password_that_breaks_the_url_is_refused_with_advice_and_never_shown() {
+        for password in ["se/cret", "12/cret", "a@se/cret", "se?cret", "12?cret&x", "a@se?cret=1", "cret%ff", "/cret?"]
+        {
+            let url = format!("postgres://me:{password}@db/x?sslmode=require");
+            let told = format!("{}: {}", crate::StoreUrl::Postgres(url.clone()), refused(&url));
+            assert!(told.contains("percent-encode") && !told.contains("cret"), "{password}: {told}");
+        }
+    }
+
+    #[test]
     fn each_host_of_a_url_has_its_port_and_shares_the_rest() {
         let address = Address::parse("postgres://me:a,b@db:7,[::1]:8,far/x?target_session_attrs=read-write").unwrap();
         let place = address.place(&ClusterName::new("c").unwrap());
         assert_eq!(place, "PostgreSQL db:7,[::1]:8,far:5432/x, cluster c");
-        assert!(address.hosts.iter().all(|host| host.get_username() == "me" && host.get_database() == Some("x")));
+        assert!(
+            address
+                .hosts
+                .iter()
+                .all(|host| host.driver.get_username() == "me" && host.driver.get_database() == Some("x"))
+        );
         for hosts in ["a,,b".to_owned(), "a,".to_owned(), ["a"; MAX_HOSTS + 1].join(",")] {
             assert!(refused(&format!("postgres://me@{hosts}/x")).contains("expected 1 to 16 hosts"), "{hosts}");
         }
@@ -317,13 +219,13 @@ mod tests {
             ("sslmode=disable".into(), PgSslMode::Disable),
         ] {
             let address = Address::parse(&format!("postgres://me:secret@db:7/x?{query}")).unwrap();
-            let told = address.hosts[0].get_ssl_mode();
+            let told = address.hosts[0].driver.get_ssl_mode();
             assert!(std::mem::discriminant(&told) == std::mem::discriminant(&mode), "{query}: {told:?}");
-            assert_eq!((address.hosts[0].get_host(), address.hosts[0].get_port()), ("db", 7));
+            assert_eq!((address.hosts[0].driver.get_host(), address.hosts[0].driver.get_port()), ("db", 7));
             assert!(address.has_password);
         }
         let socket = Address::parse("postgres:///x?host=/run/pg&user=a%2Bb+c").unwrap();
-        assert_eq!(socket.hosts[0].get_username(), "a+b+c");
-        assert_eq!(socket.hosts[0].get_socket().unwrap().to_str(), Some("/run/pg"));
+        assert_eq!(socket.hosts[0].driver.get_username(), "a+b+c");
+        assert_eq!(socket.hosts[0].driver.get_socket().unwrap().to_str(), Some("/run/pg"));
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn told(error: &sqlx::Error) -> String {
 }
 
 /// The SQLSTATE, if the server said one.
-fn state(error: &sqlx::Error) -> Option<&str> {
+pub(super) fn state(error: &sqlx::Error) -> Option<&str> {
     Some(error.as_database_error()?.try_downcast_ref::<PgDatabaseError>()?.code())
 }
 

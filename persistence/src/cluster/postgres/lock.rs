@@ -255,11 +255,25 @@ impl Holder {
     }
 }
 
-/// Gives the connection to a task, which ends when every handle is gone.
-pub(crate) fn spawn(server: &Server, connection: PgConnection, key: i64) -> LockHandle {
+/// Gives the connection to a task, which ends when every handle is gone. W10: it also ends as soon as a server on a later
+/// timeline than `timeline` is seen to accept writes.
+pub(crate) fn spawn(server: &Server, connection: PgConnection, key: i64, timeline: Option<u32>) -> LockHandle {
     let (asking, asked) = mpsc::channel(MAX_ASKING);
     let lost = Arc::<OnceLock<String>>::default();
     let (place, silence) = (server.place.clone(), server.options.lock_silence);
-    let task = tokio::spawn(Holder { connection, key, place, silence, lost: Arc::clone(&lost) }.run(asked));
+    let holder = Holder { connection, key, place: place.clone(), silence, lost: Arc::clone(&lost) };
+    let (primary, reason) = (server.primary.clone(), Arc::clone(&lost));
+    let replaced = async move {
+        let why = format!("{place}: {}", primary.wait_until_replaced(timeline).await);
+        tracing::error!(why, "the store's lock is on a former primary");
+        reason.get_or_init(|| why);
+    };
+    let task = tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = replaced => {}
+            () = holder.run(asked) => {}
+        }
+    });
     LockHandle { asking, lost, task: Some(task.abort_handle()) }
 }

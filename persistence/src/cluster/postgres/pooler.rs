@@ -1,12 +1,12 @@
 //! Finds out whether a pooler in transaction mode is between: it would give each statement any session, and the lock with it.
 
-use super::error::{Failed, code, unwritten};
+use super::error::{Failed, state, told, unwritten};
+use super::primary::within;
 use super::server::Server;
 use crate::cluster::Error;
 use sqlx::postgres::PgConnection;
 use sqlx::{Row, raw_sql};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// With several idle sessions a pooler may happen to give us the right one; hardly so often.
 const ROUNDS: usize = 4;
@@ -27,21 +27,18 @@ pub(crate) async fn seen(
     first: &mut PgConnection,
     second: &mut PgConnection,
 ) -> Result<Option<String>, Failed> {
-    match timeout(silence * 4, look(first, second)).await {
-        Ok(seen) => match seen.map_err(Failed::Sql) {
-            // "transactions are not allowed": a pooler in statement mode.
-            Err(failed) if code(&failed) == Some("08P01") => Ok(Some(failed.to_string())),
-            seen => seen,
-        },
-        Err(_) => Err(Failed::Silent(silence * 4)),
-    }
+    within(silence * 4, look(first, second)).await
 }
 
 async fn look(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
     let mut own = None;
     for _ in 0..ROUNDS {
         let before = backend(first).await?;
-        raw_sql("BEGIN").execute(&mut *second).await?;
+        match raw_sql("BEGIN").execute(&mut *second).await {
+            // A pooler in statement mode allows no transaction. PgBouncer has the same code for a server that is down.
+            Err(error) if state(&error) == Some("08P01") => return backend(first).await.map(|_| Some(told(&error))),
+            begun => begun?,
+        };
         let other = backend(second).await?;
         let after = backend(first).await?;
         raw_sql("COMMIT").execute(&mut *second).await?;

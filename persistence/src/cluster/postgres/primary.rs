@@ -1,71 +1,152 @@
-//! Finds the primary among the hosts of a URL.
+//! Finds the primary among the hosts of a URL. A former primary may accept writes too; the latest timeline decides.
 
+use super::address::Address;
 use super::error::{Failed, is_misconfiguration};
+use super::host::Host;
+use super::timeline;
 use futures::stream::{FuturesUnordered, StreamExt};
-use sqlx::postgres::{PgConnectOptions, PgConnection};
-use sqlx::{ConnectOptions, Connection, Row, raw_sql};
-use std::future::ready;
+use sqlx::postgres::PgConnection;
+use sqlx::{Connection, Row, raw_sql};
+use std::io::ErrorKind;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// How long the other hosts may take to answer once one accepts writes.
 const OTHERS_WITHIN: Duration = Duration::from_millis(200);
 
-/// `HOST:PORT`, for people.
-pub(crate) fn endpoint(host: &PgConnectOptions) -> String {
-    let name = host.get_socket().map_or_else(|| host.get_host().to_owned(), |it| it.display().to_string());
-    format!("{name}:{}", host.get_port())
+/// What a server is now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    ReadOnly,
+    /// With its timeline, unless it refuses to say.
+    Writable(Option<u32>),
 }
 
-/// Connects to the only host, or to the one of several that accepts writes. All are tried at once, so that a dead one costs little time.
-pub(crate) async fn connect(hosts: &[PgConnectOptions], limit: Duration) -> Result<PgConnection, Failed> {
-    if let [only] = hosts {
-        return within(limit, only.connect()).await;
-    }
-    let attempt = |host| async move { (endpoint(host), within(limit, connect_if_writable(host)).await) };
-    let mut attempts: FuturesUnordered<_> = hosts.iter().map(attempt).collect();
-    let (mut reasons, mut misconfigured) = (Vec::new(), None);
-    while let Some((endpoint, result)) = attempts.next().await {
-        match result {
-            Ok(Some(first)) => {
-                let others = attempts.take_until(sleep(OTHERS_WITHIN)).filter_map(|(_, it)| ready(it.ok().flatten()));
-                return within(limit, last_promoted(first, others.collect().await)).await;
+/// A connection, and the host that it reaches.
+pub(crate) struct Connected {
+    pub connection: PgConnection,
+    pub endpoint: String,
+}
+
+#[derive(Debug)]
+struct Latest {
+    endpoint: String,
+    timeline: u32,
+}
+
+/// Remembers the writable server with the latest timeline, until that is read-only or its port is closed. A server that is
+/// only silent, full or starting may still accept the writes of others.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Primary(watch::Sender<Option<Latest>>);
+
+impl Primary {
+    /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs little time.
+    /// `limit` counts unless the URL has a `connect_timeout`.
+    pub async fn connect(&self, address: &Address, limit: Duration) -> Result<Connected, Failed> {
+        let limit = address.connect_timeout.unwrap_or(limit);
+        if let [only] = &address.hosts[..] {
+            return self.dial(only, limit).await;
+        }
+        let attempt = |host| async move { (Host::endpoint(host), self.connect_if_writable(host, limit).await) };
+        let mut attempts: FuturesUnordered<_> = address.hosts.iter().map(attempt).collect();
+        let mut answers = Vec::new();
+        while let Some(answer) = attempts.next().await {
+            let is_usable = matches!(&answer.1, Ok(Some((_, timeline))) if self.replaced(*timeline).is_none());
+            answers.push(answer);
+            if is_usable {
+                break;
             }
-            Ok(None) => reasons.push(format!("{endpoint} is read-only")),
-            Err(failed) if is_misconfiguration(&failed) => misconfigured = Some(failed),
-            Err(failed) => reasons.push(format!("{endpoint}: {failed}")),
+        }
+        answers.extend(attempts.take_until(sleep(OTHERS_WITHIN)).collect::<Vec<_>>().await);
+        let (mut reasons, mut misconfigured, mut is_outage) = (Vec::new(), None, false);
+        for (endpoint, answer) in answers {
+            let why = match answer {
+                Ok(Some((connected, timeline))) => match self.replaced(timeline) {
+                    None => return Ok(connected),
+                    Some(why) => format!("{endpoint} is a former primary: {why}"),
+                },
+                Ok(None) => format!("{endpoint} is read-only"),
+                Err(failed) if is_misconfiguration(&failed) => format!("{endpoint}: {}", misconfigured.insert(failed)),
+                Err(failed) => {
+                    is_outage = true;
+                    format!("{endpoint}: {failed}")
+                }
+            };
+            reasons.push(why);
+        }
+        reasons.sort();
+        // A replica may refuse a login that the absent primary would accept.
+        Err(misconfigured.filter(|_| !is_outage).unwrap_or(Failed::NoPrimary(reasons)))
+    }
+
+    async fn connect_if_writable(
+        &self,
+        host: &Host,
+        limit: Duration,
+    ) -> Result<Option<(Connected, Option<u32>)>, Failed> {
+        let mut connected = self.dial(host, limit).await?;
+        match self.role(&mut connected, limit).await? {
+            Role::Writable(timeline) => Ok(Some((connected, timeline))),
+            Role::ReadOnly => within(limit, connected.connection.close()).await.map(|()| None),
         }
     }
-    reasons.sort();
-    Err(misconfigured.unwrap_or(Failed::NoPrimary(reasons)))
-}
 
-/// A former primary that was started again accepts writes too. Each promotion begins a higher timeline.
-async fn last_promoted(mut newest: PgConnection, others: Vec<PgConnection>) -> sqlx::Result<PgConnection> {
-    for mut other in others {
-        if timeline(&mut other).await? > timeline(&mut newest).await? {
-            newest = other;
+    /// Connects to `host`, whatever its role.
+    pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Connected, Failed> {
+        let (connection, endpoint) = (within(limit, host.connect()).await, host.endpoint());
+        if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
+            self.record(&endpoint, None);
+        }
+        Ok(Connected { connection: connection?, endpoint })
+    }
+
+    /// Asks the server, and remembers its answer.
+    pub async fn role(&self, connected: &mut Connected, limit: Duration) -> Result<Role, Failed> {
+        let Connected { connection, endpoint } = connected;
+        if within(limit, is_read_only(connection)).await? {
+            self.record(endpoint, None);
+            return Ok(Role::ReadOnly);
+        }
+        let timeline = timeline::read(connection, limit).await?;
+        self.record(endpoint, timeline);
+        Ok(Role::Writable(timeline))
+    }
+
+    /// A host's own timeline may go down, after `pg_upgrade` or a restore.
+    fn record(&self, endpoint: &str, timeline: Option<u32>) {
+        self.0.send_modify(|latest| {
+            if latest.as_ref().is_none_or(|it| it.endpoint == endpoint || Some(it.timeline) < timeline) {
+                *latest = timeline.map(|timeline| Latest { endpoint: endpoint.to_owned(), timeline });
+            }
+        });
+    }
+
+    /// Says which server has replaced the one on `timeline`, if any has.
+    pub fn replaced(&self, timeline: Option<u32>) -> Option<String> {
+        let (own, latest) = (timeline?, self.0.borrow());
+        let Latest { endpoint, timeline } = latest.as_ref().filter(|it| it.timeline > own)?;
+        Some(format!("{endpoint} has accepted writes on timeline {timeline}, which is later than {own}"))
+    }
+
+    /// Waits until [`Self::replaced`] has an answer.
+    pub async fn wait_until_replaced(&self, timeline: Option<u32>) -> String {
+        let mut changes = self.0.subscribe();
+        loop {
+            match self.replaced(timeline) {
+                Some(why) => return why,
+                None => changes.changed().await.expect("`self` is a sender"),
+            }
         }
     }
-    Ok(newest)
 }
 
-/// Eight hexadecimal digits.
-async fn timeline(connection: &mut PgConnection) -> sqlx::Result<String> {
-    raw_sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)").fetch_one(connection).await?.try_get(0)
+/// Not prepared: a pooler that takes no prepared statements is refused later, with advice.
+pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    raw_sql("SELECT current_setting('transaction_read_only')::boolean").fetch_one(connection).await?.try_get(0)
 }
 
 /// Awaits the driver for at most `limit`.
 pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = sqlx::Result<T>>) -> Result<T, Failed> {
     timeout(limit, call).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
-}
-
-async fn connect_if_writable(host: &PgConnectOptions) -> sqlx::Result<Option<PgConnection>> {
-    let mut connection = host.connect().await?;
-    // Not prepared: a pooler that takes no prepared statements is refused later, with advice.
-    let row = raw_sql("SELECT current_setting('transaction_read_only')::boolean").fetch_one(&mut connection).await?;
-    if row.try_get(0)? {
-        return connection.close().await.map(|()| None);
-    }
-    Ok(Some(connection))
 }

@@ -1,7 +1,8 @@
 //! The statements on the tables of a cluster.
 
-use super::error::{Failed, unwritten};
+use super::error::Failed;
 use super::lock::Title;
+use super::server::Server;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
 use crate::cluster::{Error, Transaction, history, schema};
 use futures::TryStreamExt;
@@ -183,12 +184,13 @@ impl Columns for PgRow {
 /// Reads the whole state, as it is at one moment.
 pub(super) async fn read_state(
     connection: &mut PgConnection,
-    place: &str,
+    server: &Server,
     (title, cluster): (Title, &ClusterName),
     shard_count: ShardCount,
 ) -> Result<ClusterState, Error> {
+    let place = &server.place;
     let unreadable = |table: &'static str| {
-        move |error: sqlx::Error| unwritten(&format!("{place}, table {table}"), &Failed::Sql(error))
+        move |error: sqlx::Error| server.failure(&format!("{place}, table {table}"), &Failed::Sql(error))
     };
     let begin = raw_sql("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY").execute(&mut *connection).await;
     begin.map_err(unreadable("head"))?;

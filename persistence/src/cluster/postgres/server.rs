@@ -2,14 +2,16 @@
 
 use super::address::Address;
 use super::error::{Failed, code, is_misconfiguration, is_tls, of_statement, unwritten};
+use super::primary::{Connected, Primary};
 use super::{Options, SESSION_OVERRIDES, primary, timeline};
 use crate::cluster::{Error, schema};
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::migrate::Migrator;
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
+use sqlx::postgres::{PgConnection, PgSslMode};
 use sqlx::{Row, query, raw_sql};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -30,6 +32,9 @@ pub(crate) struct Server {
     pub options: Options,
     /// Names the store in errors; without a password.
     pub place: String,
+    pub primary: Primary,
+    /// See [`Self::outlast_errors`].
+    outlasts_errors: AtomicBool,
 }
 
 impl Server {
@@ -43,17 +48,41 @@ impl Server {
         name.truncate(name.floor_char_boundary(MAX_NAME));
         let address = Address::for_sessions(url, name)?;
         let place = address.last().place(cluster);
-        Ok(Self { address, cluster: cluster.clone(), options, place })
+        Ok(Self {
+            address,
+            cluster: cluster.clone(),
+            options,
+            place,
+            primary: Primary::default(),
+            outlasts_errors: false.into(),
+        })
     }
 
     /// How each host of the URL is reached now.
-    pub async fn hosts(&self) -> Vec<PgConnectOptions> {
-        self.address.fresh().await.hosts
+    pub async fn address(&self) -> Address {
+        self.address.fresh().await
+    }
+
+    pub fn host_count(&self) -> usize {
+        self.address.last().hosts.len()
     }
 
     /// A new connection, as the server makes it.
-    pub async fn connect(&self) -> Result<PgConnection, Failed> {
-        primary::connect(&self.hosts().await, self.options.connect_timeout).await
+    pub async fn connect(&self) -> Result<Connected, Failed> {
+        self.primary.connect(&self.address().await, self.options.connect_timeout).await
+    }
+
+    /// From now on every error of the server counts as an outage, which ends no process.
+    pub fn outlast_errors(&self) {
+        self.outlasts_errors.store(true, Ordering::Relaxed);
+    }
+
+    /// What a statement means that failed at `place` and wrote nothing.
+    pub fn failure(&self, place: &str, failed: &Failed) -> Error {
+        if self.outlasts_errors.load(Ordering::Relaxed) && code(failed).is_some() {
+            return Error::Unavailable(format!("{place}: {failed}"));
+        }
+        unwritten(place, failed)
     }
 
     /// What a connection that could not be made means to a manager that starts: wrong credentials or certificates will not get right
@@ -62,21 +91,23 @@ impl Server {
         if !is_misconfiguration(failed) {
             return unwritten(&self.place, failed);
         }
-        let Address { hosts, has_password, tls } = self.address.last();
+        let Address { hosts, has_password, tls, .. } = self.address.last();
         let hint = match code(failed) {
             _ if is_tls(failed) => format!(" ({tls})"),
             Some("28P01") if !has_password => {
                 "; no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL".into()
             }
+            Some("28P01") => "; a password in the URL must be percent-encoded, such as %25 for %".into(),
             // No line of pg_hba.conf fits: whether it asks for TLS is not said.
-            Some("28000") if matches!(hosts[0].get_ssl_mode(), PgSslMode::Disable) => {
+            Some("28000") if matches!(hosts[0].driver.get_ssl_mode(), PgSslMode::Disable) => {
                 format!(
                     " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
                 )
             }
             _ => String::new(),
         };
-        Error::Incompatible(format!("{}: {failed}{hint}", self.place))
+        let why = format!("{}: {failed}{hint}", self.place);
+        if self.outlasts_errors.load(Ordering::Relaxed) { Error::Unavailable(why) } else { Error::Incompatible(why) }
     }
 
     /// Sets the session's timeouts, durability and keepalives. The server frees the lock of a vanished machine after 6 s, so a
@@ -92,12 +123,12 @@ impl Server {
              SET tcp_user_timeout = 6000; {replicate} {SESSION_OVERRIDES}"
         );
         let done = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).execute(connection)).await;
-        done.map(drop).map_err(|failed| unwritten(&self.place, &failed))
+        done.map(drop).map_err(|failed| self.failure(&self.place, &failed))
     }
 
     /// The timeline of the primary behind `connection`.
     pub async fn timeline(&self, connection: &mut PgConnection) -> Result<Option<u32>, Error> {
-        timeline::read(connection, self.options.silence).await.map_err(|failed| unwritten(&self.place, &failed))
+        timeline::read(connection, self.options.silence).await.map_err(|failed| self.failure(&self.place, &failed))
     }
 
     /// Awaits an answer for as long as a connection may be silent.
@@ -124,10 +155,7 @@ impl Server {
         if newest >= schema::newest_known(&MIGRATIONS) {
             return Ok(());
         }
-        // Two clusters may begin at once; the lock goes with the transaction.
-        let create = "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('leasehold schema', 0)); \
-                      CREATE SCHEMA IF NOT EXISTS leasehold; COMMIT";
-        let created = self.bounded(raw_sql(create).execute(&mut *connection)).await;
+        let created = self.bounded(super::columns::add_schema(connection, "leasehold", "leasehold schema")).await;
         created.map_err(|failed| self.refused(&failed))?;
         let migrated = timeout(self.options.silence, MIGRATIONS.run_direct(None, connection, false)).await;
         match migrated {
@@ -161,7 +189,7 @@ mod tests {
             + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int))";
         let postgres = Postgres::start();
         let server = Server::new(&postgres.url(), &ClusterName::new("c").unwrap(), Options::default()).unwrap();
-        let mut connection = server.connect().await.unwrap();
+        let mut connection = server.connect().await.unwrap().connection;
         server.set_up(&mut connection).await.unwrap();
         let longest: i32 = query(LONGEST_MS).fetch_one(&mut connection).await.unwrap().get(0);
         assert!(Duration::from_millis(longest.try_into().unwrap()) < Profile::Lan.duration() * 2 / 3, "{longest} ms");

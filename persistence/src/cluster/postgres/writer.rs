@@ -39,11 +39,12 @@ struct Writer {
 /// Does the jobs until every sender is gone.
 pub(super) async fn run(
     server: Arc<Server>,
-    connection: Option<PgConnection>,
+    connection: PgConnection,
     title: Title,
     (lock, counters): (LockHandle, Arc<Counters>),
     mut jobs: mpsc::Receiver<Job>,
 ) {
+    let connection = Some(connection);
     let mut writer = Writer { server, lock, title, writer: 0, connection, joined: false, has_records: false };
     while let Some(job) = jobs.recv().await {
         job.done_by(&mut writer, &counters).await;
@@ -63,7 +64,8 @@ impl Writer {
             Some(connection) => connection,
             None => {
                 self.joined = false;
-                let mut fresh = self.server.connect().await.map_err(|failed| unwritten(&self.server.place, &failed))?;
+                let fresh = self.server.connect().await;
+                let mut fresh = fresh.map_err(|failed| self.server.failure(&self.server.place, &failed))?.connection;
                 self.server.set_up(&mut fresh).await?;
                 fresh
             }
@@ -74,7 +76,7 @@ impl Writer {
             self.writer += 1;
             let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.writer);
             let joined = self.server.bounded(join.execute(&mut connection)).await;
-            let joined = joined.map_err(|failed| unwritten(&place, &failed))?;
+            let joined = joined.map_err(|failed| self.server.failure(&place, &failed))?;
             if joined.rows_affected() == 0 {
                 return Err(self.displaced());
             }
@@ -139,7 +141,8 @@ impl Worker for Writer {
         let patience: Duration = self.server.options.silence * LOADING;
         let place = &self.server.place;
         let state =
-            timeout(patience, rows::read_state(&mut connection, place, (self.title, cluster), shard_count)).await;
+            timeout(patience, rows::read_state(&mut connection, &self.server, (self.title, cluster), shard_count))
+                .await;
         let state = state.unwrap_or_else(|_| Err(unwritten(place, &Failed::Silent(patience))));
         // After an error a transaction may be open: the next job takes a fresh connection.
         if state.is_ok() || matches!(state, Err(Error::Incompatible(_))) && rows::end(&mut connection).await {
@@ -152,7 +155,7 @@ impl Worker for Writer {
         let mut connection = self.connection().await?;
         let page = self.server.bounded(rows::read_history(&mut connection, self.title, after)).await;
         self.keep(connection, page)
-            .map_err(|failed| unwritten(&format!("{}, table history", self.server.place), &failed))
+            .map_err(|failed| self.server.failure(&format!("{}, table history", self.server.place), &failed))
     }
 
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error> {

@@ -1,9 +1,10 @@
 //! The sessions of the election: each is on the primary, finds the tables made, and is ended by the server when it falls silent.
 
-use super::PostgresOptions;
+use super::observation::READ_ONLY;
+use super::{PostgresOptions, locked};
 use crate::cluster::Error;
-use crate::cluster::postgres::error::unwritten;
-use crate::cluster::postgres::primary::within;
+use crate::cluster::postgres::error::{Failed, is_transient};
+use crate::cluster::postgres::primary::{Connected, Role, within};
 use crate::cluster::postgres::rows::{Table, add_table};
 use crate::cluster::postgres::server::Server;
 use crate::cluster::postgres::{Options, pooler};
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
 
 /// The first version with `idle_session_timeout`.
 const OLDEST_VERSION: u32 = 14;
@@ -34,33 +36,67 @@ const MANAGERS: Table = (
 /// A statement whose rows are read as `T`.
 pub(super) type Query<'q, T> = sqlx::query::QueryAs<'q, Postgres, T, PgArguments>;
 
+/// A session on a server that accepted writes when it was opened.
+pub(super) struct Session {
+    pub connection: PgConnection,
+    endpoint: String,
+    timeline: Option<u32>,
+}
+
+/// Reports what looks like damage as an outage. A server that is being restored or replaced can answer anything.
+pub(super) fn as_outage(error: Error) -> Error {
+    if let Error::Corrupt { place, what } = error { Error::Unavailable(format!("{place}: {what}")) } else { error }
+}
+
 /// The database of an election.
 pub(super) struct Database {
     pub server: Arc<Server>,
     pub ttl: Ttl,
-    request_timeout: Duration,
+    pub request_timeout: Duration,
+    pub has_demotion_time: bool,
     /// Whether a session was opened once, which shows that the configuration is right.
     reached: AtomicBool,
+    /// The host that last answered a query, and when that was sent.
+    answered: std::sync::Mutex<Option<(String, Instant)>>,
 }
 
 impl Database {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
-        let PostgresOptions { url, ttl, request_timeout } = options.clone();
+        let PostgresOptions { url, ttl, request_timeout, is_witness, has_demotion_time } = options.clone();
         let (connect_timeout, lock_silence) = (request_timeout, ttl.as_duration());
         let options = Options { connect_timeout, lock_silence, always_replicate: true, ..Options::default() };
         let server = Arc::new(Server::new(&url, cluster, options)?);
-        Ok(Self { server, ttl, request_timeout, reached: AtomicBool::new(false) })
+        if is_witness {
+            server.outlast_errors();
+        }
+        Ok(Self {
+            server,
+            ttl,
+            request_timeout,
+            has_demotion_time,
+            reached: AtomicBool::new(false),
+            answered: None.into(),
+        })
     }
 
     /// A new session.
     ///
     /// # Errors
     /// [`Error::Incompatible`] when the configuration is wrong, or a newer build wrote the tables.
-    pub async fn session(&self) -> Result<PgConnection, Error> {
-        let server = &self.server;
-        let mut session = self.connect().await?;
+    pub async fn session(&self) -> Result<Session, Error> {
+        let ttl = self.ttl.as_duration();
+        timeout(ttl, self.open()).await.unwrap_or_else(|_| Err(self.outage(&Failed::Silent(ttl)))).map_err(as_outage)
+    }
+
+    async fn open(&self) -> Result<Session, Error> {
+        let (server, mut connected) = (&self.server, self.connect().await?);
+        let role = server.primary.role(&mut connected, self.request_timeout).await;
+        let Role::Writable(timeline) = role.map_err(|failed| self.outage(&failed))? else {
+            return Err(Error::Unavailable(format!("{}: {READ_ONLY}", server.place)));
+        };
+        let Connected { connection: mut session, endpoint } = connected;
         if !self.reached.load(Ordering::Relaxed) {
-            pooler::refuse(server, &mut session, &mut self.connect().await?).await?;
+            pooler::refuse(server, &mut session, &mut self.connect().await?.connection).await?;
         }
         if let Some(version) = session.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
             let why = format!("leadership.standbys needs PostgreSQL {OLDEST_VERSION} or later, and this is {version}");
@@ -71,33 +107,53 @@ impl Database {
         for table in [HEARTBEATS, MANAGERS] {
             server.bounded(add_table(&mut session, table)).await.map_err(|failed| server.refused(&failed))?;
         }
-        let timeout = raw_sql(AssertSqlSafe(format!("SET idle_session_timeout = {}", self.ttl.as_ms())));
-        server.bounded(timeout.execute(&mut session)).await.map_err(|failed| unwritten(&server.place, &failed))?;
+        self.set_idle_timeout(&mut session, Some(self.ttl)).await?;
         self.reached.store(true, Ordering::Relaxed);
-        Ok(session)
+        // A later refusal is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
+        server.outlast_errors();
+        Ok(Session { connection: session, endpoint, timeline })
     }
 
-    /// A refusal ends a process only at its start. Later it is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
-    async fn connect(&self) -> Result<PgConnection, Error> {
-        let (server, reached) = (&self.server, self.reached.load(Ordering::Relaxed));
-        let failed = |failed| if reached { unwritten(&server.place, &failed) } else { server.refused(&failed) };
-        server.connect().await.map_err(failed)
+    async fn connect(&self) -> Result<Connected, Error> {
+        self.server.connect().await.map_err(|failed| self.server.refused(&failed))
+    }
+
+    /// Has the server end the session after so long a silence, or never.
+    pub async fn set_idle_timeout(&self, connection: &mut PgConnection, after: Option<Ttl>) -> Result<(), Error> {
+        let set = raw_sql(AssertSqlSafe(format!("SET idle_session_timeout = {}", after.map_or(0, |it| it.as_ms()))));
+        within(self.request_timeout, set.execute(connection)).await.map(drop).map_err(|failed| self.outage(&failed))
+    }
+
+    /// Whether no server on a later timeline has replaced that of `session`.
+    pub fn is_current(&self, session: &Session) -> bool {
+        self.server.primary.replaced(session.timeline).is_none()
+    }
+
+    /// Whether the host `endpoint` has answered a query that was sent after `since`.
+    pub fn has_answered(&self, endpoint: &str, since: Instant) -> bool {
+        locked(&self.answered).as_ref().is_some_and(|(host, sent)| host == endpoint && *sent >= since)
+    }
+
+    pub fn outage(&self, failed: &Failed) -> Error {
+        Error::Unavailable(format!("{}: {failed}", self.server.place))
     }
 
     /// The rows of `query`, within the request timeout.
-    pub async fn fetch<T>(&self, session: &mut PgConnection, query: Query<'_, T>) -> Result<Vec<T>, Error>
+    pub async fn fetch<T>(&self, session: &mut Session, query: Query<'_, T>) -> Result<Vec<T>, Failed>
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
-        let rows = within(self.request_timeout, query.fetch_all(session)).await;
-        rows.map_err(|failed| unwritten(&self.server.place, &failed))
+        let sent = Instant::now();
+        let rows = within(self.request_timeout, query.fetch_all(&mut session.connection)).await?;
+        *locked(&self.answered) = Some((session.endpoint.clone(), sent));
+        Ok(rows)
     }
 }
 
-/// One session that is opened again whenever a statement on it fails or is cancelled.
+/// One session. It is opened again after a failover, and when a statement is dropped or fails for another reason than load.
 pub(super) struct Link {
     database: Arc<Database>,
-    session: Mutex<Option<PgConnection>>,
+    session: Mutex<Option<Session>>,
 }
 
 impl Link {
@@ -110,13 +166,13 @@ impl Link {
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         let mut kept = self.session.lock().await;
-        let mut session = match kept.take() {
+        let mut session = match kept.take().filter(|it| self.database.is_current(it)) {
             Some(session) => session,
             None => self.database.session().await?,
         };
-        let rows = self.database.fetch(&mut session, query).await?;
-        *kept = Some(session);
-        Ok(rows)
+        let rows = self.database.fetch(&mut session, query).await;
+        *kept = rows.as_ref().err().is_none_or(is_transient).then_some(session);
+        rows.map_err(|failed| self.database.outage(&failed))
     }
 
     pub async fn disconnect(&self) {

@@ -5,27 +5,34 @@
 
 mod database;
 mod observation;
+mod probe;
+mod reserve;
 mod roster;
 
 pub use roster::PostgresRoster;
 
 use super::Elections;
 use crate::cluster::postgres::lock::{self, Heartbeat};
+use crate::cluster::postgres::promotions;
 use crate::cluster::{Error, PostgresClusterStore, StateStore, check_head};
 use async_trait::async_trait;
-use database::{Database, Link};
+use database::{Database, Link, Session, as_outage};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use observation::{LoneLeader, Observation, Vacancy, Watch};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use reserve::Reserve;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 /// The pause between two looks at the lock.
 const POLL: Duration = Duration::from_millis(100);
+/// How often a standby uses its reserved sessions. At most half of the shortest ttl.
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
 /// Where the election is held, and its times.
 #[derive(Clone)]
@@ -36,12 +43,27 @@ pub struct PostgresOptions {
     pub ttl: Ttl,
     /// How long connecting, or one question, may take.
     pub request_timeout: Duration,
+    /// Whether executors need this process during an outage. A refused login then does not even end its start.
+    pub is_witness: bool,
+    /// Whether `leadership.demotion_time` is set. If not, the roster notes when a failover can lose commits.
+    pub has_demotion_time: bool,
+}
+
+impl PostgresOptions {
+    /// Without witnesses.
+    #[must_use]
+    pub const fn new(url: String, ttl: Ttl, request_timeout: Duration) -> Self {
+        Self { url, ttl, request_timeout, is_witness: false, has_demotion_time: false }
+    }
 }
 
 /// One process's way to the election of a cluster. It has one candidacy at a time, which wins only while the process observes.
 pub struct PostgresElections {
     database: Arc<Database>,
     link: Link,
+    /// Locked during a takeover.
+    reserve: Arc<tokio::sync::Mutex<Reserve>>,
+    _promotions: JoinSet<()>,
     watch: Mutex<Watch>,
     lone_leader: Mutex<LoneLeader>,
     candidacy: Mutex<Option<Arc<Candidacy>>>,
@@ -73,16 +95,41 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Keeps the reserved sessions open until `candidacy` wins or ends.
+async fn keep_reserve(candidacy: Weak<Candidacy>, reserve: Arc<tokio::sync::Mutex<Reserve>>, database: Arc<Database>) {
+    let mut was_ready = true;
+    loop {
+        let mut sessions = reserve.lock().await;
+        if candidacy.upgrade().is_none_or(|it| it.won.get().is_some()) {
+            return;
+        }
+        let refreshed = sessions.refresh(&database).await;
+        drop(sessions);
+        if let (Err(error), true) = (&refreshed, was_ready) {
+            tracing::warn!(%error, "this standby lacks a session that it needs to lead; trying again");
+        }
+        was_ready = refreshed.is_ok();
+        sleep(REFRESH_EVERY).await;
+    }
+}
+
 impl PostgresElections {
-    /// The election of `cluster`. Connects when it is first used. Leaderships write on the runtime `storing`.
+    /// The election of `cluster`. The runtime `storing` does the writes of leaderships, and watches the hosts for a promotion.
     ///
     /// # Errors
     /// [`Error::Incompatible`] when the URL is none, or names a file that cannot be used.
     pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
-        let (watch, lone_leader, candidacy) = Default::default();
-        Ok(Self { database, link, watch, lone_leader, candidacy, storing })
+        let (reserve, watch, lone_leader, candidacy) = Default::default();
+        let promotions = promotions::watch(&database.server, &storing);
+        Ok(Self { database, link, reserve, _promotions: promotions, watch, lone_leader, candidacy, storing })
+    }
+
+    /// The roster of this process. It follows the election to a new primary.
+    #[must_use]
+    pub fn roster(&self) -> PostgresRoster {
+        PostgresRoster::of(Arc::clone(&self.database))
     }
 
     fn candidacy(&self, id: CandidacyId) -> Option<Arc<Candidacy>> {
@@ -123,32 +170,45 @@ impl PostgresElections {
             (Vacancy::Open, Some(candidacy)) => {
                 let (ttl, place) = (self.database.ttl.as_duration(), &self.database.server.place);
                 let late = |_| Err(Error::Unavailable(format!("{place}: the takeover did not commit within {ttl:?}")));
-                // The look may have reached a former primary. The next one finds the server that the takeover finds.
-                self.link.disconnect().await;
-                timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late)
+                timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late).map_err(as_outage)
             }
             (Vacancy::Open | Vacancy::NotYet, _) => Ok(None),
         }
     }
 
+    /// Takes the lock if this process may lead on the server of `session`, which may be another than that of the last look.
+    async fn try_lock(&self, session: &mut Session) -> Result<Option<i64>, Error> {
+        let (database, server) = (&self.database, &self.database.server);
+        let observed = database.fetch(session, Observation::query(&server.cluster)).await;
+        if self.judge(observed.map_err(|failed| database.outage(&failed))?.remove(0))? != Vacancy::Open {
+            return Ok(None);
+        }
+        lock::try_take(server, &mut session.connection).await
+    }
+
     /// Takes the lock, writes the token and commits the first heartbeat, all in one session. `None` if it may not lead.
     async fn take_over(&self, candidacy: &Candidacy) -> Result<Option<Leading>, Error> {
         let Some(address) = candidacy.address.get() else { return Ok(None) };
-        let _turn = candidacy.turn.lock().await;
-        let (server, mut session) = (&self.database.server, self.database.session().await?);
-        // This session may have reached another server than the last look.
-        let observation = self.database.fetch(&mut session, Observation::query(&server.cluster)).await?.remove(0);
-        if candidacy.won.get().is_some() || self.judge(observation)? != Vacancy::Open {
+        let (server, mut reserve) = (&self.database.server, self.reserve.lock().await);
+        if candidacy.won.get().is_some() {
             return Ok(None);
         }
-        let Some(key) = lock::try_take(server, &mut session).await? else { return Ok(None) };
+        let (mut session, writer) = reserve.take(&self.database).await?;
+        let _turn = candidacy.turn.lock().await;
+        let Some(key) = self.try_lock(&mut session).await? else {
+            reserve.put_back(session, writer);
+            return Ok(None);
+        };
+        let (mut session, mut writer) = (session.connection, writer.connection);
+        self.database.set_idle_timeout(&mut writer, None).await?;
         let token = observation::token(candidacy.id);
         let title = lock::take_over(server, &mut session, token, Some(address.as_str())).await?;
-        let (lock, heartbeat) = (lock::spawn(server, session, key), Heartbeat { title, ttl: self.database.ttl });
+        let lock = lock::spawn(server, session, key, title.timeline);
+        let heartbeat = Heartbeat { title, ttl: self.database.ttl };
         lock.beat(heartbeat)
             .await
             .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
-        let store = PostgresClusterStore::owning(Arc::clone(server), (lock, title), None, &self.storing);
+        let store = PostgresClusterStore::owning(Arc::clone(server), (lock, title), writer, &self.storing);
         candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
         Ok(Some(observation::leading(&token, address.clone())))
     }
@@ -172,7 +232,9 @@ impl Elections for PostgresElections {
         self.look().await?;
         let id = observation::candidacy(Uuid::new_v4().as_bytes());
         let (address, turn, won) = Default::default();
-        *locked(&self.candidacy) = Some(Arc::new(Candidacy { id, address, turn, won }));
+        let candidacy = Arc::new(Candidacy { id, address, turn, won });
+        tokio::spawn(keep_reserve(Arc::downgrade(&candidacy), Arc::clone(&self.reserve), Arc::clone(&self.database)));
+        *locked(&self.candidacy) = Some(candidacy);
         Ok((id, self.database.ttl))
     }
 

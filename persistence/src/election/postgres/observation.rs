@@ -9,6 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+/// Why nobody can lead on a replica.
+pub(super) const READ_ONLY: &str = "the server is read-only; name every server that may be the primary in store.url";
+
 /// A new row token of `id`. It begins with the id, so that others can name the leader.
 pub(super) fn token(id: CandidacyId) -> [u8; 16] {
     let mut token = Uuid::new_v4().into_bytes();
@@ -108,7 +111,7 @@ impl Watch {
     /// Says why nobody can lead on this server.
     pub fn judge(&mut self, observation: Observation, now: Instant) -> Result<Vacancy, String> {
         if observation.read_only {
-            return Err("the server is read-only; name every server that may be the primary in store.url".to_owned());
+            return Err(READ_ONLY.to_owned());
         }
         let leader = observation.leader();
         // A manager without standbys holds the lock and makes no heartbeats.

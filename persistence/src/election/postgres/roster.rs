@@ -6,23 +6,20 @@
 use super::PostgresOptions;
 use super::database::{Database, Link};
 use super::observation::Observation;
+use super::probe::{DEADLINE, Probe, State, Writable};
 use crate::cluster::Error;
 use crate::cluster::postgres::error::Failed;
-use crate::cluster::postgres::primary::{endpoint, within};
-use crate::election::Roster;
+use crate::election::{Findings, Roster};
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
 use leasehold_model::{Address, ClusterName};
-use sqlx::postgres::PgConnectOptions;
-use sqlx::{ConnectOptions, Connection, query_as};
+use sqlx::query_as;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the database may take to answer. `status` divides its time among all managers, so this is short.
-const DEADLINE: Duration = Duration::from_millis(800);
 /// How often a manager renews its row. At most half of the shortest ttl.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// For how long the servers' answers are reused, so that many reports open no more connections than one.
@@ -35,49 +32,36 @@ pub struct PostgresRoster {
     probes: Mutex<Option<(Instant, Vec<Probe>)>>,
 }
 
-/// How one server answered.
-#[derive(Clone)]
-struct Probe {
-    endpoint: String,
-    answer: Result<Role, String>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Primary,
-    /// A primary whose commits wait for a synchronous replica.
-    Blocked,
-    ReadOnly,
-}
-
 async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = |_| Err(Error::Unavailable(format!("PostgreSQL: no answer within {DEADLINE:?}")));
     timeout(DEADLINE, call).await.unwrap_or_else(late)
 }
 
-async fn probe(host: &PgConnectOptions) -> Probe {
-    const ROLE: &str = "SELECT current_setting('transaction_read_only')::boolean, EXISTS (SELECT FROM pg_stat_activity \
-         WHERE wait_event = 'SyncRep' AND query_start < now() - interval '2 seconds')";
-    let ask = async {
-        let mut connection = host.connect().await?;
-        let role = match query_as(ROLE).fetch_one(&mut connection).await? {
-            (true, _) => Role::ReadOnly,
-            (false, true) => Role::Blocked,
-            (false, false) => Role::Primary,
-        };
-        connection.close().await.map(|()| role)
-    };
-    Probe { endpoint: endpoint(host), answer: within(DEADLINE, ask).await.map_err(|failed| failed.to_string()) }
+/// The problem, if more than one server accepts writes.
+fn several_primaries(probes: &[Probe]) -> Option<String> {
+    let writable: Vec<_> = probes.iter().filter_map(|it| Some((&it.endpoint, it.writable()?))).collect();
+    if writable.iter().all(|(_, it)| it.started == writable[0].1.started) {
+        return None;
+    }
+    let named = writable.iter().map(|(endpoint, it)| match it.timeline {
+        Some(timeline) => format!("{endpoint} on timeline {timeline}"),
+        None => (*endpoint).clone(),
+    });
+    let named = named.collect::<Vec<_>>().join(", ");
+    Some(format!("more than one PostgreSQL server is writable ({named}): shut the former primary down"))
 }
 
 impl PostgresRoster {
-    /// The roster of `cluster`. Connects when it is first used.
+    /// The roster of `cluster`, for a process that takes no part in the election. Connects when it is first used.
     ///
     /// # Errors
     /// As [`super::PostgresElections::new`].
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
-        let database = Arc::new(Database::new(options, cluster)?);
-        Ok(Self { link: Link::new(Arc::clone(&database)), database, probes: Mutex::default() })
+        Ok(Self::of(Arc::new(Database::new(options, cluster)?)))
+    }
+
+    pub(super) fn of(database: Arc<Database>) -> Self {
+        Self { link: Link::new(Arc::clone(&database)), database, probes: Mutex::default() }
     }
 
     fn cluster(&self) -> &str {
@@ -100,7 +84,8 @@ impl PostgresRoster {
         if let Some((_, probes)) = kept.as_ref().filter(|(at, _)| at.elapsed() < PROBES_KEPT_FOR) {
             return probes.clone();
         }
-        let probes = join_all(self.database.server.hosts().await.iter().map(probe)).await;
+        let hosts = self.database.server.address().await.hosts;
+        let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host))).await;
         *kept = Some((Instant::now(), probes.clone()));
         probes
     }
@@ -168,12 +153,15 @@ impl Roster for PostgresRoster {
     }
 
     async fn members(&self) -> Vec<StoreMember> {
-        let member = |Probe { endpoint, answer }| {
-            let (name, state) = match answer {
-                Ok(Role::Primary) => (Some("primary"), MemberState::Healthy),
-                Ok(Role::Blocked) => (Some("primary, waiting for a synchronous replica"), MemberState::Unavailable),
-                Ok(Role::ReadOnly) => (Some("read-only"), MemberState::Healthy),
-                Err(_) => (None, MemberState::Unavailable),
+        let member = |Probe { endpoint, state }| {
+            let (name, state) = match state {
+                State::Writable(Writable { is_blocked: true, .. }) => {
+                    (Some("primary, waiting for a synchronous replica"), MemberState::Unavailable)
+                }
+                State::Writable(_) | State::InUse => (Some("primary"), MemberState::Healthy),
+                State::ReadOnly => (Some("read-only"), MemberState::Healthy),
+                State::Full => (Some("no free connection"), MemberState::Unavailable),
+                State::Failed(_) => (None, MemberState::Unavailable),
             };
             StoreMember { name: name.map(str::to_owned), endpoint: format!("postgres://{endpoint}"), state }
         };
@@ -181,15 +169,41 @@ impl Roster for PostgresRoster {
     }
 
     async fn outage(&self) -> Option<String> {
-        let mut reasons = Vec::new();
-        for Probe { endpoint, answer } in self.probes().await {
-            reasons.push(match answer {
-                Ok(Role::Primary) => return None,
-                Ok(Role::Blocked) => format!("{endpoint} waits for a synchronous replica"),
-                Ok(Role::ReadOnly) => format!("{endpoint} is read-only"),
-                Err(why) => format!("{endpoint}: {why}"),
+        let (mut reasons, mut full) = (Vec::new(), None);
+        for Probe { endpoint, state } in self.probes().await {
+            reasons.push(match state {
+                State::Writable(Writable { is_blocked: true, .. }) => {
+                    format!("{endpoint} waits for a synchronous replica")
+                }
+                State::Writable(_) | State::InUse => return None,
+                State::ReadOnly => format!("{endpoint} is read-only"),
+                State::Full => format!("{} has no free connection", full.insert(endpoint)),
+                State::Failed(why) => format!("{endpoint}: {why}"),
             });
         }
-        Some(format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons)))
+        Some(match full {
+            Some(_) => format!("PostgreSQL: {}. Only a manager that has its sessions can lead", reasons.join("; ")),
+            None => format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons)),
+        })
+    }
+
+    async fn findings(&self) -> Findings {
+        let probes = self.probes().await;
+        let mut findings = Findings { problems: Vec::from_iter(several_primaries(&probes)), notes: Vec::new() };
+        for Probe { endpoint, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse)) {
+            findings.notes.push(format!(
+                "PostgreSQL server {endpoint} serves open sessions but gave no new one: check max_connections and its log"
+            ));
+        }
+        let lossy = probes.iter().filter_map(Probe::writable).find(|it| it.can_lose_commits);
+        let unguarded = lossy.and_then(|it| match (self.database.has_demotion_time, it.timeline) {
+            (false, _) => Some("leadership.demotion_time is off: set it"),
+            (true, None) => Some("the server does not tell its timeline: grant EXECUTE on pg_walfile_name(pg_lsn)"),
+            (true, Some(_)) => None,
+        });
+        findings.notes.extend(unguarded.map(|advice| {
+            format!("PostgreSQL replicates asynchronously, so a failover can lose commits, and {advice}, or use a synchronous replica")
+        }));
+        findings
     }
 }

@@ -4,7 +4,8 @@ use super::Settings;
 use super::error::{corrupt, of_driver, unusable, unwritten};
 use crate::cluster::postgres::address::Address;
 use crate::cluster::postgres::error::{Failed, is_misconfiguration};
-use crate::cluster::postgres::{SESSION_OVERRIDES, pooler, primary};
+use crate::cluster::postgres::primary::{self, Primary};
+use crate::cluster::postgres::{SESSION_OVERRIDES, columns, pooler};
 use crate::cluster::schema::{migrator, newest_known};
 use crate::oplog::{Error, Warning};
 use leasehold_credentials::Reread;
@@ -57,6 +58,7 @@ const WRITERS_WAIT: Duration = Duration::from_millis(50);
 /// Where the store is, for one cluster.
 pub(super) struct Server {
     address: Reread<Address>,
+    primary: Primary,
     pub settings: Settings,
     /// Names the store in errors; without a password.
     pub place: String,
@@ -75,12 +77,12 @@ impl Server {
         let address = Address::for_sessions(url, "leasehold-executor".to_owned());
         let address = address.map_err(|error| Error::Invalid(error.to_string()))?;
         let place = address.last().place(cluster);
-        Ok(Self { address, settings, place })
+        Ok(Self { address, primary: Primary::default(), settings, place })
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
-        primary::connect(&self.address.fresh().await.hosts, self.settings.connect_timeout).await
+        Ok(self.primary.connect(&self.address.fresh().await, self.settings.connect_timeout).await?.connection)
     }
 
     /// What a connection that could not be made means at the start: wrong credentials will not get right by waiting.
@@ -185,10 +187,8 @@ impl Server {
             return Err(unusable(&self.place, why));
         }
         if newest < known {
-            // Several executors may begin at once; the lock goes with the transaction.
-            let create = "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('leasehold oplog schema', 0)); \
-                          CREATE SCHEMA IF NOT EXISTS leasehold_oplogs; COMMIT";
-            let created = self.bounded(raw_sql(create).execute(&mut *connection)).await;
+            let created =
+                self.bounded(columns::add_schema(connection, "leasehold_oplogs", "leasehold oplog schema")).await;
             created.map_err(|failed| self.refused(&failed))?;
             let limit = self.settings.silence;
             match timeout(limit, MIGRATIONS.run_direct(None, connection, false)).await {

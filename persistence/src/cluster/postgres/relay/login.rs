@@ -1,0 +1,137 @@
+//! The start of a session. The relay answers SCRAM itself, and leaves other methods to the driver.
+
+use super::binding::{ChannelBinding, certificate_hash};
+use super::scram::Scram;
+use super::{Relay, Stream};
+use sqlx::{Error, Result};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use uuid::Uuid;
+
+/// The longest message of a login, in bytes.
+const MAX_MESSAGE: u32 = 64 << 10;
+/// The kinds of messages.
+const AUTHENTICATION: u8 = b'R';
+const ERROR: u8 = b'E';
+const PASSWORD: u8 = b'p';
+/// The steps of an authentication.
+const SASL: u32 = 10;
+const SASL_CONTINUE: u32 = 11;
+const SASL_FINAL: u32 = 12;
+
+const UNBOUND: &str = "SCRAM-SHA-256";
+const BOUND: &str = "SCRAM-SHA-256-PLUS";
+
+struct Message {
+    kind: u8,
+    body: Vec<u8>,
+}
+
+impl Message {
+    async fn read(from: &mut impl Stream) -> Result<Self> {
+        Ok(Self { kind: from.read_u8().await?, body: read_body(from).await? })
+    }
+
+    /// Its data, if it is this step of the authentication.
+    fn step(&self, step: u32) -> Option<&[u8]> {
+        self.body.strip_prefix(&step.to_be_bytes()).filter(|_| self.kind == AUTHENTICATION)
+    }
+
+    /// Lets the driver report the server's error. Any other message would skip a step of the login.
+    async fn pass_error(&self, client: &mut impl Stream) -> Result<()> {
+        if self.kind != ERROR {
+            return Err(Error::Protocol("the server skipped a step of SCRAM".to_owned()));
+        }
+        write(client, &[ERROR], &self.body).await
+    }
+}
+
+async fn read_body(from: &mut impl Stream) -> Result<Vec<u8>> {
+    let length @ 4..=MAX_MESSAGE = from.read_u32().await? else {
+        return Err(Error::Protocol("a message of the login has an invalid length".to_owned()));
+    };
+    let mut body = vec![0; length as usize - 4];
+    from.read_exact(&mut body).await?;
+    Ok(body)
+}
+
+/// `kind` is empty for the startup message.
+async fn write(to: &mut impl Stream, kind: &[u8], body: &[u8]) -> Result<()> {
+    to.write_all(&[kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()).await?;
+    Ok(to.flush().await?)
+}
+
+/// Returns when the remaining bytes can be passed on as they are. With `channel_binding=require` the driver has seen nothing
+/// but an error until the server has proved itself, so it cannot be asked for its password.
+pub(super) async fn run(
+    relay: &Relay,
+    certificate: Option<&[u8]>,
+    client: &mut impl Stream,
+    server: &mut impl Stream,
+) -> Result<()> {
+    write(server, &[], &read_body(client).await?).await?;
+    let request = Message::read(server).await?;
+    if request.kind == ERROR {
+        return request.pass_error(client).await;
+    }
+    let mechanisms = request.step(SASL).unwrap_or_default();
+    let offers = |name: &str| mechanisms.split(|byte| *byte == 0).any(|it| it == name.as_bytes());
+    let hash = match certificate {
+        None => Err("the connection has no TLS"),
+        Some(_) if !offers(BOUND) => Err("the server does not offer it; it needs scram-sha-256 in pg_hba.conf"),
+        Some(it) => certificate_hash(it).ok_or("the server's certificate is not signed with RSA (PKCS #1) or ECDSA"),
+    };
+    let unmet = |why| Error::Configuration(format!("channel_binding=require, but {why}").into());
+    let bound_to = match relay.binding {
+        ChannelBinding::Disable => None,
+        ChannelBinding::Prefer => hash.ok(),
+        ChannelBinding::Require => Some(hash.map_err(unmet)?),
+    };
+    if bound_to.is_none() && !offers(UNBOUND) {
+        return write(client, &[request.kind], &request.body).await;
+    }
+    exchange(Scram { nonce: Uuid::new_v4().to_string(), bound_to }, relay.password.clone(), client, server).await
+}
+
+async fn exchange(scram: Scram, password: String, client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
+    let (mechanism, first) = (if scram.bound_to.is_some() { BOUND } else { UNBOUND }, scram.first());
+    let first = [mechanism.as_bytes(), &[0], &(first.len() as u32).to_be_bytes(), first.as_bytes()].concat();
+    write(server, &[PASSWORD], &first).await?;
+    let message = Message::read(server).await?;
+    let Some(challenge) = message.step(SASL_CONTINUE).map(<[u8]>::to_vec) else {
+        return message.pass_error(client).await;
+    };
+    let answer = tokio::task::spawn_blocking(move || scram.answer(&challenge, &password)).await;
+    let invalid = || Error::Protocol("the server's SCRAM challenge is invalid".to_owned());
+    let (answer, proof) = answer.map_err(std::io::Error::from)?.ok_or_else(invalid)?;
+    write(server, &[PASSWORD], answer.as_bytes()).await?;
+    let message = Message::read(server).await?;
+    match message.step(SASL_FINAL) {
+        Some(last) if proof.is_in(last) => Ok(()),
+        Some(_) => Err(Error::Protocol("the server did not prove that it knows the password".to_owned())),
+        None => message.pass_error(client).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::duplex;
+
+    #[tokio::test]
+    async fn a_server_that_does_not_prove_that_it_knows_the_password_is_refused() {
+        let (challenge, accepted) = ((SASL_CONTINUE, "r=own1,s=AAAA,i=1"), (0, ""));
+        for (script, why) in [
+            (vec![accepted], "skipped a step"),
+            (vec![challenge, accepted], "skipped a step"),
+            (vec![challenge, (SASL_FINAL, "v=AAAA")], "did not prove"),
+        ] {
+            let ((mut client, _driver), (mut server, mut mock)) = (duplex(1024), duplex(1024));
+            for (step, data) in script {
+                write(&mut mock, &[AUTHENTICATION], &[&step.to_be_bytes(), data.as_bytes()].concat()).await.unwrap();
+            }
+            let scram = Scram { nonce: "own".to_owned(), bound_to: Some(vec![1]) };
+            let error = exchange(scram, "secret".to_owned(), &mut client, &mut server).await.unwrap_err();
+            assert!(error.to_string().contains(why), "{error}");
+        }
+    }
+}
