@@ -71,14 +71,17 @@ def run_rows(rows: list[str], options: argparse.Namespace) -> dict[str, list[Fin
     while waiting or running:
         while waiting and len(running) < options.jobs:
             reader, writer = context.Pipe(duplex=False)
-            running[reader] = row = waiting.pop(0)
+            row = waiting.pop(0)
             # When this process exits, it sends SIGTERM to its daemons and waits for them.
-            context.Process(target=run_row, args=(row, options, writer), daemon=True).start()
+            process = context.Process(target=run_row, args=(row, options, writer), daemon=True)
+            process.start()
+            running[reader] = row, process
             writer.close()
         for reader in wait(running):
-            row = running.pop(reader)
+            row, process = running.pop(reader)
             with reader, contextlib.suppress(EOFError):
                 results[row] = reader.recv()
+            process.join()
     return results
 
 

@@ -173,12 +173,12 @@ class EtcdCluster(Upgradable, HaCluster):
 
     def try_witnesses(self, step: Callable[[str, Callable[[], None]], None], upgrade_rest: Callable[[], None]) -> None:
         """Switches with old and new hosts, and ends the upgrade under witnesses. No `step` may move a shard."""
-        step("witnesses on, mixed hosts", lambda: self.switch_witnesses(on=True))
-        step("witnesses off, mixed hosts", lambda: self.switch_witnesses(on=False))
-        step("witnesses on again", lambda: self.switch_witnesses(on=True))
+        step("witnesses on", lambda: self.switch_witnesses(on=True))
+        step("witnesses off", lambda: self.switch_witnesses(on=False))
+        step("on again", lambda: self.switch_witnesses(on=True))
         upgrade_rest()
-        step("the store is frozen", self.freeze_store)
-        step("witnesses off, new hosts", lambda: self.switch_witnesses(on=False))
+        step("store frozen", self.freeze_store)
+        step("off, all new", lambda: self.switch_witnesses(on=False))
 
 
 class LibraryCluster(Upgradable, Services):
