@@ -129,6 +129,12 @@ impl Ledger {
         self.own.contains_key(&shard)
     }
 
+    /// The shards that the application was told to load, and has neither loaded nor let go.
+    pub(crate) fn loading(&self) -> impl Iterator<Item = u32> {
+        let entries = self.own.values().chain(self.going.values().map(|going| &going.entry));
+        entries.filter(|entry| entry.promised.is_some() && entry.loaded.is_some()).map(|entry| entry.lease().shard())
+    }
+
     pub(crate) fn note(&mut self, now: Instant, callback: Callback) {
         self.changed = true;
         match callback {

@@ -161,6 +161,8 @@ pub(crate) enum Reply {
         owner: Option<Owner>,
         #[serde(skip_serializing_if = "Option::is_none")]
         revision: Option<u64>,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        parked: bool,
     },
     Reserved {
         to: u64,

@@ -12,7 +12,7 @@ use crate::{Error, Mode};
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_rpc::platform::Platform;
-use leasehold_shards::Shards;
+use leasehold_shards::{NotMine, Shards};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -170,11 +170,19 @@ impl<'a> Session<'a> {
         if self.ledger.len() > 0 {
             tracing::error!(shards = self.ledger.len(), "{why}; its shards are handed over without a flush");
         }
-        (self.health, self.unfit) = (Health::Gone, Some(why.to_owned()));
+        self.give_up(Health::Gone);
+        self.unfit = Some(why.to_owned());
         self.report_fitness();
         self.disconnect();
         self.ledger.clear();
         self.membership.leaving.set(()).ok();
+    }
+
+    /// The application has failed. The leader learns what it was loading, since one of those shards may be the cause.
+    fn give_up(&mut self, health: Health) {
+        if let (Health::Speaking, Some(shards)) = (std::mem::replace(&mut self.health, health), self.shards()) {
+            shards.interrupted(self.ledger.loading());
+        }
     }
 
     fn note(&mut self, callback: Callback) {
@@ -241,8 +249,9 @@ impl<'a> Session<'a> {
             Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
             None => ("HANDOFF_IN_PROGRESS", format!("shard {shard} is loading here; try again")),
         };
+        let parked = refusal.as_ref().is_some_and(NotMine::is_parked);
         let (owner, revision) = (shards.owner_of_shard(shard).map(Into::into), refusal.and_then(|it| it.revision()));
-        Reply::Location { to: line, reason, message, owner, revision }
+        Reply::Location { to: line, reason, message, owner, revision, parked }
     }
 
     /// Does what is due. Returns when to look again.
@@ -253,7 +262,7 @@ impl<'a> Session<'a> {
             if !self.has_left {
                 tracing::warn!(shards = self.ledger.len(), "the application is silent; its shards go to others");
             }
-            self.health = Health::Silent;
+            self.give_up(Health::Silent);
         }
         if let Some(shards) = self.shards().filter(|_| self.health == Health::Silent) {
             self.reservations.expire(shards.quotas(), now - self.silent_at);

@@ -65,7 +65,7 @@ pub enum Command {
     DrainLife(ExecutorId),
     /// Records that this name left on purpose. Refused while it is registered.
     Forget(ExecutorName),
-    /// Changes a pin or the pause, and records an operator's request in the history.
+    /// Changes a pin, a parking or the pause, and records an operator's request in the history.
     Steer(Request),
     /// Records in the history that shards were not served, although they did not move.
     RecordLapse(Lapse),
@@ -359,7 +359,7 @@ impl Draft {
     }
 
     fn steer(&mut self, request: &Request) -> Result<Outcome, Refusal> {
-        if matches!(request.steer, Steer::Pin(..) | Steer::Pause) {
+        if matches!(request.steer, Steer::Pin(..) | Steer::Pause | Steer::Park(_)) {
             self.require_records()?;
         }
         let outcome = self.state.steer(request)?;

@@ -5,6 +5,9 @@ use crate::message::Owner;
 use crate::refusal::{Class, Credential, Mismatch, OUTCOME_UNKNOWN, QuotaExhausted, UNREACHABLE};
 use std::time::Duration;
 
+/// Why a parked shard has no owner.
+pub const PARKED: &str = "it is parked until an operator runs `shard-manager unpark`";
+
 /// Why a call was refused: nothing of it was done.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Refusal {
@@ -39,6 +42,13 @@ pub enum Refusal {
         shard: ShardId,
         /// What it waits for.
         why: String,
+    },
+    /// `SHARD_UNASSIGNED` with the detail `parked`: nobody may load the shard, so waiting does not help. Older clients
+    /// would take a reason of its own for an unknown outcome.
+    #[error("shard {shard} has no owner: {PARKED}")]
+    ShardParked {
+        /// The shard.
+        shard: ShardId,
     },
     /// `DRAINING`: this executor is leaving and admits nothing new.
     #[error("executor {executor} is draining")]
@@ -185,6 +195,7 @@ impl Refusal {
             | Self::QuotaExhausted(_)
             | Self::Overloaded { .. } => Class::Retry,
             Self::PlanStale { .. }
+            | Self::ShardParked { .. }
             | Self::InvalidField(_)
             | Self::UnknownMethod { .. }
             | Self::AppFault { .. }
@@ -205,7 +216,7 @@ impl Refusal {
             Self::ShardingNotReady { .. } => "SHARDING_NOT_READY",
             Self::WrongOwner { .. } => "WRONG_OWNER",
             Self::HandoffInProgress { .. } => "HANDOFF_IN_PROGRESS",
-            Self::ShardUnassigned { .. } => "SHARD_UNASSIGNED",
+            Self::ShardUnassigned { .. } | Self::ShardParked { .. } => "SHARD_UNASSIGNED",
             Self::Draining { .. } => "DRAINING",
             Self::NotLeader { .. } => "NOT_LEADER",
             Self::LeadershipUnconfirmed { .. } => "LEADERSHIP_UNCONFIRMED",
@@ -247,6 +258,7 @@ impl Refusal {
             | Self::AppUnavailable { .. }
             | Self::NameTaken { .. }
             | Self::Overloaded { .. } => Some(Duration::from_millis(200)),
+            Self::ShardParked { .. } => Some(Duration::from_secs(10)),
             Self::WrongOwner { .. }
             | Self::Draining { .. }
             | Self::NotLeader { .. }

@@ -17,6 +17,7 @@
 //! | [`rows`] | what a write changes, row by row, for stores that cannot take it whole |
 //! | [`commits`] | which commands a write carries, and what its outcome means |
 //! | [`plan`] | who should own what (least movement) |
+//! | `health` | what has failed, who is to blame, and who may take a shard |
 //! | [`host_report`] | what a host cannot serve |
 //! | [`progress`] | what a host is loading and preparing, and the leader's advice |
 //! | [`steering`] | the operator's moves, pins and pause |
@@ -54,6 +55,7 @@ pub mod error;
 pub mod fence;
 pub mod follow;
 pub mod forwarding;
+mod health;
 pub mod history;
 pub mod holder;
 pub mod host_report;

@@ -16,6 +16,8 @@ pub struct Progress {
     pub lapsed: bool,
     /// Whether its application hangs or has ended, so that it loses its shards without a hand-over.
     pub failed: bool,
+    /// With `failed`: the shards that the application was loading just then, if that is known.
+    pub interrupted: Option<BTreeSet<ShardId>>,
     /// Whether it is stopping, and asks to be drained first (P5).
     pub stopping: bool,
     /// Whether it waits for [`Advice::settled`].

@@ -14,6 +14,7 @@ use crate::routing::HASH_SCHEME;
 use crate::set::{Claim, ShardSet};
 use crate::time::Ttl;
 use crate::witness::Witnessing;
+use std::collections::BTreeSet;
 
 /// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -137,6 +138,20 @@ pub struct Deregistration {
     pub lease_key: LeaseKey,
     /// Its final quota totals. Without them, capacity that it holds is written off.
     pub quotas: Option<QuotaReport>,
+    /// Whether it stopped or crashed.
+    pub ending: Ending,
+}
+
+/// How a process came to leave.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Ending {
+    /// It stopped in order.
+    Stop,
+    /// Its holder or its successor says that it has crashed.
+    Crash {
+        /// The shards that it was loading just then, if that is known.
+        interrupted: Option<BTreeSet<ShardId>>,
+    },
 }
 
 /// The answer to a registration or a renewal: a set and the time for which it may be used.

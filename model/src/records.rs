@@ -15,7 +15,7 @@ use crate::departures::{Forgotten, LifeDrain};
 use crate::ids::ExecutorId;
 use crate::quota::Ledger;
 use crate::state::ClusterState;
-use crate::steering::{Pause, Pin};
+use crate::steering::{Parked, Pause, Pin};
 use crate::timeline::Timeline;
 use crate::witness::WitnessedLease;
 use serde::Serialize;
@@ -164,6 +164,7 @@ pub(crate) struct Records {
     pub(crate) forgotten: Table<Forgotten>,
     pub(crate) pins: Table<Pin>,
     pub(crate) pauses: Table<Pause>,
+    pub(crate) parked: Table<Parked>,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     // Membership.
@@ -184,6 +185,7 @@ impl ClusterState {
         self.records.forgotten = Table::load(stored)?;
         self.records.pins = Table::load(stored)?;
         self.records.pauses = Table::load(stored)?;
+        self.records.parked = Table::load(stored)?;
 
         // Membership.
         self.records.members = crate::membership::Members::load(stored)?;
@@ -217,6 +219,7 @@ impl Records {
         changes.add(&before.forgotten, &self.forgotten);
         changes.add(&before.pins, &self.pins);
         changes.add(&before.pauses, &self.pauses);
+        changes.add(&before.parked, &self.parked);
 
         // Membership.
         changes.add(&before.members.gateways, &self.members.gateways);

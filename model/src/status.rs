@@ -57,6 +57,8 @@ pub struct ExecutorStatus {
     pub condition: Condition,
     /// When it registered, Unix milliseconds; for showing only.
     pub registered_at_ms: i64,
+    /// Why no shard moves to it now. The text follows its name.
+    pub objection: Option<String>,
     /// How it gets its sets.
     #[serde(skip)]
     pub kind: ExecutorKind,
@@ -113,6 +115,8 @@ pub struct ClusterStatus {
     pub shard_count: ShardCount,
     /// Shards by state.
     pub totals: ShardTotals,
+    /// How many of the unassigned and loading shards are parked or bad. Nothing waits for those.
+    pub set_aside: u32,
     /// Why shards have no owner, if any has none: never empty while `totals.unassigned > 0`.
     pub unassigned_because: Option<String>,
     /// What is wrong at the moment, one sentence each, worst first.
@@ -158,6 +162,7 @@ impl ClusterStatus {
             revision,
             shard_count,
             totals: ShardTotals::default(),
+            set_aside: 0,
             unassigned_because: None,
             troubles: Vec::new(),
             executors: Vec::new(),

@@ -1,4 +1,4 @@
-//! The operator's say in placement (P9): moves, pins and the pause. Only pins and the pause are stored.
+//! The operator's say in placement (P9): moves, pins, parking and the pause. All but moves are stored.
 
 use crate::command::Outcome;
 use crate::error::Refusal;
@@ -7,11 +7,14 @@ use crate::ids::{ExecutorName, InvalidValue, ShardId};
 use crate::records::{Record, RecordKey};
 use crate::state::ClusterState;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
 /// The most shards that can be pinned at a time.
 pub const MAX_PINS: usize = 1024;
+/// The most shards whose parking is stored at a time.
+pub const MAX_PARKED: usize = 1024;
 
 /// What an operator asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -26,6 +29,10 @@ pub enum Steer {
     Pause,
     /// Balance again.
     Resume,
+    /// Take a shard out of service, and give it to nobody.
+    Park(ShardId),
+    /// Let a parked shard be loaded again.
+    Unpark(ShardId),
 }
 
 impl Steer {
@@ -33,7 +40,11 @@ impl Steer {
     #[must_use]
     pub const fn shard(&self) -> Option<ShardId> {
         match self {
-            Self::Move(shard, _) | Self::Pin(shard, ..) | Self::Unpin(shard) => Some(*shard),
+            Self::Move(shard, _)
+            | Self::Pin(shard, ..)
+            | Self::Unpin(shard)
+            | Self::Park(shard)
+            | Self::Unpark(shard) => Some(*shard),
             Self::Pause | Self::Resume => None,
         }
     }
@@ -47,6 +58,8 @@ impl Steer {
             Self::Unpin(_) => "unpin",
             Self::Pause => "pause",
             Self::Resume => "resume",
+            Self::Park(_) => "park",
+            Self::Unpark(_) => "unpark",
         }
     }
 }
@@ -62,6 +75,8 @@ impl fmt::Display for Steer {
             Self::Unpin(shard) => write!(f, "shard {shard} is unpinned"),
             Self::Pause => f.write_str("balancing is paused"),
             Self::Resume => f.write_str("balancing is resumed"),
+            Self::Park(shard) => write!(f, "shard {shard} is parked"),
+            Self::Unpark(shard) => write!(f, "shard {shard} is unparked"),
         }
     }
 }
@@ -89,6 +104,19 @@ pub(crate) struct Pin {
 impl Record for Pin {
     type Key = ShardId;
     const TABLE: &'static str = "pins";
+    const EXCLUDES_OLDER_MANAGERS: bool = false;
+}
+
+/// A shard that nobody may load.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Parked {
+    pub by: Option<String>,
+}
+
+impl Record for Parked {
+    type Key = ShardId;
+    const TABLE: &'static str = "parked";
+    /// An older manager keeps the record and assigns the shard. To lock it out would let one shard forbid a rollback.
     const EXCLUDES_OLDER_MANAGERS: bool = false;
 }
 
@@ -126,6 +154,12 @@ impl RecordKey for () {
 }
 
 impl ClusterState {
+    /// The shards that nobody may load.
+    #[must_use]
+    pub fn parked(&self) -> BTreeSet<ShardId> {
+        self.records.parked.iter().map(|(shard, _)| *shard).collect()
+    }
+
     pub(crate) fn pause(&self) -> Option<&Pause> {
         self.records.pauses.get(&())
     }
@@ -140,7 +174,7 @@ impl ClusterState {
         self.records.pins.iter().filter_map(move |(shard, _)| Some((*shard, self.pin(*shard, now_ms)?)))
     }
 
-    /// Changes the pins or the pause. A move is only checked.
+    /// Changes the pins, the parked shards or the pause. A move is only checked.
     pub(crate) fn steer(&mut self, Request { steer, by, at_ms }: &Request) -> Result<Outcome, Refusal> {
         let invalid = |field, value: String, accepted: String| {
             Err(Refusal::InvalidField(InvalidValue::new(field, value, accepted)))
@@ -154,6 +188,9 @@ impl ClusterState {
             return invalid("to", to.to_string(), "a registered executor; see `shard-manager executors`".to_owned());
         }
         let changed = match steer {
+            Steer::Move(shard, _) if self.records.parked.contains_key(shard) => {
+                return invalid("shard", shard.to_string(), "a shard that is not parked; unpark it first".to_owned());
+            }
             Steer::Move(shard, to) => match self.pin(*shard, *at_ms).filter(|pin| pin.to != *to) {
                 Some(pin) => {
                     let accepted = format!("a shard without a pin; this one is pinned to {}: unpin it first", pin.to);
@@ -169,6 +206,16 @@ impl ClusterState {
                 let until_ms = span.map(|span| at_ms.saturating_add_unsigned(crate::leader::millis(span)));
                 self.records.pins.insert(*shard, Pin { to: to.clone(), until_ms, by: by.clone() })
             }
+            Steer::Park(shard) if self.records.parked.contains_key(shard) => false,
+            Steer::Park(shard) if self.records.parked.len() >= MAX_PARKED => {
+                return invalid(
+                    "shard",
+                    shard.to_string(),
+                    format!("at most {MAX_PARKED} parked shards; unpark one first"),
+                );
+            }
+            Steer::Park(shard) => self.records.parked.insert(*shard, Parked { by: by.clone() }),
+            Steer::Unpark(shard) => self.records.parked.remove(shard).is_some(),
             Steer::Unpin(shard) => self.records.pins.remove(shard).is_some(),
             Steer::Pause => self.pause().is_none() && self.records.pauses.insert((), Pause { by: by.clone() }),
             Steer::Resume => self.records.pauses.remove(&()).is_some(),

@@ -36,6 +36,7 @@ pub const fn code(refusal: &Refusal) -> Code {
         Refusal::ShardingNotReady { .. }
         | Refusal::HandoffInProgress { .. }
         | Refusal::ShardUnassigned { .. }
+        | Refusal::ShardParked { .. }
         | Refusal::Draining { .. }
         | Refusal::NotLeader { .. }
         | Refusal::LeadershipUnconfirmed { .. }

@@ -8,7 +8,7 @@ use crate::succession::Wait;
 use leasehold_model::ExecutorId;
 use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
-use leasehold_model::protocol::Deregistration;
+use leasehold_model::protocol::{Deregistration, Ending};
 use leasehold_rpc::platform::Platform;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,7 @@ impl IdentityFile {
             executor: record.executor,
             lease_key: LeaseKey(record.lease_key),
             quotas: None,
+            ending: Ending::Crash { interrupted: None },
         });
         Ok(Self { path: path.to_owned(), file, place, predecessor })
     }

@@ -14,7 +14,7 @@ use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -40,6 +40,8 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it is unfit because the process that does its work has failed.
     pub(crate) failed: AtomicBool,
+    /// The shards that that process was loading then, if that is known.
+    pub(crate) interrupted: Mutex<Option<BTreeSet<ShardId>>>,
     /// Set when the first lease is live.
     pub(crate) joined: SetOnce<()>,
     /// Set when the leader has said that nothing more is on its way here.
@@ -98,6 +100,7 @@ impl Member {
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             failed: AtomicBool::new(false),
+            interrupted: Mutex::default(),
             joined: SetOnce::new(),
             settled: SetOnce::new(),
             meter: LoadMeter::default(),

@@ -79,6 +79,7 @@ impl NotMine {
             };
         }
         match (table.routes.get(shard.index()), closed) {
+            _ if routing.parked.contains(&shard) => refused(Refusal::ShardParked { shard }),
             (Some(Route::Unassigned), _) => {
                 refused(Refusal::ShardUnassigned { shard, why: format!("`shard-manager explain {shard}` says why") })
             }
@@ -102,6 +103,12 @@ impl NotMine {
     #[must_use]
     pub const fn owner(&self) -> Option<&Owner> {
         self.owner.as_ref()
+    }
+
+    /// Whether the shard is parked: nobody serves it until an operator unparks it, so waiting does not help.
+    #[must_use]
+    pub fn is_parked(&self) -> bool {
+        matches!(*self.refusal, Refusal::ShardParked { .. })
     }
 
     /// The revision of the routing table that names the [`owner`](Self::owner).

@@ -75,13 +75,13 @@ impl<H: Handler> Shards<H> {
     /// Like [`enter`](Self::enter), but waits up to `patience` while the shard is loading, moving or without an owner.
     ///
     /// # Errors
-    /// Another process owns the shard, or the time ran out.
+    /// Another process owns the shard, it is parked, or the time ran out.
     pub async fn enter_within(&self, key: &str, patience: Duration) -> Result<Entry<H::State>, NotMine> {
         let settled = async {
             loop {
                 let changed = self.host.member.changed.notified();
                 match self.enter(key) {
-                    Err(not_mine) if not_mine.owner().is_none() => changed.await,
+                    Err(not_mine) if not_mine.owner().is_none() && !not_mine.is_parked() => changed.await,
                     settled => return settled,
                 }
             }
@@ -171,6 +171,13 @@ impl<H: Handler> Shards<H> {
     /// ended. Gateways also close their connections to it, and end the requests that wait for it.
     pub fn failed(&self, why: impl fmt::Display) {
         self.set_unfit(Some(why.to_string()), true);
+    }
+
+    /// Names the shards that the other process was loading when it [`failed`](Self::failed). The holder calls this first;
+    /// it is not a public API.
+    #[doc(hidden)]
+    pub fn interrupted(&self, shards: impl Iterator<Item = u32>) {
+        *crate::lock(&self.host.member.interrupted) = Some(shards.map(ShardId).collect());
     }
 
     /// Takes back [`unfit`](Self::unfit). A health check may call either as often as it likes.

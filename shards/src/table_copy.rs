@@ -68,6 +68,7 @@ mod tests {
 
     fn after(base: u64) -> Difference {
         Difference {
+            parked: None,
             base: Revision(base),
             revision: Revision(base + 1),
             owners: Default::default(),

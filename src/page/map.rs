@@ -31,13 +31,20 @@ pub(super) struct Moving {
     loading: Vec<(ShardId, ShardId)>,
     /// Each shard with its next owner.
     preparing: Vec<(ShardId, ExecutorId)>,
+    parked: Vec<ShardId>,
+    bad: Vec<ShardId>,
 }
 
 pub(super) fn moving(view: &View) -> Moving {
     let mut loading: Vec<_> = view.loading_shards().collect();
     loading.sort();
     let runs = loading.chunk_by(|one, next| one.0 + 1 == next.0).map(|run| (run[0], run[run.len() - 1]));
-    Moving { loading: runs.collect(), preparing: view.preparing_shards().collect() }
+    Moving {
+        loading: runs.collect(),
+        preparing: view.preparing_shards().collect(),
+        parked: view.parked_shards().collect(),
+        bad: view.bad_shards().collect(),
+    }
 }
 
 #[derive(Debug, PartialEq, Serialize)]

@@ -435,6 +435,7 @@ impl LeaseHolder {
             }
             Request::Deregister(mut deregistration) => {
                 deregistration.quotas = Some(self.quotas.final_report());
+                deregistration.ending = self.ending();
                 let answer = timed(within, async move { manager.deregister(deregistration).await });
                 let handle = ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.deregistrations, "done", &result);

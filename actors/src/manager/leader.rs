@@ -413,11 +413,11 @@ impl Handler<Deregister> for Leader {
     type Result = ();
     fn handle(
         &mut self,
-        Deregister(Deregistration { executor, lease_key, quotas }, reply): Deregister,
+        Deregister(Deregistration { executor, lease_key, quotas, ending }, reply): Deregister,
         ctx: &mut Self::Context,
     ) {
         let request = self.request(ReplyTo::Done(reply));
-        self.step(Event::Deregister { request, id: executor, key_hash: key_hash(&lease_key), quotas }, ctx);
+        self.step(Event::Deregister { request, id: executor, key_hash: key_hash(&lease_key), quotas, ending }, ctx);
     }
 }
 

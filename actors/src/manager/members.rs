@@ -24,7 +24,13 @@ impl MembersReader {
 
     pub fn routing(&self, published: &Published) -> Routing {
         let members = Arc::new(published.state.members().clone());
-        Routing { table: published.table(), members, reconnect_grace: self.grace, sent_at_ms: self.now_ms() }
+        Routing {
+            table: published.table(),
+            members,
+            parked: published.state.parked().into(),
+            reconnect_grace: self.grace,
+            sent_at_ms: self.now_ms(),
+        }
     }
 
     pub fn difference(&self, before: &Published, after: &Published) -> Difference {

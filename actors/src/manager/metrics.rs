@@ -44,6 +44,8 @@ struct Metrics {
     executors: Gauge,
     unfit: Gauge,
     refused: Gauge,
+    parked: Gauge,
+    bad: Gauge,
     loading: Gauge,
     preparing: Gauge,
     failed_moves: Counter,
@@ -75,6 +77,8 @@ impl ManagerMetrics {
             executors: Gauge::default(),
             unfit: Gauge::default(),
             refused: Gauge::default(),
+            parked: Gauge::default(),
+            bad: Gauge::default(),
             loading: Gauge::default(),
             preparing: Gauge::default(),
             failed_moves: Counter::default(),
@@ -101,6 +105,8 @@ impl ManagerMetrics {
         registry.register("leasehold_executors", "Registered executors", m.executors);
         registry.register("leasehold_unfit_executors", "Executors that say they can serve nothing", m.unfit);
         registry.register("leasehold_refused_shards", "Shards that all who could take them have refused", m.refused);
+        registry.register("leasehold_shards_parked", "Shards that nobody may load until they are unparked", m.parked);
+        registry.register("leasehold_shards_bad", "Shards refused by executors that load other shards", m.bad);
         registry.register("leasehold_loading_shards", "Shards that have an owner and are not served yet", m.loading);
         registry.register("leasehold_preparing_shards", "Shards that their next owner prepares", m.preparing);
         registry.register("leasehold_failed_moves", "Shards that a target failed to load or prepare", m.failed_moves);
@@ -128,8 +134,14 @@ impl ManagerMetrics {
         self.0.is_leader.set_running(leads);
         // Reports last as long as a leadership.
         self.unable(0, 0);
+        self.set_aside(0, 0);
         self.moving(0, 0);
         self.0.quotas.show(&[]);
+    }
+
+    pub(super) fn set_aside(&self, parked: usize, bad: usize) {
+        self.0.parked.set(i64::try_from(parked).unwrap_or(i64::MAX));
+        self.0.bad.set(i64::try_from(bad).unwrap_or(i64::MAX));
     }
 
     pub(super) fn unable(&self, unfit: usize, refused: usize) {

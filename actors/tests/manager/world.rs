@@ -11,7 +11,7 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::holder::Life;
 use leasehold_model::leader;
 use leasehold_model::message::{Condition, Inspection, LeaseKey, Push, PushAnswer};
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::{
@@ -140,7 +140,14 @@ impl Scripted {
     }
 
     pub async fn deregister(&self, manager: &impl Manager) -> Result<(), CallError> {
-        manager.deregister(Deregistration { executor: self.id, lease_key: self.key.clone(), quotas: None }).await
+        manager
+            .deregister(Deregistration {
+                executor: self.id,
+                lease_key: self.key.clone(),
+                quotas: None,
+                ending: Ending::Stop,
+            })
+            .await
     }
 }
 

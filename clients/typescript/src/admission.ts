@@ -65,7 +65,7 @@ export async function admitLater<S>(member: Member<S>, shard: number, patienceMs
     const loadedMeanwhile = admit(member, shard);
     if (loadedMeanwhile) return loadedMeanwhile;
     const leftMs = deadline - host.clock();
-    if (refusal.owner || leftMs <= 0) refuse(refusal);
+    if (refusal.owner || refusal.parked || leftMs <= 0) refuse(refusal);
     await host.nextChange(shard, Math.min(leftMs, ASK_AGAIN_MS));
     const call = admit(member, shard);
     if (call) return call;

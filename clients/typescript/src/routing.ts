@@ -46,5 +46,6 @@ function located(executor: string, shard: number, location: Location): NotMine {
     return new NotMine(shard, reason, message, details, owner);
   }
   if (reason === "SHARDING_NOT_READY") return new NotMine(shard, reason, message, { executor });
-  return new NotMine(shard, reason, message, { shard: String(shard), why: message.replace(/^.*?: /, "") });
+  const why = message.replace(/^.*?: /, "");
+  return new NotMine(shard, reason, message, { shard: String(shard), why, ...(location.parked && { parked: "true" }) });
 }

@@ -48,6 +48,7 @@ export interface Location {
   message: string;
   owner?: { id?: string; name: string; address: string; epoch: WireInteger; tunnelled?: boolean };
   revision?: WireInteger;
+  parked?: boolean;
 }
 
 export type Reply =

@@ -44,6 +44,7 @@ impl Owners {
             Some((owner, _)) if self.has_tunnel(owner) || (self.direct && is_service(owner)) => return Ok(owner),
             Some(_) if self.direct => return Err(hop::runs_agents()),
             Some((owner, _)) => Refusal::WrongOwner { shard, owner: Some(owner.clone()), revision: table.revision },
+            None if self.routing.parked.contains(&shard) => Refusal::ShardParked { shard },
             None if table.routes[shard.index()] == Route::Unassigned => Refusal::ShardUnassigned { shard, why: why() },
             None => Refusal::HandoffInProgress { shard, why: why() },
         }))

@@ -28,6 +28,7 @@ macro_rules! released_refusal {
                     error::Refusal::InvalidField(invalid) => Self::InvalidField(invalid),
                     error::Refusal::BadCredential(credential) => Self::BadCredential(credential),
                     error::Refusal::QuotaExhausted(exhausted) => exhausted.into(),
+                    error::Refusal::ShardParked { shard } => Self::ShardUnassigned { shard, why: error::PARKED.into() },
                 }
             }
         }
@@ -36,6 +37,7 @@ macro_rules! released_refusal {
             fn from(refusal: Refusal) -> Self {
                 refusal.quota_exhausted().map_or_else(
                     || match refusal {
+                        Refusal::ShardUnassigned { shard, why } if why == error::PARKED => Self::ShardParked { shard },
                         $(Refusal::$variant $({ $($field),* })? => Self::$variant $({ $($field),* })?,)*
                         Refusal::InvalidField(invalid) => Self::InvalidField(invalid),
                         Refusal::BadCredential(credential) => Self::BadCredential(credential),

@@ -9,6 +9,7 @@ use crate::oplog_store::OplogStoreRef;
 use crate::program::Program;
 use crate::progress::{Advice, Progress};
 use crate::protocol;
+use crate::protocol::Ending;
 use crate::quota::{QuotaGrant, QuotaReport};
 use crate::set::{Claim, ShardSet};
 use crate::time::Ttl;
@@ -234,4 +235,10 @@ impl From<protocol::Grant> for Granted {
     fn from(protocol::Grant { set, ttl, seq, quotas, advice, .. }: protocol::Grant) -> Self {
         Self { grant: Grant { set, ttl, seq }, quotas, advice }
     }
+}
+
+/// How a process of an earlier release has ended. It leaves with its quota totals, and a successor reports it without.
+#[must_use]
+pub const fn ending_of(quotas: Option<&QuotaReport>) -> Ending {
+    if quotas.is_some() { Ending::Stop } else { Ending::Crash { interrupted: None } }
 }

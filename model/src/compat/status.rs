@@ -186,6 +186,7 @@ impl From<ExecutorStatus> for status::ExecutorStatus {
             condition: it.condition,
             registered_at_ms: it.registered_at_ms,
             kind: kind_of(it.id),
+            objection: None,
             loading: 0,
             preparing: 0,
             load_per_min: None,

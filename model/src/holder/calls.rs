@@ -47,6 +47,7 @@ const fn verdict(refusal: &Refusal, registering: bool) -> Verdict {
         | Refusal::WrongOwner { .. }
         | Refusal::HandoffInProgress { .. }
         | Refusal::ShardUnassigned { .. }
+        | Refusal::ShardParked { .. }
         | Refusal::Draining { .. }
         | Refusal::NotLeader { .. }
         | Refusal::LeadershipUnconfirmed { .. }

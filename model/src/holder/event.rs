@@ -340,6 +340,13 @@ pub enum Note {
         /// By which set.
         revision: Revision,
     },
+    /// The time for the drain of a stop is over, and the rest moves cold.
+    DrainCutShort {
+        /// How many shards are left.
+        left: usize,
+        /// About how long all would have taken. `None` if none has moved.
+        needed: Option<Duration>,
+    },
     /// A shard is not admitted any more.
     ShardClosed {
         /// Which.

@@ -5,7 +5,7 @@ use super::stopping::asked_to_stop;
 use super::{Holder, Phase};
 use crate::error::{CallError, Refusal};
 use crate::lease::retry_pause;
-use crate::protocol::Deregistration;
+use crate::protocol::{Deregistration, Ending};
 use crate::refusal::Class;
 use crate::set::Holdings;
 use crate::time::Tick;
@@ -100,6 +100,7 @@ impl Holder {
             executor: life.executor,
             lease_key: life.lease_key.clone(),
             quotas: None,
+            ending: Ending::Stop,
         });
         out.push(Effect::Call { attempt, request, within });
     }

@@ -1,7 +1,7 @@
 //! A stop is a drain first (P5): the process serves each shard until the leader takes it. Then it leaves with what is left.
 
 use super::Holder;
-use super::event::{Effect, Exit};
+use super::event::{Effect, Exit, Note};
 use super::leaving::Manner;
 use crate::time::Tick;
 use std::time::Duration;
@@ -15,6 +15,8 @@ pub(super) struct Stopping {
     until: Tick,
     /// Whether a manager has answered since it began.
     answered: bool,
+    /// How many shards it began with.
+    shards: usize,
 }
 
 pub(super) fn asked_to_stop() -> Exit {
@@ -35,7 +37,11 @@ impl Holder {
         if self.settings.stop_drain.is_zero() || self.failures > 0 || !self.can_drain() {
             return self.stop_in_order(now, out);
         }
-        self.stopping = Some(Stopping { until: now.plus(self.settings.stop_drain), answered: false });
+        self.stopping = Some(Stopping {
+            until: now.plus(self.settings.stop_drain),
+            answered: false,
+            shards: self.shards.at_host().count(),
+        });
         self.await_answer(now, out);
         self.call_at_once(now, out);
     }
@@ -66,7 +72,14 @@ impl Holder {
     }
 
     pub(super) fn end_drain_if_over(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let Some(Stopping { answered, .. }) = self.stopping.filter(|_| !self.is_leaving()) else { return };
+        let Some(Stopping { answered, until, shards }) = self.stopping.filter(|_| !self.is_leaving()) else { return };
+        let left = if now >= until { self.shards.at_host().count() } else { 0 };
+        if left > 0 {
+            // C6. The rest would have moved at the same pace.
+            let needed =
+                (left < shards).then(|| self.settings.stop_drain.mul_f64(shards as f64 / (shards - left) as f64));
+            out.push(Effect::Note(Note::DrainCutShort { left, needed }));
+        }
         if now >= self.leave_until || !self.can_drain() || (self.failures > 0 && !answered) {
             self.stop_in_order(now, out);
         }

@@ -6,7 +6,7 @@ use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardId, StoreMark};
 use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
-use crate::protocol::{Grant, Registration, Renewal};
+use crate::protocol::{Ending, Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
 use crate::set::Claim;
 use crate::state::ClusterState;
@@ -100,6 +100,8 @@ pub enum Event {
         key_hash: LeaseKeyHash,
         /// Its final quota totals.
         quotas: Option<QuotaReport>,
+        /// Whether it stopped or crashed.
+        ending: Ending,
     },
     /// An operator changes a quota.
     Quota(RequestId, QuotaChange),

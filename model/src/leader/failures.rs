@@ -1,6 +1,6 @@
 //! The executors that lost shards without a hand-over. Gateways close their connections to them (F6).
 
-use super::Leader;
+use super::records::Records;
 use crate::command::{Cause, Changes};
 use crate::ids::{ExecutorId, Revision};
 use crate::routing::Failure;
@@ -34,26 +34,20 @@ impl Failures {
         }
         kept.push_back(failure);
     }
-}
-
-impl Leader {
-    /// The executors that have lapsed or crashed lately.
-    #[must_use]
-    pub const fn failures(&self) -> &Failures {
-        &self.failures
-    }
 
     /// Takes in a commit, while the executors that it removes still have their records.
-    pub(super) fn record_failures(&mut self, revision: Revision, changes: &Changes) {
-        let progress = |id: ExecutorId| self.records.get(id)?.progress.as_deref();
+    pub(super) fn record(&mut self, records: &Records, revision: Revision, changes: &Changes) {
+        let progress = |id: ExecutorId| records.get(id)?.progress.as_deref();
         let lost_shards = changes.moves.iter().filter_map(|step| {
             let holder = step.from.state.executor()?;
             let is_gone = matches!(step.cause, Cause::Reaped | Cause::Replaced);
             (is_gone || progress(holder).is_some_and(|it| it.failed)).then_some(holder)
         });
-        let crashed = changes.removed.iter().filter(|id| progress(**id).is_some_and(|it| it.failed || !it.stopping));
+        let crashed = changes.removed.iter().filter(|id| {
+            progress(**id).is_some_and(|it| it.failed) || records.get(**id).is_some_and(|it| it.stops() == Some(false))
+        });
         for executor in BTreeSet::from_iter(lost_shards.chain(crashed.copied())) {
-            self.failures.push(Failure { executor, revision });
+            self.push(Failure { executor, revision });
         }
     }
 }

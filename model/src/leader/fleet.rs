@@ -3,9 +3,10 @@
 use super::Settings;
 use super::leases::{self, Lease};
 use super::records::Records;
+use crate::health::{Health, Objection};
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ShardId};
-use crate::plan::Hosts;
+use crate::plan::{Hosts, Input};
 use crate::progress::Progress;
 use crate::state::ClusterState;
 use crate::time::Tick;
@@ -21,16 +22,27 @@ pub(super) struct Fleet<'a> {
 }
 
 impl Hosts for Fleet<'_> {
-    /// R44: not if it is silent, lagging or deaf, has not reported yet, or callers would not find it. If nobody is found at
-    /// its address, the fault is the manager's.
-    fn may_gain(&self, id: ExecutorId) -> bool {
-        self.records.get(id).is_some_and(|record| {
-            let unheard = self.unheard_for(id).is_some();
-            let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
-            record.talks(self.now, self.half_lease(id))
-                && !(unheard || record.is_unreported() || record.lags(self.now, self.settings.lag_after()))
-                && !(self.state.lacks_tunnel(id) || (record.is_found() == Some(false) && some_are_found()))
-        })
+    /// R44. If nobody is found at its address, the fault is the manager's.
+    fn objection(&self, id: ExecutorId) -> Option<Objection> {
+        let Some(record) = self.records.get(id) else { return Some(Objection::Unregistered) };
+        let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
+        if self.state.lacks_tunnel(id) {
+            Some(if self.records.gone.contains(&id) { Objection::Gone } else { Objection::NoTunnel })
+        } else if record.is_unreported() {
+            Some(Objection::Unreported)
+        } else if !record.talks(self.now, self.half_lease(id)) {
+            Some(Objection::Silent)
+        } else if self.unheard_for(id).is_some() {
+            Some(Objection::Deaf)
+        } else if record.lags(self.now, self.settings.lag_after()) {
+            Some(Objection::Lagging)
+        } else {
+            (record.is_found() == Some(false) && some_are_found()).then_some(Objection::NotFound)
+        }
+    }
+
+    fn heard_at(&self, id: ExecutorId) -> Option<Tick> {
+        self.records.get(id)?.heard_at
     }
 
     fn report(&self, id: ExecutorId) -> Option<&HostReport> {
@@ -39,10 +51,6 @@ impl Hosts for Fleet<'_> {
 
     fn progress(&self, id: ExecutorId) -> Option<&Progress> {
         self.records.get(id)?.progress.as_deref()
-    }
-
-    fn is_gone(&self, id: ExecutorId) -> bool {
-        self.records.gone.contains(&id) && self.state.lacks_tunnel(id)
     }
 
     fn all_reported(&self) -> bool {
@@ -82,8 +90,9 @@ impl Fleet<'_> {
         self.report(id).is_some_and(|report| report.refusals.contains_key(&shard))
     }
 
-    pub fn is_stopping(self, id: ExecutorId) -> bool {
-        self.progress(id).is_some_and(|progress| progress.stopping)
+    /// For questions that involve no pin, and so no calendar.
+    fn input(&self) -> Input<'_> {
+        Input { state: self.state, hosts: self, now: self.now, now_ms: 0 }
     }
 
     pub fn is_unfit(self, id: ExecutorId) -> bool {
@@ -92,18 +101,20 @@ impl Fleet<'_> {
 
     /// Whether `shard` has an owner that has not refused it.
     pub fn is_accepted(self, shard: ShardId) -> bool {
-        self.state.shard(shard).and_then(|row| row.state.owner()).is_some_and(|owner| !self.has_refused(owner, shard))
+        self.input().is_accepted(shard)
     }
 
     /// The shards that nobody serves because every taker has refused them, also while one of them tries again.
-    pub fn refused_by_all(self) -> Vec<ShardId> {
-        let takes = |id| {
-            self.state.executor(id).is_some_and(|row| row.takes_shards()) && self.may_gain(id) && !self.is_unfit(id)
-        };
+    pub fn refused_by_all(self, health: &Health) -> Vec<ShardId> {
+        let input = self.input();
+        let takes = |id| Health::against_keeping(&input, id).is_none() && health.takers(&input).may_gain(id);
         let one = self.records.reports().find(|(id, _)| takes(*id));
         let shards = one.into_iter().flat_map(|(_, report)| report.refusals.keys().copied());
-        let mut unserved: Vec<_> =
-            shards.filter(|it| self.state.shard(*it).is_some() && !self.is_accepted(*it)).collect();
+        let mut unserved: Vec<_> = shards
+            .filter(|it| {
+                self.state.shard(*it).is_some() && !self.is_accepted(*it) && !health.is_parked(self.state, *it)
+            })
+            .collect();
         let mut takers = self.records.iter().map(|(id, _)| id).filter(|id| takes(*id));
         while !unserved.is_empty()
             && let Some(id) = takers.next()

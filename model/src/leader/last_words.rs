@@ -17,7 +17,7 @@ impl Leader {
             let unfit = record.report().and_then(|report| report.unfit.clone());
             let refused = record.report().into_iter().flat_map(|report| report.refusals.keys().copied()).collect();
             let lapsed_at = self.planner.loading().at(id).filter(|(_, it)| it.lapsed).map(|(_, it)| it.since).min();
-            let stopping = record.progress.as_ref().map(|progress| progress.stopping);
+            let stopping = record.stops();
             Some((
                 id,
                 LastWord { heard_at: record.heard_at, lapsed_at, stopping, unfit, refused, ..LastWord::default() },

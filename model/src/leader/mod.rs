@@ -10,7 +10,6 @@ mod fleet;
 mod followers;
 mod gateways;
 mod handovers;
-mod hosts;
 mod last_words;
 mod leases;
 mod missing;
@@ -27,6 +26,7 @@ mod standstill;
 mod views;
 
 pub use crate::compat::status::Overview;
+pub use crate::health::Finding;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
 pub use failures::Failures;
 pub use gateways::GatewayCall;
@@ -43,7 +43,7 @@ use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
 use crate::membership::{self, Calendar};
 use crate::plan::{self, Planner, Rules};
 use crate::program::Program;
-use crate::protocol::Registration;
+use crate::protocol::{Ending, Registration};
 use crate::quota::allocator::Allocator;
 use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::state::{ClusterState, Executor};
@@ -160,14 +160,12 @@ pub struct Leader {
     records: Records,
     gateways: gateways::Gateways,
     planner: Planner,
-    /// The numbers last given in [`Note::Moving`].
-    noted_moving: (usize, usize),
+    noted: moves::Noted,
     missing: missing::Missing,
     registrations: registration::Registrations,
     batches: BTreeMap<BatchId, Purpose>,
     next_batch: u64,
     pass: pass::Pass,
-    refused: hosts::Refused,
     handovers: handovers::Handovers,
     failures: Failures,
     quotas: Allocator,
@@ -204,13 +202,12 @@ impl Leader {
             state: Arc::clone(&state),
             records: Records::default(),
             gateways: gateways::Gateways::default(),
-            noted_moving: (0, 0),
+            noted: moves::Noted::default(),
             missing: missing::Missing::default(),
             registrations: registration::Registrations::default(),
             batches: BTreeMap::new(),
             next_batch: 0,
             pass: pass::Pass::default(),
-            refused: hosts::Refused::default(),
             handovers: handovers::Handovers::default(),
             failures: Failures::default(),
             due: Tick::NEVER,
@@ -243,8 +240,8 @@ impl Leader {
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
             Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (*renewal, key_hash), out),
-            Event::Deregister { request, id, key_hash, quotas } => {
-                self.on_deregister(request, (id, key_hash), quotas, out)
+            Event::Deregister { request, id, key_hash, quotas, ending } => {
+                self.on_deregister(request, (id, key_hash), (quotas, ending), out)
             }
             Event::Quota(request, change) => self.change_quota(now, request, change, out),
             Event::Reserve(request, asked) => self.on_reserve(now, request, asked, out),
@@ -326,15 +323,12 @@ impl Leader {
         &mut self,
         request: RequestId,
         (id, key_hash): (ExecutorId, LeaseKeyHash),
-        quotas: Option<QuotaReport>,
+        (quotas, ending): (Option<QuotaReport>, Ending),
         out: &mut Vec<Effect>,
     ) {
         match self.authenticated(id, key_hash) {
             Ok(_) => {
-                // A process deregisters with its last totals. One that has crashed is deregistered by its successor, without.
-                if let Some(progress) = self.records.get_mut(id).and_then(|record| record.progress.as_mut()) {
-                    Arc::make_mut(progress).stopping = quotas.is_some();
-                }
+                self.hear_ending(self.active, id, &ending);
                 let totals = self.quotas.close(id, quotas).into_iter().map(Command::Quota);
                 self.commit(Purpose::Answer(request), totals.chain([Command::Deregister(id)]).collect(), out);
             }
@@ -497,7 +491,7 @@ impl Leader {
             return;
         }
         self.track_missing(now, &committed.state, &committed.changes);
-        self.record_failures(committed.state.revision, &committed.changes);
+        self.failures.record(&self.records, committed.state.revision, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
         self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
         self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));

@@ -1,20 +1,75 @@
-//! The leader's side of moves: it hears the progress of hosts, advises them, and takes the operator's requests.
+//! The leader's side of moves: it hears the reports and the progress of hosts, advises them, and takes the operator's requests.
 
 use super::fleet::Fleet;
 use super::{Effect, Leader, Note, Purpose, RequestId};
 use crate::command::Command;
 use crate::error::Refusal;
+use crate::health::{Bar, Objection};
 use crate::history::Lapse;
+use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, InvalidValue, Revision};
 use crate::message::Push;
-use crate::plan::{Input, Placement, Planner};
+use crate::plan::{Input, Placement, Plan, Planner};
+use crate::program::Program;
 use crate::progress::{Advice, Progress};
+use crate::protocol::Ending;
 use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::steering::{Request, Steer};
 use crate::time::Tick;
+use imbl::OrdSet;
+
+/// The totals that were last noted for the gauges.
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct Noted {
+    moving: (usize, usize),
+    unable: (usize, usize),
+    set_aside: (usize, usize),
+}
 
 impl Leader {
+    pub(super) fn fleet(&self, now: Tick) -> Fleet<'_> {
+        Fleet {
+            now,
+            settings: &self.settings,
+            state: &self.state,
+            records: &self.records,
+            leases: self.leases.executors(),
+        }
+    }
+
+    pub(super) fn hear_program(&mut self, id: ExecutorId, program: &Program) {
+        if let Some(record) = self.records.get_mut(id) {
+            record.program.get_or_insert_with(|| Box::new(program.clone()));
+        }
+    }
+
+    /// Takes in a report, unless a newer one is known. Returns whether a pass should see it.
+    pub(super) fn hear_report(&mut self, id: ExecutorId, report: HostReport, out: &mut Vec<Effect>) -> bool {
+        let Some(record) = self.records.get(id) else { return false };
+        let known = record.report();
+        let is_news = record.is_unreported() || report.number > known.map_or(0, |known| known.number);
+        if !is_news {
+            return false;
+        }
+        let summary = |report: &HostReport| (report.unfit.clone(), report.refusals.len());
+        if known.map(summary).unwrap_or_default() != summary(&report) {
+            let (unfit, refusals) = summary(&report);
+            out.push(Effect::Note(Note::Reported { executor: id, unfit, refusals }));
+        }
+        self.records.set_report(id, report);
+        self.planner.touch(id);
+        true
+    }
+
+    pub(super) fn set_gone(&mut self, now: Tick, gone: OrdSet<ExecutorId>, out: &mut Vec<Effect>) {
+        if self.records.gone != gone {
+            self.records.gone.iter().chain(&gone).for_each(|id| self.planner.touch(*id));
+            self.records.gone = gone;
+            self.want_pass(now, out);
+        }
+    }
+
     /// `now` in Unix milliseconds.
     pub(super) fn unix_ms(&self, now: Tick) -> i64 {
         self.gateways.calendar.map_or(0, |calendar| calendar.unix_ms(now))
@@ -52,8 +107,10 @@ impl Leader {
             return false;
         }
         let is_first = known.is_none();
-        let differs =
-            known.is_none_or(|it| (it.stopping, &it.preparations) != (progress.stopping, &progress.preparations));
+        let differs = known.is_none_or(|it| {
+            (it.stopping, it.failed, &it.preparations) != (progress.stopping, progress.failed, &progress.preparations)
+        });
+        let awaited = self.with_planner(now, None, |planner, input| planner.hear_life(input, id, &progress));
         let served = claim.is_some_and(|claim| self.hear_served(now, (id, claim), Some(&progress), out));
         // After a change of leader, most hosts have nothing to say that a plan needs.
         let is_plain = progress.is_at_rest();
@@ -66,7 +123,19 @@ impl Leader {
             self.planner.touch(id);
         }
         self.arm_planner(out);
-        served || (differs && !(is_first && is_plain))
+        awaited || served || (differs && !(is_first && is_plain))
+    }
+
+    /// `id` is being deregistered.
+    pub(super) fn hear_ending(&mut self, now: Tick, id: ExecutorId, ending: &Ending) {
+        // Of an older host, a stop cannot be told from a crash.
+        let Some(record) = self.records.get_mut(id).filter(|record| record.progress.is_some()) else { return };
+        record.stopped = Some(*ending == Ending::Stop);
+        if let Ending::Crash { interrupted } = ending {
+            self.with_planner(now, None, |planner, input| {
+                planner.crashed(input, id, interrupted.as_ref(), "its process ended")
+            });
+        }
     }
 
     /// Takes in which shards `id` admits (P1). Returns whether any has come into service.
@@ -103,16 +172,33 @@ impl Leader {
         self.records.get(id)?.progress.as_ref().map(|_| self.planner.advice(id))
     }
 
-    /// Asks those whose advice a plan has changed to renew, and so to fetch it.
-    pub(super) fn announce(&mut self, placement: &mut Placement, out: &mut Vec<Effect>) {
-        for executor in std::mem::take(&mut placement.advised) {
+    /// Plans for `state`. Asks those whose advice that changes to renew, and so to fetch it.
+    pub(super) fn place(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) -> Plan {
+        let Placement { plan, advised, findings, alarm } = self.with_planner(now, Some(state), Planner::plan);
+        for executor in advised {
             if let Some(row) = self.state.executor(executor) {
                 out.push(Effect::Prompt(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
             }
         }
-        out.extend(placement.failures.drain(..).map(|(name, why)| Effect::Note(Note::MoveFailed(name, why))));
+        out.extend(findings.into_iter().map(|finding| Effect::Note(Note::Found(finding))));
         self.note_moving(out);
+        self.note_unable(now, out);
         self.arm_planner(out);
+        self.arm(alarm, out);
+        plan
+    }
+
+    fn note_unable(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let health = self.planner.health();
+        let unfit = self.records.reports().filter(|(_, report)| report.unfit.is_some()).count();
+        let refused = self.fleet(now).refused_by_all(health).len();
+        if std::mem::replace(&mut self.noted.unable, (unfit, refused)) != (unfit, refused) {
+            out.push(Effect::Note(Note::Unable { unfit, refused }));
+        }
+        let (parked, bad) = (health.parked(&self.state).count(), health.bad().len());
+        if std::mem::replace(&mut self.noted.set_aside, (parked, bad)) != (parked, bad) {
+            out.push(Effect::Note(Note::SetAside { parked, bad }));
+        }
     }
 
     /// An alarm that has passed is seen by the plan that is due anyway.
@@ -125,7 +211,7 @@ impl Leader {
 
     pub(super) fn note_moving(&mut self, out: &mut Vec<Effect>) {
         let (loading, preparing) = (self.planner.loading().total(), self.planner.count_preparing());
-        if std::mem::replace(&mut self.noted_moving, (loading, preparing)) != (loading, preparing) {
+        if std::mem::replace(&mut self.noted.moving, (loading, preparing)) != (loading, preparing) {
             out.push(Effect::Note(Note::Moving { loading, preparing }));
         }
     }
@@ -138,11 +224,12 @@ impl Leader {
         (steer, by): (Steer, Option<String>),
         out: &mut Vec<Effect>,
     ) {
-        if let Steer::Move(_, to) = &steer
-            && let Some((id, row)) = self.state.named(to)
-            && (row.draining || self.fleet(now).is_stopping(id) || self.fleet(now).is_unfit(id))
+        if let Steer::Move(shard, to) = &steer
+            && let Some((id, _)) = self.state.named(to)
+            && let Some(objection) = self.view(now).objection(id, Some(*shard))
+            && (objection.bar() == Bar::Keeping || matches!(objection, Objection::Refused(_)))
         {
-            let accepted = "an executor that takes shards; this one is draining, stopping or unfit";
+            let accepted = format!("an executor that takes shards; this one {objection}");
             return Self::refuse(request, Refusal::InvalidField(InvalidValue::new("to", to, accepted)), out);
         }
         let asked = Request { steer, by, at_ms: self.unix_ms(now) };
@@ -153,6 +240,11 @@ impl Leader {
     pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request) {
         if let Steer::Move(shard, to) = steer {
             self.planner.wish(now, shard, to, by);
+        } else if let Steer::Unpark(shard) = steer
+            && self.planner.health().is_parked(&self.state, shard)
+        {
+            // The store has not taken its parking.
+            self.planner.note_parking(shard);
         }
     }
 }

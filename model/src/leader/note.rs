@@ -1,7 +1,8 @@
 //! What the leader has to say to logs and metrics.
 
 use crate::error::Refusal;
-use crate::ids::{Address, ExecutorId, ExecutorName, ShardEpoch, ShardId};
+use crate::health::Finding;
+use crate::ids::{Address, ExecutorId, ShardEpoch, ShardId};
 use crate::quota::ResourceName;
 use std::time::Duration;
 
@@ -66,8 +67,15 @@ pub enum Note {
         /// Shards that their next owner prepares.
         preparing: usize,
     },
-    /// A move to this name has failed, for this reason. Further moves to it pause.
-    MoveFailed(ExecutorName, String),
+    /// One of these totals has changed.
+    SetAside {
+        /// Shards that nobody may load.
+        parked: usize,
+        /// Shards that are refused by hosts that can load others.
+        bad: usize,
+    },
+    /// A shard or a host has failed.
+    Found(Finding),
     /// The configured definition of this resource cannot be applied.
     QuotaRefused(ResourceName, Refusal),
     /// A cold cluster waits for more executors (R33).

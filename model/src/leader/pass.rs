@@ -108,6 +108,7 @@ impl Leader {
                 commands.push(Command::Plan(plan));
             }
         }
+        commands.extend(self.planner.parkings(self.unix_ms(now)));
         // R32: nothing is written for nothing, except the very first write of a store.
         if commands.is_empty() && self.state.revision != Revision(0) {
             self.pass.running = false;

@@ -35,9 +35,16 @@ pub(super) struct ExecutorRecord {
     /// What it last said of its moves, without `number`, `loading` and `totals`. `None` for a host of an earlier release.
     pub progress: Option<Arc<Progress>>,
     pub progress_number: u64,
+    /// Whether its deregistration tells of a stop, and not of a crash.
+    pub stopped: Option<bool>,
 }
 
 impl ExecutorRecord {
+    /// Whether it leaves in order. `None` for an older host, which does not say.
+    pub fn stops(&self) -> Option<bool> {
+        self.stopped.or(self.progress.as_ref().map(|progress| progress.stopping))
+    }
+
     /// How it said it is doing.
     pub const fn condition(&self) -> Condition {
         self.condition

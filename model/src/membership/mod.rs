@@ -16,11 +16,13 @@ pub use presence::{Presence, PresenceReport};
 pub use record::{Gateway, TunnelRecord, TunnelState};
 
 use crate::ids::Address;
+use crate::ids::ShardId;
 use crate::leader::millis;
 use crate::message::RoutingTable;
 use crate::records::Table;
 use crate::time::Tick;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -109,6 +111,8 @@ pub struct Routing {
     pub table: Arc<RoutingTable>,
     /// Empty under a manager that knows no tunnels.
     pub members: Arc<Members>,
+    /// The shards that nobody may load. Their callers need not wait.
+    pub parked: Arc<BTreeSet<ShardId>>,
     /// The manager's `membership.reconnect_grace`.
     pub reconnect_grace: Duration,
     /// The manager's clock when it sent this, in Unix milliseconds. Departures are dated by that clock.
@@ -118,6 +122,6 @@ pub struct Routing {
 /// A table without members.
 impl From<Arc<RoutingTable>> for Routing {
     fn from(table: Arc<RoutingTable>) -> Self {
-        Self { table, members: Arc::default(), reconnect_grace: Duration::ZERO, sent_at_ms: 0 }
+        Self { table, members: Arc::default(), parked: Arc::default(), reconnect_grace: Duration::ZERO, sent_at_ms: 0 }
     }
 }

@@ -7,7 +7,7 @@ use crate::progress::Progress;
 use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::time::Tick;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,11 @@ impl Loading {
     /// Ascending by shard.
     pub fn at(&self, owner: ExecutorId) -> impl Iterator<Item = (ShardId, Arrival)> {
         self.by_owner.get(&owner).into_iter().flat_map(|shards| shards.iter()).map(|(shard, it)| (*shard, *it))
+    }
+
+    /// Those of `shards` that `owner` loads. It costs nothing if there are no `shards`.
+    pub fn among(&self, owner: ExecutorId, shards: &OrdSet<ShardId>) -> impl Iterator<Item = ShardId> {
+        self.at(owner).take_while(|_| !shards.is_empty()).map(|(shard, _)| shard).filter(|it| shards.contains(it))
     }
 
     /// When the longest load at `owner` began.

@@ -12,6 +12,7 @@
 //!
 //! The leader keeps one `Planner`, whose cost follows what has changed. [`plan`] asks a new one once.
 
+mod backlogs;
 mod homes;
 mod load;
 mod loading;
@@ -19,12 +20,12 @@ mod planner;
 mod preview;
 mod queue;
 mod shares;
-mod windows;
 
-pub(crate) use loading::Arrival;
+pub(crate) use loading::{Arrival, Loading};
 pub(crate) use planner::{Input, Placement, Planner, Rules, Snapshot};
 pub use preview::{Evenness, PlannedMoves, Preview, Question};
 
+use crate::health::{Bar, Objection};
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, Revision, ShardId};
 use crate::progress::Progress;
@@ -75,12 +76,14 @@ pub struct Settings {
     pub load_warning: Option<Duration>,
 }
 
-/// Why a shard that is served moves, from the most urgent down.
+/// Why a shard that has an owner moves, from the most urgent down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     Moved,
     Pinned,
     Drain,
+    /// It waits to load at a busy host.
+    Waiting,
     Home,
     Count,
     Load,
@@ -93,6 +96,7 @@ impl Reason {
             Self::Moved => "moved",
             Self::Pinned => "pinned",
             Self::Drain => "drained",
+            Self::Waiting => "waited to load",
             Self::Home => "returned",
             Self::Count => "rebalanced",
             Self::Load => "rebalanced for load",
@@ -126,8 +130,13 @@ impl Plan {
 
 /// What a planner must know of executors that is not stored.
 pub(crate) trait Hosts {
-    /// Whether it may be given shards now. One that may not keeps what it has, up to its share.
-    fn may_gain(&self, id: ExecutorId) -> bool;
+    /// The strongest objection that follows from how it is heard and reached. Only [`crate::health`] has the whole answer.
+    fn objection(&self, id: ExecutorId) -> Option<Objection>;
+
+    /// When it last said anything, if that is known.
+    fn heard_at(&self, _: ExecutorId) -> Option<Tick> {
+        None
+    }
 
     /// What it has said that it cannot serve (E4).
     fn report(&self, id: ExecutorId) -> Option<&HostReport>;
@@ -136,7 +145,9 @@ pub(crate) trait Hosts {
     fn progress(&self, id: ExecutorId) -> Option<&Progress>;
 
     /// Whether nobody can reach it. It gives up everything while another can take it.
-    fn is_gone(&self, id: ExecutorId) -> bool;
+    fn is_gone(&self, id: ExecutorId) -> bool {
+        self.objection(id).is_some_and(|it| it.bar() == Bar::Keeping)
+    }
 
     /// Whether every report is known. Until then nobody knows who has a share, so shares are no reason to move a shard (L2).
     fn all_reported(&self) -> bool;
@@ -161,8 +172,8 @@ impl Limits {
 }
 
 impl Hosts for Limits {
-    fn may_gain(&self, id: ExecutorId) -> bool {
-        !self.keep_only.contains(&id)
+    fn objection(&self, id: ExecutorId) -> Option<Objection> {
+        self.keep_only.contains(&id).then_some(Objection::Silent)
     }
 
     fn report(&self, _: ExecutorId) -> Option<&HostReport> {
@@ -171,10 +182,6 @@ impl Hosts for Limits {
 
     fn progress(&self, _: ExecutorId) -> Option<&Progress> {
         None
-    }
-
-    fn is_gone(&self, _: ExecutorId) -> bool {
-        false
     }
 
     fn all_reported(&self) -> bool {

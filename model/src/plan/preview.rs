@@ -3,6 +3,7 @@
 use super::{By, Hosts, Input, Planner};
 use crate::command::{Command, Draft, Outcome};
 use crate::error::Refusal;
+use crate::health::Objection;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, ExecutorName, InvalidValue, ShardId};
 use crate::progress::Progress;
@@ -35,6 +36,8 @@ pub struct Preview {
     pub before: Evenness,
     /// The spread after the moves.
     pub after: Evenness,
+    /// Why executors get no moves now, one sentence each. An older manager sends none.
+    pub objections: Vec<String>,
 }
 
 /// Shards that would go from one executor to another for one reason.
@@ -65,8 +68,8 @@ pub struct Evenness {
 struct Unpaced<'a>(&'a dyn Hosts);
 
 impl Hosts for Unpaced<'_> {
-    fn may_gain(&self, id: ExecutorId) -> bool {
-        self.0.may_gain(id)
+    fn objection(&self, id: ExecutorId) -> Option<Objection> {
+        self.0.objection(id)
     }
 
     fn report(&self, id: ExecutorId) -> Option<&HostReport> {
@@ -75,10 +78,6 @@ impl Hosts for Unpaced<'_> {
 
     fn progress(&self, id: ExecutorId) -> Option<&Progress> {
         self.0.progress(id).filter(|progress| progress.stopping)
-    }
-
-    fn is_gone(&self, id: ExecutorId) -> bool {
-        self.0.is_gone(id)
     }
 
     fn all_reported(&self) -> bool {
@@ -116,6 +115,7 @@ impl Planner {
             by,
             has_load: self.snapshot().estimates.is_significant(input.state.executors().len()),
             moves: moves.collect(),
+            objections: Vec::new(),
             before: self.evenness(input, |_| None),
             after: self.evenness(&supposed, |shard| targets.get(&shard).map(|(to, _)| *to)),
         })

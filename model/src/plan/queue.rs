@@ -85,10 +85,6 @@ impl Queue {
         shards.map(|shard| (*shard, self.intents[shard]))
     }
 
-    pub fn count_preparing(&self, to: ExecutorId) -> usize {
-        self.by_target.get(&to).map_or(0, |inbox| inbox.preparing.len())
-    }
-
     /// Adds a move, or changes its stage.
     pub fn put(&mut self, shard: ShardId, intent: Intent) {
         self.remove(shard);

@@ -1,6 +1,6 @@
 //! The executors that take shards, in the order of their counts, and the rule that compares two of them.
 
-use super::Hosts;
+use crate::health::Takers;
 use crate::ids::ExecutorId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,7 +206,7 @@ impl Shares {
     }
 
     /// Whether `id` may be given shards. If not, it waits and no later choice asks about it again.
-    pub fn may_gain(&mut self, hosts: &dyn Hosts, id: ExecutorId) -> bool {
+    pub fn may_gain(&mut self, hosts: Takers<'_>, id: ExecutorId) -> bool {
         let may_gain = self.contains(id) && hosts.may_gain(id);
         if !may_gain {
             self.set_availability(id, Availability::Waiting);
@@ -216,7 +216,7 @@ impl Shares {
 
     fn load(
         &self,
-        hosts: &dyn Hosts,
+        hosts: Takers<'_>,
         (availability, weight): (Availability, u32),
         (count, id): (u32, ExecutorId),
     ) -> Load {
@@ -226,7 +226,7 @@ impl Shares {
     }
 
     /// `None` if it is no taker.
-    pub fn load_of(&self, hosts: &dyn Hosts, id: ExecutorId) -> Option<Load> {
+    pub fn load_of(&self, hosts: Takers<'_>, id: ExecutorId) -> Option<Load> {
         let taker = self.takers.get(&id)?;
         Some(self.load(hosts, (taker.availability, taker.weight), (taker.owned + taker.incoming, id)))
     }
@@ -234,7 +234,7 @@ impl Shares {
     /// The `willing` taker that needs a shard most, of those whose availability is `worst` or better.
     pub fn receiver(
         &mut self,
-        hosts: &dyn Hosts,
+        hosts: Takers<'_>,
         worst: Availability,
         willing: impl Fn(ExecutorId) -> bool,
     ) -> Option<Load> {
@@ -250,7 +250,7 @@ impl Shares {
     }
 
     /// The taker that can best spare a shard for `to`, of those that should give one and are `able` to.
-    pub fn giver(&mut self, hosts: &dyn Hosts, to: Load, able: impl Fn(ExecutorId) -> bool) -> Option<ExecutorId> {
+    pub fn giver(&mut self, hosts: Takers<'_>, to: Load, able: impl Fn(ExecutorId) -> bool) -> Option<ExecutorId> {
         loop {
             let heaviest = self.classes.iter().filter_map(|(key, class)| {
                 let loads = class.iter().rev().map(|entry| self.load(hosts, *key, *entry));

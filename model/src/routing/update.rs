@@ -5,7 +5,7 @@ use crate::membership::{Gateway, Members, Routing, TunnelRecord};
 use crate::message::{Owner, Route, RoutingTable};
 use crate::records::{Record, Table};
 use crate::state::{ClusterState, ShardState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ pub struct Difference {
     pub owners: BTreeMap<ExecutorId, Option<Owner>>,
     /// The new route of each shard that changed.
     pub routes: BTreeMap<ShardId, ShardRoute>,
+    /// All parked shards, if they changed.
+    pub parked: Option<Arc<BTreeSet<ShardId>>>,
     /// Gateways that changed.
     pub gateways: BTreeMap<GatewayId, Option<Gateway>>,
     /// Tunnel records that changed.
@@ -98,6 +100,7 @@ impl Difference {
             revision: after.revision,
             owners: owners.collect(),
             routes: routes.collect(),
+            parked: (before.records.parked != after.records.parked).then(|| Arc::new(after.parked())),
             gateways: changes(&before.members().gateways, &after.members().gateways),
             tunnels,
             reconnect_grace,
@@ -108,7 +111,11 @@ impl Difference {
     /// Whether it changes no owner, route or member.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.owners.is_empty() && self.routes.is_empty() && self.gateways.is_empty() && self.tunnels.is_empty()
+        self.owners.is_empty()
+            && self.routes.is_empty()
+            && self.gateways.is_empty()
+            && self.tunnels.is_empty()
+            && self.parked.is_none()
     }
 
     /// Adds the difference that follows this one. Applying the sum builds one table instead of two.
@@ -119,6 +126,7 @@ impl Difference {
         next.check_base(self.revision)?;
         self.owners.extend(next.owners.clone());
         self.routes.extend(&next.routes);
+        self.parked = next.parked.clone().or(self.parked.take());
         self.gateways.extend(next.gateways.clone());
         self.tunnels.extend(next.tunnels.clone());
         (self.revision, self.reconnect_grace, self.sent_at_ms) = (next.revision, next.reconnect_grace, next.sent_at_ms);
@@ -137,6 +145,7 @@ impl Difference {
         Ok(Routing {
             table: Arc::new(self.table(&before.table)?),
             members: Arc::new(members),
+            parked: Arc::clone(self.parked.as_ref().unwrap_or(&before.parked)),
             reconnect_grace: self.reconnect_grace,
             sent_at_ms: self.sent_at_ms,
         })

@@ -1,6 +1,7 @@
 use super::world::{LEASE, World, executor, key_hash, nothing, settings};
 use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Confirmation, Event, Note, Reply, Settings};
+use leasehold_model::protocol::Ending;
 use leasehold_model::set::Holdings;
 use leasehold_model::{Claim, GrantSeq, ManagerId, Revision, ShardEpoch, ShardId, Tick, Ttl};
 use std::sync::Arc;
@@ -180,7 +181,7 @@ fn without_the_lease_key_nobody_renews_or_deregisters_for_another() {
     w.step(Event::Renew { request, renewal: Box::new(renewal), key_hash: key_hash(2) });
     assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
     let request = leasehold_model::leader::RequestId(900);
-    w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2), quotas: None });
+    w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(2), quotas: None, ending: Ending::Stop });
     assert!(matches!(w.refusal(request), Refusal::BadCredential(_)));
     assert_eq!((w.deadline(1), Arc::clone(&w.stored)), before);
 }

@@ -1,6 +1,7 @@
 //! The leader's decisions as tables: given a history, expect exact answers, commits and pushes.
 
 mod granting;
+mod health;
 mod history;
 mod hosts;
 mod moving;
@@ -9,6 +10,7 @@ mod passes;
 mod quotas;
 mod registering;
 mod returning;
+mod service;
 mod standing_still;
 mod viewing;
 mod witnesses;

@@ -9,7 +9,7 @@ use leasehold_model::leader::{
     BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
 };
 use leasehold_model::message::{LeaseKey, Push};
-use leasehold_model::protocol::{Grant, Registration, Renewal};
+use leasehold_model::protocol::{Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::status::ClusterStatus;
@@ -267,7 +267,13 @@ impl World {
 
     pub fn deregister(&mut self, n: u128) -> RequestId {
         let request = self.request();
-        self.step(Event::Deregister { request, id: executor(n), key_hash: key_hash(n), quotas: None });
+        self.step(Event::Deregister {
+            request,
+            id: executor(n),
+            key_hash: key_hash(n),
+            quotas: None,
+            ending: Ending::Stop,
+        });
         request
     }
 

@@ -7,6 +7,7 @@ use crate::routing::{self, Updates};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
+use leasehold_model::compat::protocol::ending_of;
 use leasehold_model::compat::protocol::{
     Deregistration, Grant, Granted, Registration, RegistrationExtras, Renewal, RenewalExtras,
 };
@@ -52,7 +53,11 @@ impl<M: Manager + ?Sized> ManagerApi for M {
 
     async fn deregister_with(&self, leaver: Deregistration, quotas: Option<QuotaReport>) -> Result<(), CallError> {
         let Deregistration { executor, lease_key } = leaver;
-        Ok(Manager::deregister(self, protocol::Deregistration { executor, lease_key, quotas }).await?)
+        Ok(Manager::deregister(
+            self,
+            protocol::Deregistration { executor, lease_key, ending: ending_of(quotas.as_ref()), quotas },
+        )
+        .await?)
     }
 
     async fn routing_table(&self) -> Result<Arc<RoutingTable>, CallError> {
@@ -163,7 +168,7 @@ impl Manager for Released {
     }
 
     async fn deregister(&self, leaver: protocol::Deregistration) -> Result<(), error::CallError> {
-        let protocol::Deregistration { executor, lease_key, quotas } = leaver;
+        let protocol::Deregistration { executor, lease_key, quotas, .. } = leaver;
         Ok(self.0.deregister_with(Deregistration { executor, lease_key }, quotas).await?)
     }
 

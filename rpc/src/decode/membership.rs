@@ -99,7 +99,9 @@ pub(crate) fn routing(mut table: Option<wire::RoutingTable>) -> Decoded<Routing>
         let (id, record) = record(wire).map_err(|invalid| invalid.within(&format!("table.members.tunnels[{at}]")))?;
         members.tunnels.insert(id, record);
     }
+    let parked = table.as_mut().map(|table| std::mem::take(&mut table.parked)).unwrap_or_default();
     Ok(Routing {
+        parked: Arc::new(super::placement::shards("table.parked", parked)?),
         table: Arc::new(super::routing_table(table)?),
         members: Arc::new(members),
         reconnect_grace: Duration::from_millis(wire.reconnect_grace_ms),

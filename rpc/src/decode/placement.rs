@@ -8,7 +8,8 @@ use leasehold_model::plan::{Evenness, PlannedMoves, Preview, Question};
 use leasehold_model::progress::{Advice, Preparation, Preparations, Progress};
 use leasehold_model::status::{HotShard, PinStatus, PlacementStatus};
 use leasehold_model::steering::Steer;
-use leasehold_model::{ExecutorName, InvalidValue};
+use leasehold_model::{ExecutorName, InvalidValue, ShardId};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn name(field: &str, name: String) -> Decoded<ExecutorName> {
@@ -21,6 +22,10 @@ fn as_many(field: &str, len: usize, wanted: usize, what: &str) -> Decoded<()> {
     } else {
         Err(InvalidValue::new(field, format!("{len} entries"), format!("{wanted}, one per {what}")))
     }
+}
+
+pub(super) fn shards(field: &str, wire: Vec<u32>) -> Decoded<BTreeSet<ShardId>> {
+    Ok(list(field, wire, any_shard)?.into_iter().collect())
 }
 
 /// The progress that comes with a claim of so many shards.
@@ -39,6 +44,7 @@ pub(super) fn progress(wire: wire::Progress, claimed: usize) -> Decoded<Progress
         loading: list("loading_shards", wire.loading_shards, any_shard)?.into_iter().zip(wire.loading_ms).collect(),
         lapsed: wire.lapsed,
         failed: wire.failed,
+        interrupted: wire.interrupted.map(|it| shards("interrupted", it.shards)).transpose()?,
         stopping: wire.stopping,
         awaits_settling: wire.awaits_settling,
         preparations: Preparations {
@@ -65,6 +71,8 @@ pub(crate) fn steer(wire: wire::SteerPlacementRequest) -> Decoded<Steer> {
             Steer::Pin(any_shard(it.shard)?, name("to", it.to)?, span)
         }
         Action::Unpin(shard) => Steer::Unpin(any_shard(shard)?),
+        Action::Park(shard) => Steer::Park(any_shard(shard)?),
+        Action::Unpark(shard) => Steer::Unpark(any_shard(shard)?),
         Action::Paused(true) => Steer::Pause,
         Action::Paused(false) => Steer::Resume,
     })
@@ -90,6 +98,7 @@ pub(crate) fn preview(wire: wire::PreviewPlacementResponse) -> Decoded<Preview> 
         moves: list("moves", wire.moves, moves)?,
         before: evenness("before", wire.before)?,
         after: evenness("after", wire.after)?,
+        objections: list("objections", wire.objections, Ok)?,
     })
 }
 

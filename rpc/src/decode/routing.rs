@@ -47,6 +47,7 @@ pub(crate) fn difference(mut wire: wire::RoutingDifference) -> Decoded<Differenc
         revision,
         owners: changes(("owners", wire.owners, keyed_owner), ("removed_owners", &wire.removed_owners, executor_id))?,
         routes,
+        parked: wire.parked.map(|it| super::placement::shards("parked", it.shards)).transpose()?.map(Into::into),
         gateways: changes(
             ("members.gateways", members.gateways, gateway),
             ("removed_gateways", &wire.removed_gateways, gateway_id),

@@ -4,7 +4,7 @@ use super::lease::{oplog_store, program};
 use super::{Decoded, Path, at_most, condition, executor_id, membership, millis, zone};
 use crate::bounds::MAX_LIST;
 use crate::wire;
-use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::compat::follower_mark::stated_kind;
 use leasehold_model::message::{ShardTotals, Weight};
 use leasehold_model::report::{
     Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, ProgramStatus, StoreMember, Summary,
@@ -22,6 +22,7 @@ pub(crate) fn status(wire: wire::GetClusterStatusResponse) -> Decoded<ClusterSta
         shard_count: ShardCount::new(wire.shard_count)?,
         totals: ShardTotals { owned: wire.owned, releasing: wire.releasing, unassigned: wire.unassigned },
         unassigned_because: wire.unassigned_because,
+        set_aside: wire.set_aside,
         leading_ms: millis("leading_ms", wire.leading_ms)?,
         summary: wire.summary.map(summary),
         oplog_store: wire.oplog_store.as_ref().map(oplog_store).transpose()?,
@@ -42,7 +43,8 @@ fn executor(wire: wire::ExecutorStatus) -> Decoded<ExecutorStatus> {
     let id = executor_id(&wire.executor_id)?;
     Ok(ExecutorStatus {
         id,
-        kind: kind_of(id),
+        kind: stated_kind(id, wire.follower)?,
+        objection: wire.objection,
         name: ExecutorName::new(wire.name)?,
         address: Address::new(wire.address)?,
         zone: zone(wire.zone)?,

@@ -16,6 +16,7 @@ pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> 
         routes,
         epochs,
         members: None,
+        parked: Vec::new(),
     })
 }
 

@@ -2,10 +2,11 @@
 
 use super::{condition, holdings, host_report, pairs, placement, quota, witness};
 use crate::wire;
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::program::Program;
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::{Claim, ShardSet};
 
 fn set(set: &ShardSet) -> wire::ShardSet {
@@ -49,6 +50,7 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
         name: registration.name.into(),
         address: registration.address.into(),
         zone: registration.zone,
+        follower: Some(registration.kind == ExecutorKind::Follower),
         weight: registration.weight.get(),
         lease_key: registration.lease_key.0.to_vec(),
         oplog_store: registration.oplog_store.as_ref().map(oplog_store),
@@ -95,6 +97,11 @@ pub(crate) fn deregistration(deregistration: &Deregistration) -> wire::Deregiste
         executor_id: deregistration.executor.as_bytes().to_vec(),
         lease_key: deregistration.lease_key.0.to_vec(),
         quotas: deregistration.quotas.as_ref().map(quota::report),
+        crashed: Some(deregistration.ending != Ending::Stop),
+        interrupted: match &deregistration.ending {
+            Ending::Crash { interrupted } => interrupted.as_ref().map(placement::shards),
+            Ending::Stop => None,
+        },
     }
 }
 

@@ -71,7 +71,11 @@ pub(crate) fn routing(routing: &Routing) -> Option<wire::RoutingTable> {
         reconnect_grace_ms: millis(routing.reconnect_grace),
         sent_at_ms: routing.sent_at_ms,
     });
-    Some(wire::RoutingTable { members, ..super::routing_table(&routing.table)? })
+    Some(wire::RoutingTable {
+        members,
+        parked: super::placement::shards(&routing.parked).shards,
+        ..super::routing_table(&routing.table)?
+    })
 }
 
 pub(super) fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {

@@ -1,10 +1,16 @@
 //! Progress, advice, and the operator's calls about placement.
 
 use crate::wire::{self, steer_placement_request::Action};
+use leasehold_model::ShardId;
 use leasehold_model::plan::{Evenness, PlannedMoves, Preview, Question};
 use leasehold_model::progress::{Advice, Preparation, Progress};
 use leasehold_model::status::{HotShard, PinStatus, PlacementStatus};
 use leasehold_model::steering::Steer;
+use std::collections::BTreeSet;
+
+pub(super) fn shards(shards: &BTreeSet<ShardId>) -> wire::ShardList {
+    wire::ShardList { shards: shards.iter().map(|shard| shard.0).collect() }
+}
 
 pub(super) fn progress(progress: Progress) -> wire::Progress {
     let (loading_shards, loading_ms) = progress.loading.into_iter().map(|(shard, ms)| (shard.0, ms)).unzip();
@@ -19,6 +25,7 @@ pub(super) fn progress(progress: Progress) -> wire::Progress {
         loading_ms,
         lapsed: progress.lapsed,
         failed: progress.failed,
+        interrupted: progress.interrupted.as_ref().map(shards),
         stopping: progress.stopping,
         awaits_settling: progress.awaits_settling,
         prepare_slots: progress.preparations.slots,
@@ -40,6 +47,8 @@ pub(crate) fn steer(steer: Steer) -> wire::SteerPlacementRequest {
             Action::Pin(wire::ShardPin { shard: shard.0, to: to.into(), for_ms })
         }
         Steer::Unpin(shard) => Action::Unpin(shard.0),
+        Steer::Park(shard) => Action::Park(shard.0),
+        Steer::Unpark(shard) => Action::Unpark(shard.0),
         Steer::Pause => Action::Paused(true),
         Steer::Resume => Action::Paused(false),
     };
@@ -52,7 +61,9 @@ pub(crate) fn question(Question { by, draining }: Question) -> wire::PreviewPlac
     wire::PreviewPlacementRequest { by, executor: executor.map(Into::into), draining: draining.unwrap_or(false) }
 }
 
-pub(crate) fn preview(Preview { by, has_load, moves, before, after }: Preview) -> wire::PreviewPlacementResponse {
+pub(crate) fn preview(
+    Preview { by, has_load, moves, before, after, objections }: Preview,
+) -> wire::PreviewPlacementResponse {
     let evenness = |Evenness { fewest_shards, most_shards, busiest_to_mean }| {
         Some(wire::Evenness { fewest_shards, most_shards, busiest_to_mean })
     };
@@ -63,7 +74,7 @@ pub(crate) fn preview(Preview { by, has_load, moves, before, after }: Preview) -
         shards: shards.into_iter().map(|shard| shard.0).collect(),
     });
     let (by, moves) = (by.as_str().to_owned(), moves.collect());
-    wire::PreviewPlacementResponse { by, has_load, moves, before: evenness(before), after: evenness(after) }
+    wire::PreviewPlacementResponse { by, has_load, moves, before: evenness(before), after: evenness(after), objections }
 }
 
 pub(super) fn status(

@@ -53,6 +53,7 @@ pub(crate) fn difference(difference: &Difference, members: bool) -> wire::Routin
         ..Default::default()
     };
     if members {
+        message.parked = difference.parked.as_deref().map(super::placement::shards);
         message.members = Some(wire::Members {
             gateways: present(&difference.gateways).map(gateway).collect(),
             tunnels: present(&difference.tunnels).map(record).collect(),

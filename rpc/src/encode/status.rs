@@ -3,6 +3,7 @@
 use super::condition;
 use super::lease::{oplog_store, program};
 use crate::wire;
+use leasehold_model::follow::ExecutorKind;
 use leasehold_model::report::{
     Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, ProgramStatus, StoreMember, Summary,
 };
@@ -17,6 +18,7 @@ pub(crate) fn status(status: ClusterStatus) -> wire::GetClusterStatusResponse {
         owned: status.totals.owned,
         releasing: status.totals.releasing,
         unassigned: status.totals.unassigned,
+        set_aside: status.set_aside,
         unassigned_because: status.unassigned_because,
         troubles: status.troubles,
         executors: status.executors.into_iter().map(executor).collect(),
@@ -40,6 +42,8 @@ fn executor(executor: ExecutorStatus) -> wire::ExecutorStatus {
         executor_id: executor.id.as_bytes().to_vec(),
         name: executor.name.into(),
         address: executor.address.into(),
+        follower: Some(executor.kind == ExecutorKind::Follower),
+        objection: executor.objection,
         zone: executor.zone,
         weight: executor.weight.get(),
         owned: executor.owned,

@@ -2,7 +2,7 @@
 
 use crate::bounds::MAX_DETAIL;
 use leasehold_model::InvalidValue;
-use leasehold_model::error::Refusal;
+use leasehold_model::error::{PARKED, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
 use std::collections::{BTreeMap, HashMap};
@@ -28,6 +28,9 @@ pub fn details(refusal: &Refusal) -> BTreeMap<&'static str, String> {
         }
         Refusal::HandoffInProgress { shard, why } | Refusal::ShardUnassigned { shard, why } => {
             BTreeMap::from([("shard", shard.to_string()), ("why", text(why))])
+        }
+        Refusal::ShardParked { shard } => {
+            BTreeMap::from([("shard", shard.to_string()), ("why", PARKED.to_owned()), ("parked", true.to_string())])
         }
         Refusal::NotLeader { leader } => leader.iter().map(|leader| ("leader", leader.to_string())).collect(),
         Refusal::LeadershipUnconfirmed { why }
@@ -82,6 +85,7 @@ pub(super) fn refusal(reason: &str, details: &HashMap<String, String>) -> Option
             Refusal::WrongOwner { shard: read.shard()?, owner: read.owner()?, revision: read.revision("revision")? }
         }
         "HANDOFF_IN_PROGRESS" => Refusal::HandoffInProgress { shard: read.shard()?, why: read.text("why")? },
+        "SHARD_UNASSIGNED" if details.contains_key("parked") => Refusal::ShardParked { shard: read.shard()? },
         "SHARD_UNASSIGNED" => Refusal::ShardUnassigned { shard: read.shard()?, why: read.text("why")? },
         "DRAINING" => Refusal::Draining { executor: read.text("executor")? },
         "NOT_LEADER" => Refusal::NotLeader { leader: read.optional("leader")? },

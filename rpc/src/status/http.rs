@@ -13,6 +13,7 @@ pub const fn http_status(refusal: &Refusal) -> u16 {
         Refusal::ShardingNotReady { .. }
         | Refusal::HandoffInProgress { .. }
         | Refusal::ShardUnassigned { .. }
+        | Refusal::ShardParked { .. }
         | Refusal::Draining { .. }
         | Refusal::NotLeader { .. }
         | Refusal::LeadershipUnconfirmed { .. }

@@ -24,6 +24,7 @@ fn every_refusal() -> Vec<Refusal> {
         Refusal::WrongOwner { shard: ShardId(0), owner: None, revision: Revision(0) },
         Refusal::HandoffInProgress { shard, why: why() },
         Refusal::ShardUnassigned { shard, why: String::new() },
+        Refusal::ShardParked { shard },
         Refusal::Draining { executor: "executor-1".to_owned() },
         Refusal::NotLeader { leader: Some(Address::new("m2:7001").unwrap()) },
         Refusal::NotLeader { leader: None },
@@ -52,7 +53,7 @@ fn every_refusal() -> Vec<Refusal> {
     ]
 }
 
-const PLACES: usize = 28;
+const PLACES: usize = 29;
 
 fn place(refusal: &Refusal) -> usize {
     match refusal {
@@ -84,6 +85,7 @@ fn place(refusal: &Refusal) -> usize {
         Refusal::OplogDamaged { .. } => 25,
         Refusal::NameTaken { .. } => 26,
         Refusal::QuotaExhausted(_) => 27,
+        Refusal::ShardParked { .. } => 28,
     }
 }
 

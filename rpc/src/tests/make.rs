@@ -3,7 +3,7 @@
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE};
 use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::message::*;
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::status::{ClusterStatus, ExecutorStatus};
 use leasehold_model::witness::{Terms, Witnessing};
@@ -129,6 +129,7 @@ fn progress(g: &mut Gen, claimed: usize) -> progress::Progress {
         loading: some(g, |g| (ShardId::make(g), u64::arbitrary(g))).into_iter().collect(),
         lapsed: bool::arbitrary(g),
         failed: bool::arbitrary(g),
+        interrupted: maybe(g, |g| some(g, ShardId::make).into_iter().collect()),
         stopping: bool::arbitrary(g),
         awaits_settling: bool::arbitrary(g),
         preparations: progress::Preparations { slots: u32::arbitrary(g), within_ms: u64::arbitrary(g), shards },
@@ -195,7 +196,14 @@ impl Make for Renewal {
 
 impl Make for Deregistration {
     fn make(g: &mut Gen) -> Self {
-        Self { executor: executor(g), lease_key: LeaseKey(bytes32(g)), quotas: None }
+        let crash =
+            maybe(g, |g| Ending::Crash { interrupted: maybe(g, |g| some(g, ShardId::make).into_iter().collect()) });
+        Self {
+            executor: executor(g),
+            lease_key: LeaseKey(bytes32(g)),
+            quotas: None,
+            ending: crash.unwrap_or(Ending::Stop),
+        }
     }
 }
 
@@ -247,6 +255,7 @@ fn executor_status(g: &mut Gen) -> ExecutorStatus {
     ExecutorStatus {
         id,
         kind: kind_of(id),
+        objection: maybe(g, |_| "is silent".to_owned()),
         name: name(g),
         address: address(g),
         zone: zone(g),

@@ -46,7 +46,13 @@ fn members_and_presence_survive_the_wire_at_under_120_bytes_a_tunnel() {
         members.tunnels.insert(ExecutorId::from_u128(n.into()), record);
     }
     let (table, members) = (Arc::new(samples::table()), Arc::new(members));
-    let routing = Routing { table, members, reconnect_grace: Duration::from_millis(500), sent_at_ms: 1000 };
+    let routing = Routing {
+        table,
+        members,
+        parked: Arc::new([leasehold_model::ShardId(1)].into()),
+        reconnect_grace: Duration::from_millis(500),
+        sent_at_ms: 1000,
+    };
     let sent = encode::routing(&routing).unwrap();
     assert!(sent.encoded_len() < 1_200_000, "{}", sent.encoded_len());
     assert!(decode::routing(Some(sent)).unwrap() == routing);

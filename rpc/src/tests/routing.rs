@@ -37,6 +37,7 @@ pub(super) fn difference() -> Difference {
     let (base, newcomer) = (samples::table().revision, ExecutorId::from_u128(1));
     let owned = ShardRoute::Owned(newcomer, ShardEpoch::owned(9).unwrap());
     Difference {
+        parked: Some(Arc::new([ShardId(1)].into())),
         base,
         revision: base.next(),
         owners: [(newcomer, Some(Owner { executor: newcomer, ..samples::owner() })), (ExecutorId::from_u128(2), None)]
@@ -96,7 +97,13 @@ fn command(state: &ClusterState, random: &mut StdRng) -> Command {
 
 fn routing(state: &ClusterState) -> Routing {
     let (table, members) = (Arc::new(routing_table(state, samples::manager())), Arc::new(state.members().clone()));
-    Routing { table, members, reconnect_grace: GRACE, sent_at_ms: state.revision.0.cast_signed() }
+    Routing {
+        table,
+        members,
+        parked: state.parked().into(),
+        reconnect_grace: GRACE,
+        sent_at_ms: state.revision.0.cast_signed(),
+    }
 }
 
 fn over_the_wire(update: &Update) -> Update {

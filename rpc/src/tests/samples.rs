@@ -7,7 +7,7 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::holder::Life;
 use leasehold_model::host_report::{HostReport, ShardRefusal};
 use leasehold_model::message::*;
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::status::{ClusterStatus, ExecutorStatus};
 use leasehold_model::*;
@@ -74,7 +74,7 @@ pub(crate) fn renewal() -> Renewal {
 }
 
 pub(crate) fn deregistration() -> Deregistration {
-    Deregistration { executor: executor(), lease_key: LeaseKey([7; 32]), quotas: None }
+    Deregistration { executor: executor(), lease_key: LeaseKey([7; 32]), quotas: None, ending: Ending::Stop }
 }
 
 pub(crate) fn push() -> Push {
@@ -115,6 +115,7 @@ pub(crate) fn status() -> ClusterStatus {
         condition: condition(),
         registered_at_ms: 1_764_666_000_000,
         kind: ExecutorKind::Dialled,
+        objection: None,
     };
     ClusterStatus {
         totals: ShardTotals { owned: 500, releasing: 2, unassigned: 522 },

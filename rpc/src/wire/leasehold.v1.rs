@@ -1714,6 +1714,14 @@ pub struct Progress {
     /// Its application hangs or has ended, so it loses its shards without a hand-over.
     #[prost(bool, tag = "11")]
     pub failed: bool,
+    /// With `failed`: the shards that the application was loading just then. Absent: unknown.
+    #[prost(message, optional, tag = "12")]
+    pub interrupted: ::core::option::Option<ShardList>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardList {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Preparation {
@@ -1741,7 +1749,7 @@ pub struct Advice {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SteerPlacementRequest {
-    #[prost(oneof = "steer_placement_request::Action", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "steer_placement_request::Action", tags = "1, 2, 3, 4, 5, 6")]
     pub action: ::core::option::Option<steer_placement_request::Action>,
 }
 /// Nested message and enum types in `SteerPlacementRequest`.
@@ -1758,6 +1766,12 @@ pub mod steer_placement_request {
         /// True pauses balancing, false resumes it.
         #[prost(bool, tag = "4")]
         Paused(bool),
+        /// The shard that nobody may load from now on.
+        #[prost(uint32, tag = "5")]
+        Park(u32),
+        /// The shard that may be loaded again.
+        #[prost(uint32, tag = "6")]
+        Unpark(u32),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1806,6 +1820,9 @@ pub struct PreviewPlacementResponse {
     pub before: ::core::option::Option<Evenness>,
     #[prost(message, optional, tag = "5")]
     pub after: ::core::option::Option<Evenness>,
+    /// Why executors get no moves now, one sentence each.
+    #[prost(string, repeated, tag = "6")]
+    pub objections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Shards that would go from one executor to another for one reason.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2000,6 +2017,9 @@ pub struct RegisterRequest {
     /// SHA-256 of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     #[prost(bytes = "vec", optional, tag = "70")]
     pub tunnel_hash: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Whether it gets its sets by FollowShards. It must agree with the mark in its id, which stands in if this is absent.
+    #[prost(bool, optional, tag = "11")]
+    pub follower: ::core::option::Option<bool>,
 }
 /// What a host runs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2126,6 +2146,12 @@ pub struct DeregisterRequest {
     /// Its final totals. Without them, capacity that it holds is written off.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaReport>,
+    /// Whether it has crashed. Absent: it has, unless there are `quotas`.
+    #[prost(bool, optional, tag = "3")]
+    pub crashed: ::core::option::Option<bool>,
+    /// With `crashed`: the shards that it was loading just then. Absent: unknown.
+    #[prost(message, optional, tag = "4")]
+    pub interrupted: ::core::option::Option<ShardList>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeregisterResponse {}
@@ -2214,6 +2240,9 @@ pub struct RoutingDifference {
     /// Executors whose tunnel record is gone: 16 bytes each.
     #[prost(bytes = "vec", repeated, tag = "72")]
     pub removed_tunnels: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// All parked shards. Absent: they are the same as before.
+    #[prost(message, optional, tag = "9")]
+    pub parked: ::core::option::Option<ShardList>,
 }
 /// The committed owners of all shards. Advisory: the executor decides admission.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2240,6 +2269,9 @@ pub struct RoutingTable {
     /// The gateways and the tunnel records, if they were asked for and there are any.
     #[prost(message, optional, tag = "70")]
     pub members: ::core::option::Option<Members>,
+    /// The shards that nobody may load. Sent to those who ask for members.
+    #[prost(uint32, repeated, tag = "7")]
+    pub parked: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterStatusRequest {
@@ -2313,6 +2345,9 @@ pub struct GetClusterStatusResponse {
     /// The executors that use tunnels or did so lately, by name.
     #[prost(message, repeated, tag = "71")]
     pub presence: ::prost::alloc::vec::Vec<Presence>,
+    /// How many of the unassigned and loading shards are parked or bad.
+    #[prost(uint32, tag = "12")]
+    pub set_aside: u32,
 }
 /// The executors that run one service at one version.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2407,6 +2442,12 @@ pub struct ExecutorStatus {
     /// The calls and costs of its shards in a minute; absent if unknown.
     #[prost(uint64, optional, tag = "16")]
     pub load_per_min: ::core::option::Option<u64>,
+    /// Why no shard moves to it now. The text follows its name.
+    #[prost(string, optional, tag = "17")]
+    pub objection: ::core::option::Option<::prost::alloc::string::String>,
+    /// As in RegisterRequest.
+    #[prost(bool, optional, tag = "18")]
+    pub follower: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainShardRequest {

@@ -9,7 +9,7 @@ use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::Life;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::*;
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::set::Holdings;
 use leasehold_model::status::ClusterStatus;
@@ -75,7 +75,12 @@ pub fn renewal() -> Renewal {
 }
 
 pub fn deregistration() -> Deregistration {
-    Deregistration { executor: ExecutorId::from_u128(1), lease_key: LeaseKey([7; 32]), quotas: None }
+    Deregistration {
+        executor: ExecutorId::from_u128(1),
+        lease_key: LeaseKey([7; 32]),
+        quotas: None,
+        ending: Ending::Stop,
+    }
 }
 
 pub fn push() -> Push {

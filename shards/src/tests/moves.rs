@@ -127,13 +127,14 @@ fn the_window_starts_at_one_shard_and_doubles() {
 
 /// Case 84.
 #[test]
-fn a_join_while_every_load_fails_costs_one_shard_at_a_time_and_the_shares_even_out_afterwards() {
+fn a_join_while_every_load_fails_costs_one_shard_and_one_trial_and_the_shares_even_out_afterwards() {
     cluster(24, async |world| {
         let mut hosts = world.settled(&NAMES[..3], cold(MOMENT)).await;
         let failing = Script { refuse_all: true, ..cold(MOMENT) };
         hosts.iter().for_each(|host| *host.shards.handler().script() = failing.clone());
         hosts.push(world.start("d", failing).await);
-        assert_eq!(world.outage(sleep(5 * SECOND)).await.0, 1);
+        assert_eq!(world.outage(sleep(SECOND)).await.0, 1);
+        assert_eq!(world.outage(sleep(5 * SECOND)).await.0, 2);
         hosts.iter().for_each(|host| *host.shards.handler().script() = cold(MOMENT));
         until("the shares are even", 10 * LEASE, || hosts.iter().all(|host| host.held().len() == 6)).await;
     });
@@ -316,6 +317,20 @@ fn a_stop_does_not_drain_without_a_taker_or_without_a_manager_that_answers() {
             let stopped = async { hosts[0].holds(0, if cut { SECOND + MOMENT } else { MOMENT }).await };
             tokio::join!(hosts[0].shards.leave(), stopped).0.unwrap();
         }
+    });
+}
+
+/// C6.
+#[test]
+fn a_drain_goes_on_preparing_while_prepared_shards_wait_for_the_window() {
+    cluster(64, async |world| {
+        let hosts = world.settled(&["a", "b"], warm(SECOND)).await;
+        // The first hand-over waits for these calls, and fills the window.
+        let _calls: Vec<_> =
+            hosts[0].held().into_iter().map(|shard| hosts[0].shards.enter_shard(shard).unwrap()).collect();
+        world.drain("a", true).await;
+        sleep(SECOND + MOMENT).await;
+        assert_eq!(world.status().await.executors[1].preparing, 7 + 8);
     });
 }
 

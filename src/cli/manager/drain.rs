@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two questions to the manager.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// For how many executors a drain that is held up says why they take no shards.
+const QUOTED: usize = 4;
 /// Names the executor in whose environment a stop hook runs.
 const OWN_NAME: &str = "LEASEHOLD__EXECUTOR__NAME";
 
@@ -108,8 +110,8 @@ impl Drain<'_> {
         }
     }
 
-    /// Requests the drain, and waits until the executor holds no shard and every shard is served. Managers may be away at any
-    /// time. Fails with 75 when `within` has passed, and with 1 when waiting cannot help.
+    /// Requests the drain, and waits until the executor holds no shard and all but parked and bad shards are served.
+    /// Managers may be away at any time. Fails with 75 when `within` has passed, and with 1 when waiting cannot help.
     async fn wait(&mut self, within: Duration) -> Result<(), Failure> {
         let began = Instant::now();
         // The first attempt is not cut short, so even the shortest wait starts the drain.
@@ -149,13 +151,19 @@ impl Drain<'_> {
         if lives().any(|life| !life.draining && !life.superseded) {
             return Err(Failure::new(Exit::Failed, format!("{name} is not draining any more; drain it again")));
         }
+        let awaited = (status.totals.unassigned + status.loading()).saturating_sub(status.set_aside);
         match (lives().map(|life| life.owned + life.releasing).sum::<u32>(), status.totals.unassigned) {
-            (0, 0) => Ok((status.loading() > 0).then(|| format!("{} shards are still loading", status.loading()))),
+            (0, _) if awaited == 0 => Ok(None),
+            (0, 0) => Ok(Some(format!("{awaited} shards are still loading"))),
             _ if status.nobody_takes() => {
                 Err(Failure::new(Exit::Failed, format!("{name} cannot hand off: {NOBODY_TAKES}")))
             }
             (0, unassigned) => Ok(Some(format!("{unassigned} shards have no owner yet"))),
-            (held, _) => Ok(Some(format!("it holds {held} shards"))),
+            (held, _) => {
+                let others = status.executors.iter().filter(|it| it.name != *name);
+                let objections = others.filter_map(|it| Some(format!("; {} {}", it.name, it.objection.as_ref()?)));
+                Ok(Some(format!("it holds {held} shards{}", String::from_iter(objections.take(QUOTED)))))
+            }
         }
     }
 

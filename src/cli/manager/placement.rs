@@ -1,4 +1,4 @@
-//! `shard-manager move`, `pin`, `unpin` and `rebalance`.
+//! `shard-manager move`, `pin`, `unpin`, `park`, `unpark` and `rebalance`.
 
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
@@ -44,6 +44,20 @@ pub(super) enum PlacementCommand {
         #[command(flatten)]
         ask: Change,
     },
+    /// Take a shard out of service: nobody loads it, and its callers are refused at once
+    Park {
+        /// Its number
+        shard: u32,
+        #[command(flatten)]
+        ask: Change,
+    },
+    /// Let a parked shard be loaded again
+    Unpark {
+        /// Its number
+        shard: u32,
+        #[command(flatten)]
+        ask: Change,
+    },
     /// Pause, resume or preview balancing
     #[command(subcommand)]
     Rebalance(Rebalance),
@@ -79,6 +93,8 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
         PlacementCommand::Move { shard, to, ask } => (Steer::Move(ShardId(shard), to), ask),
         PlacementCommand::Pin { shard, to, span, ask } => (Steer::Pin(ShardId(shard), to, span), ask),
         PlacementCommand::Unpin { shard, ask } => (Steer::Unpin(ShardId(shard)), ask),
+        PlacementCommand::Park { shard, ask } => (Steer::Park(ShardId(shard)), ask),
+        PlacementCommand::Unpark { shard, ask } => (Steer::Unpark(ShardId(shard)), ask),
         PlacementCommand::Rebalance(Rebalance::Pause(ask)) => (Steer::Pause, ask),
         PlacementCommand::Rebalance(Rebalance::Resume(ask)) => (Steer::Resume, ask),
         PlacementCommand::Rebalance(Rebalance::Plan { by, without, ask }) => {
@@ -89,10 +105,10 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
     ask.answer(ask.manager().steer(steer.clone(), None)).await?;
     let done = serde_json::json!({ "action": steer.action(), "shard": steer.shard(), "done": steer.to_string() });
     show(&done, ask.json, || match steer {
-        Steer::Move(shard, _) | Steer::Pin(shard, ..) => {
+        Steer::Move(shard, _) | Steer::Pin(shard, ..) | Steer::Unpark(shard) => {
             format!("{steer}; `shard-manager explain {shard}` shows where it is")
         }
-        Steer::Unpin(_) | Steer::Pause | Steer::Resume => steer.to_string(),
+        Steer::Unpin(_) | Steer::Park(_) | Steer::Pause | Steer::Resume => steer.to_string(),
     })?;
     Ok(Exit::Fine)
 }
@@ -103,7 +119,7 @@ async fn plan(question: Question, ask: &Asked) -> Result<Exit, Failure> {
     Ok(Exit::Fine)
 }
 
-fn render(Preview { by, has_load, moves, before, after }: &Preview) -> String {
+fn render(Preview { by, has_load, moves, before, after, objections }: &Preview) -> String {
     let count: usize = moves.iter().map(|it| it.shards.len()).sum();
     let idle = if *by == By::Load && !has_load { "; there is no load to speak of yet" } else { "" };
     let mut parts = vec![format!("moves by {}: {count}{idle}", by.as_str())];
@@ -120,5 +136,6 @@ fn render(Preview { by, has_load, moves, before, after }: &Preview) -> String {
         spread.add_row([when.to_owned(), format!("{fewest_shards} to {most_shards}"), load]);
     }
     parts.push(spread.to_string());
+    parts.extend((!objections.is_empty()).then(|| format!("given no moves now:\n  {}", objections.join("\n  "))));
     parts.join("\n\n")
 }

@@ -3,8 +3,8 @@ import { html, useLayoutEffect, useMemo, useRef, useState } from './preact-htm.j
 import { COLOURS, badge, rate, span } from './format.js';
 import { openReason } from './widgets.js';
 
-const STATES = ['served', 'preparing', 'moving', 'loading', 'in doubt', 'not served'];
-const [SERVED, PREPARING, MOVING, LOADING, IN_DOUBT, UNOWNED] = STATES.keys();
+const STATES = ['served', 'preparing', 'moving', 'loading', 'in doubt', 'not served', 'bad', 'parked'];
+const [SERVED, PREPARING, MOVING, LOADING, IN_DOUBT, UNOWNED, BAD, PARKED] = STATES.keys();
 // The shades of src/page/map.rs: unknown, none, then rising.
 const LOAD_COLOURS = ['#9299a3', '#dfe9f5', '#b5d5f5', '#7ab3ec', '#f6dd7c', '#f7ab52', '#f26d3d'];
 
@@ -15,16 +15,20 @@ function sprite(size, state, colour, letter) {
   if (sprites.has(key)) return sprites.get(key);
   const pen = new OffscreenCanvas(size, size).getContext('2d', { willReadFrequently: true });
   const edge = Math.max(1, Math.round(size / 12)), side = size - edge, corner = Math.round(side / 2);
-  pen.fillStyle = state === UNOWNED ? '#e5484d' : colour;
+  pen.fillStyle = state >= UNOWNED ? '#e5484d' : colour;
   if (state === UNOWNED) {
     for (let at = 0; at <= side - edge; at++) [at, side - edge - at].forEach((y) => pen.fillRect(at, y, edge, edge));
+  } else if (state === BAD) {
+    for (let y = 0; y < side; y++) pen.fillRect((side - y) >> 1, y, y + 1, 1);
+  } else if (state === PARKED) {
+    pen.fillRect(0, Math.round(side / 3), side, Math.round(side / 3));
   } else {
     pen.fillRect(0, 0, state === MOVING ? side >> 1 : side, side);
     if (state === IN_DOUBT) pen.clearRect(edge, edge, side - 2 * edge, side - 2 * edge);
     if (state === PREPARING) for (let y = 0; y < corner; y++) pen.clearRect(side - corner + y, y, corner, 1);
     if (state === LOADING) for (let y = edge; y < side; y += 2 * edge) pen.clearRect(0, y, side, edge);
   }
-  if (letter && state !== MOVING && state !== LOADING) {
+  if (letter && state !== MOVING && state !== LOADING && state < UNOWNED) {
     Object.assign(pen, { font: `${size * 0.6}px sans-serif`, textAlign: 'center', fillStyle: state === IN_DOUBT ? '#c47a00' : '#111' });
     pen.fillText(state === IN_DOUBT ? letter.toLowerCase() : letter, side / 2, side * 0.74);
   }
@@ -74,6 +78,8 @@ function cellsOf(map, processes, moving) {
   const owned = [SERVED, IN_DOUBT];
   for (const [first, last] of moving.loading) for (let shard = first; shard <= last; shard++) mark(shard, LOADING, owned);
   for (const [shard] of moving.preparing) mark(shard, PREPARING, [SERVED]);
+  for (const shard of moving.bad ?? []) mark(shard, BAD, [UNOWNED, LOADING, MOVING]);
+  for (const shard of moving.parked ?? []) mark(shard, PARKED, [UNOWNED]);
   return { count, totals, states, places, epochs, owners, byId };
 }
 
@@ -172,7 +178,7 @@ export function Shards({ map, processes, leases, moving, load, placement, select
   return html`<section id="shards">
     <div class="line">
       <h2>Shards</h2>
-      ${STATES.map((state, at) => html`<span class=${totals[at] ? '' : 'faint'}><i class="shape" data-state=${state} />${totals[at]} ${state}</span>`)}
+      ${STATES.map((state, at) => (at < BAD || totals[at] > 0) && html`<span class=${totals[at] ? '' : 'faint'}><i class="shape" data-state=${state} />${totals[at]} ${state}</span>`)}
       <label class="end faint">Colour by <select onChange=${(event) => setColourBy(event.target.value)}>
         ${['owner', 'load', 'epoch'].map((it) => html`<option value=${it}>${it}</option>`)}
       </select></label>

@@ -282,6 +282,7 @@ impl State {
             Note::ShardGained { .. }
             | Note::ShardClosed { .. }
             | Note::ShardSwept { .. }
+            | Note::DrainCutShort { .. }
             | Note::RidingThrough { .. }
             | Note::RodeThrough
             | Note::RecoveryDone { .. }

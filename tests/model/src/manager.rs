@@ -16,6 +16,7 @@ use leasehold_model::leader::{
     CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
 };
 use leasehold_model::message::Push;
+use leasehold_model::protocol::Ending;
 use leasehold_model::protocol::Renewal;
 use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{Claim, ExecutorId, ExecutorName, GrantSeq, ManagerId, ShardId, Ttl};
@@ -428,7 +429,13 @@ impl State {
             }
             Request::Deregister(call) => {
                 let request = self.wait(to, Waits::Departure(from, attempt));
-                Event::Deregister { request, id: call.executor, key_hash: key_hash(call.executor), quotas: None }
+                Event::Deregister {
+                    request,
+                    id: call.executor,
+                    key_hash: key_hash(call.executor),
+                    quotas: None,
+                    ending: Ending::Stop,
+                }
             }
         };
         self.inform(protocol, to, event)

@@ -5,6 +5,7 @@ use crate::holder::change_log::Change;
 use crate::labels::{Outcome, Reason};
 use leasehold_model::Tick;
 use leasehold_model::holder::Note;
+use std::time::Duration;
 
 impl LeaseHolder {
     pub(super) fn note(&mut self, note: &Note) {
@@ -20,6 +21,7 @@ impl LeaseHolder {
                 self.changes.add(executor, Change::Closed(*revision, cause), *shard, *epoch);
             }
             Note::ShardSwept { shard, epoch } => self.changes.add(executor, Change::LetGo, *shard, *epoch),
+            Note::DrainCutShort { left, needed } => self.log_short_drain(*left, *needed),
             Note::RecoveryDone { shards } => tracing::debug!(shards, %executor, "recovery done"),
             Note::LeaseLive { deadline } => {
                 self.host.lease_live();
@@ -78,5 +80,16 @@ impl LeaseHolder {
 
     fn left_ms(&self, until: Tick) -> u64 {
         u64::try_from(until.since(self.clock.now()).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn log_short_drain(&self, left: usize, needed: Option<Duration>) {
+        let stop_drain = self.core.settings().stop_drain;
+        let needed = needed.map_or_else(|| format!("more than {stop_drain:?}"), |it| format!("about {it:.1?}"));
+        tracing::warn!(
+            left,
+            ?stop_drain,
+            needed,
+            "the drain ran out of time, and the rest moves cold; for a wholly warm drain, raise stop_drain to what it needed"
+        );
     }
 }

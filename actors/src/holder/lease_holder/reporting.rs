@@ -5,6 +5,7 @@ use actix::{AsyncContext, Context, Handler, Message};
 use leasehold_model::Tick;
 use leasehold_model::holder::{Attempt, Event};
 use leasehold_model::progress::Progress;
+use leasehold_model::protocol::Ending;
 use leasehold_model::set::Holdings;
 
 /// Host to `LeaseHolder`: a load or a preparation has ended, or was dropped. The leader is told at once.
@@ -55,6 +56,13 @@ impl LeaseHolder {
             ctx.notify(Progressed);
         }
         progress
+    }
+
+    /// A process whose application has failed leaves as a crashed one. No renewal may have said so yet.
+    pub(super) fn ending(&self) -> Ending {
+        let mut progress = Progress::default();
+        self.host.add_progress(&Holdings::default(), &mut progress);
+        if progress.failed { Ending::Crash { interrupted: progress.interrupted } } else { Ending::Stop }
     }
 
     /// The event that brings an early renewal about, unless one is due or the leader would not listen.

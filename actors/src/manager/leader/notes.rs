@@ -1,8 +1,8 @@
 //! Turns the core's notes into log lines and metrics.
 
 use super::Leader;
-use leasehold_model::leader::Note;
-use leasehold_model::{ExecutorId, ExecutorName};
+use leasehold_model::ExecutorId;
+use leasehold_model::leader::{Finding, Note};
 
 /// What is said of a standstill; `in_full` counts those heard since the last one.
 const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
@@ -14,9 +14,28 @@ impl Leader {
         (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
     }
 
-    fn move_failed(&self, name: &ExecutorName, why: &str) {
-        self.metrics.move_failed();
-        tracing::warn!(%name, why, "a move failed; further moves to this executor pause");
+    fn found(&self, finding: &Finding) {
+        match finding {
+            Finding::MoveFailed(name, why) => {
+                self.metrics.move_failed();
+                tracing::warn!(%name, why, "a move failed; further moves to this executor pause");
+            }
+            Finding::Bad(shard) => {
+                tracing::error!(%shard, "a bad shard: executors that load other shards refuse it; `shard-manager explain` gives their reasons");
+            }
+            Finding::Suspects(shards) => {
+                tracing::warn!(
+                    shards,
+                    "shards were loading in two crashes; they load one at a time, to find the cause"
+                );
+            }
+            Finding::Parked(shard, by) => {
+                tracing::error!(%shard, by, "a shard is parked; mend its data or the code, then run `shard-manager unpark`");
+            }
+            Finding::Silent(name) => {
+                tracing::warn!(%name, "this executor did not answer before many shards were given away; it gets none until it renews");
+            }
+        }
     }
 
     fn lapsed(&self, executors: &[ExecutorId]) {
@@ -93,7 +112,8 @@ impl Leader {
             }
             Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),
             Note::Moving { loading, preparing } => self.metrics.moving(*loading, *preparing),
-            Note::MoveFailed(name, why) => self.move_failed(name, why),
+            Note::SetAside { parked, bad } => self.metrics.set_aside(*parked, *bad),
+            Note::Found(finding) => self.found(finding),
             Note::QuotaRefused(resource, refusal) => {
                 tracing::error!(%resource, %refusal, "a configured quota was not applied; correct the configuration");
             }

@@ -44,7 +44,7 @@ class Locator:
             refusal = await self._refusal(shard)
             if self._admitting(shard):
                 return None
-            if refusal.owner is not None or not now() < give_up or member.forked:
+            if refusal.owner is not None or refusal.parked or not now() < give_up or member.forked:
                 return refusal
             await member.changes.until(lambda: self._admitting(shard), min(give_up - now(), ASK_AGAIN_S))
             if self._admitting(shard):
@@ -62,4 +62,4 @@ class Locator:
         reason, owner = location.get("reason", "SHARDING_NOT_READY"), owner_in(location)
         if reason == "WRONG_OWNER" and owner is not None:
             return wrong_owner(shard, owner, location["owner"].get("id"), location.get("revision"))
-        return unavailable(shard, reason, location["message"], self._name)
+        return unavailable(shard, reason, location["message"], self._name, parked=bool(location.get("parked")))

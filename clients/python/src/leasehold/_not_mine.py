@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from ._errors import LeaseholdError
 
 RETRY_AFTER_MS = 50
+PARKED_RETRY_AFTER_MS = 10_000
 NO_SHARD = -1
 PROBLEM_HEADERS = {"content-type": "application/problem+json"}
 # The start of a problem's `type`. It is an identifier, not a link.
@@ -40,6 +41,11 @@ class NotMine(LeaseholdError):
         self._details = details or {}
 
     @property
+    def parked(self) -> bool:
+        """Whether nobody serves the shard until an operator unparks it, so that waiting does not help."""
+        return "parked" in self._details
+
+    @property
     def status(self) -> int:
         """The HTTP status."""
         return {"WRONG_OWNER": 421, "INVALID_FIELD": 400}.get(self.reason, 503)
@@ -52,13 +58,14 @@ class NotMine(LeaseholdError):
             headers["leasehold-owner"] = f"{self.owner.name} {self.owner.address}"
             headers["leasehold-epoch"] = str(self.owner.epoch)
         if self.status == 503:
-            headers["retry-after"] = "1"
+            headers["retry-after"] = str(PARKED_RETRY_AFTER_MS // 1000) if self.parked else "1"
         return headers
 
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        retry = {"retry_after_ms": RETRY_AFTER_MS} if self.status == 503 else {}
+        wait_ms = PARKED_RETRY_AFTER_MS if self.parked else RETRY_AFTER_MS
+        retry = {"retry_after_ms": wait_ms} if self.status == 503 else {}
         return problem_body(self.status, self.reason, self.message, {**self._details, **retry})
 
 
@@ -92,11 +99,12 @@ def wrong_owner(shard: int, owner: Owner, owner_id: str | None, revision: int | 
     return NotMine(shard, "WRONG_OWNER", message, owner, details)
 
 
-def unavailable(shard: int, reason: str, message: str, executor: str) -> NotMine:
+def unavailable(shard: int, reason: str, message: str, executor: str, *, parked: bool = False) -> NotMine:
     """A refusal that asks the caller to wait."""
     if reason == "SHARDING_NOT_READY":
         return NotMine(shard, reason, message, details={"executor": executor})
-    return NotMine(shard, reason, message, details={"shard": str(shard), "why": message.split(": ", 1)[-1]})
+    details = {"shard": str(shard), "why": message.split(": ", 1)[-1]}
+    return NotMine(shard, reason, message, details=details | ({"parked": "true"} if parked else {}))
 
 
 def no_such_shard(shard: int, count: int) -> NotMine:

@@ -1,6 +1,7 @@
 //! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
 
 mod gateways;
+mod health;
 mod leases;
 mod overview;
 mod placement;
@@ -19,7 +20,7 @@ use super::leases::{GatewayLeases, Lease, Table};
 use super::missing::Missing;
 use super::reconciliation::Reconciliation;
 use super::records::Records;
-use super::{Leader, Settings};
+use super::{Failures, Leader, Settings};
 use crate::ids::{ExecutorId, ManagerId, ShardId};
 use crate::message::ShardExplanation;
 use crate::plan::{self, Input};
@@ -112,6 +113,18 @@ impl Leader {
         }
     }
 
+    /// The planner at `now`.
+    #[must_use]
+    pub fn previewer(&self, now: Tick) -> Previewer {
+        Previewer { view: self.view(now), planner: self.planner.clone() }
+    }
+
+    /// The executors that have lapsed or crashed lately.
+    #[must_use]
+    pub const fn failures(&self) -> &Failures {
+        &self.failures
+    }
+
     /// [`View::status`] at `now`.
     #[must_use]
     pub fn status(&self, now: Tick) -> ClusterStatus {
@@ -125,8 +138,7 @@ impl Leader {
         let mut explanation = view.explain(shard)?;
         let input = Input { state: &self.state, hosts: &view.fleet(), now, now_ms: view.now_ms };
         explanation.because.extend(self.planner.explain(&input, shard));
-        let offered = self.refused.next_offer(shard).filter(|due| now < *due && !self.fleet(now).is_accepted(shard));
-        explanation.because.extend(offered.map(|due| format!("it is offered again in {} ms", millis(due.since(now)))));
+        explanation.because.extend(view.explain_health(shard));
         explanation.because.extend(self.handovers.explain(shard));
         explanation.because.extend(explanation.owner.as_ref().and_then(|it| view.explain_tunnel(it.executor)));
         Some(explanation)

@@ -60,7 +60,7 @@ impl View {
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
-        let restart_blocker = absent.or_else(|| unsettled(&status, level, &doubts));
+        let restart_blocker = absent.or_else(|| unsettled(&status, &self.set_aside_troubles(), &doubts));
         status.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut status);
         self.add_gateways(&mut status);
@@ -88,7 +88,7 @@ impl View {
             format!("has not heard its grants for {}", span(millis(unheard)))
         } else if let Some(extension) = self.extension(executor.id) {
             extension
-        } else if missed {
+        } else if missed || self.placement.health.missed_roll_call(executor.id) {
             format!("has been silent for {}", span(millis(self.now.since(record.heard_at.unwrap_or(self.began)))))
         } else if executor.condition.oplog_failing_ms > 0 {
             format!("has been unable to write for {}", span(executor.condition.oplog_failing_ms))
@@ -108,7 +108,7 @@ impl View {
     }
 
     fn unserved(&self, status: &ClusterStatus, history: &History) -> Option<String> {
-        let mut shards = self.fleet().refused_by_all();
+        let mut shards = self.refused_by_all();
         if status.totals.unassigned > 0 {
             shards.retain(|shard| self.state.shard(*shard).is_some_and(|row| row.state != ShardState::Unassigned));
             shards.extend(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|it| it.0));
@@ -170,15 +170,16 @@ fn absent(state: &ClusterState, wall_ms: i64, history: &History) -> Option<Strin
     (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
 }
 
-/// Why the present executors cannot spare one of them.
-fn unsettled(status: &ClusterStatus, level: Level, doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
+/// Why the present executors cannot spare one of them. The troubles about shards that are `set_aside` do not
+/// count: it may take a restart to mend those.
+fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
     let ClusterStatus { executors, troubles, .. } = status;
     if let Some(executor) = executors.iter().find(|it| doubts.contains_key(&it.id)) {
         Some(format!("{} {}", executor.name, doubts[&executor.id]))
-    } else if troubles.len() > status.missing_executors.len() {
+    } else if troubles.len() > status.missing_executors.len() + set_aside.len() {
         // The troubles about missing executors come last, and `absent` decides on those.
-        troubles.first().cloned()
-    } else if level != Level::Served {
+        troubles.iter().find(|it| !set_aside.contains(it)).cloned()
+    } else if status.totals.unassigned + status.totals.releasing + status.loading() > status.set_aside {
         let loader = executors.iter().find(|it| it.loading > 0);
         Some(
             loader

@@ -4,7 +4,6 @@ use super::reports::{list, ranges};
 use super::{View, millis};
 use crate::error::Refusal;
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
-use crate::leader::Leader;
 use crate::plan::{By, Input, Planner, Preview, Question};
 use crate::report::{Level, span};
 use crate::status::{ClusterStatus, HotShard, PinStatus, PlacementStatus};
@@ -13,8 +12,8 @@ use crate::time::Tick;
 /// A copy of the leader's planner with a view, from which any thread can make a preview.
 #[derive(Debug)]
 pub struct Previewer {
-    view: View,
-    planner: Planner,
+    pub(super) view: View,
+    pub(super) planner: Planner,
 }
 
 impl Previewer {
@@ -25,15 +24,10 @@ impl Previewer {
     pub fn answer(self, question: &Question) -> Result<Preview, Refusal> {
         let Self { view, planner } = self;
         let input = Input { state: &view.state, hosts: &view.fleet(), now: view.now, now_ms: view.now_ms };
-        planner.preview(&input, view.settings.placement.by, question)
-    }
-}
-
-impl Leader {
-    /// The planner at `now`.
-    #[must_use]
-    pub fn previewer(&self, now: Tick) -> Previewer {
-        Previewer { view: self.view(now), planner: self.planner.clone() }
+        Ok(Preview {
+            objections: view.objections(None),
+            ..planner.preview(&input, view.settings.placement.by, question)?
+        })
     }
 }
 
@@ -139,14 +133,14 @@ impl View {
     /// P3: the hosts that are below their share after failures.
     fn failure_notes(&self, status: &ClusterStatus) -> Vec<String> {
         let refusers = self.records.reports().filter(|(_, report)| !report.refusals.is_empty()).map(|(id, _)| id);
-        let failed = self.placement.failures.keys().filter_map(|name| Some(self.state.named(name)?.0));
+        let failed = self.placement.health.failures().keys().filter_map(|name| Some(self.state.named(name)?.0));
         let suspects: std::collections::BTreeSet<_> = refusers.chain(failed).collect();
         let total: u64 = if suspects.is_empty() { 0 } else { self.takers().map(|(_, weight)| u64::from(weight)).sum() };
         let note = |id: ExecutorId| {
             let row = self.state.executor(id).filter(|row| row.takes_shards() && !self.fleet().is_unfit(id))?;
             let share = u64::from(status.shard_count.get()) * u64::from(row.weight.get()) / total;
             let owned = self.state.held_by(id).owned.len() - self.placement.loading.count(id);
-            let failures = self.placement.failures.get(&row.name);
+            let failures = self.placement.health.failures().get(&row.name);
             let refusal = || self.records.get(id)?.report()?.refusals.iter().next();
             let why = failures.map(|it| it.why.clone());
             let why =

@@ -26,33 +26,38 @@ impl View {
         })
     }
 
-    /// For `status`: the shards that all have refused, then the unfit hosts.
+    pub(super) fn refused_by_all(&self) -> Vec<ShardId> {
+        self.fleet().refused_by_all(&self.placement.health)
+    }
+
+    pub(super) fn refusal_reasons(&self, shard: ShardId) -> String {
+        list(self.refusals_of(shard).map(|(name, refusal)| format!("{name}: {}", refusal.reason)), "; ")
+    }
+
+    pub(super) fn refused_trouble(&self, shard: ShardId) -> String {
+        format!("shard {shard} is refused by every executor that could take it: {}", self.refusal_reasons(shard))
+    }
+
+    /// For `status`: the shards that do not load, then the unfit hosts.
     pub(super) fn reported_troubles(&self) -> Vec<String> {
-        let refused = self.fleet().refused_by_all();
+        let mut refused = self.refused_by_all();
+        refused.retain(|shard| !self.placement.health.bad().contains(shard));
         let (listed, more) = refused.split_at(refused.len().min(LISTED));
-        let sentence = |shard: &ShardId| {
-            let reasons = self.refusals_of(*shard).map(|(name, refusal)| format!("{name}: {}", refusal.reason));
-            format!("shard {shard} is refused by every executor that could take it: {}", list(reasons, "; "))
-        };
-        let mut troubles: Vec<String> = listed.iter().map(sentence).collect();
+        let mut troubles: Vec<String> = listed.iter().map(|shard| self.refused_trouble(*shard)).collect();
         if !more.is_empty() {
             let shards = ranges(more.iter().copied());
             troubles.push(format!("shards {shards} are refused too: `shard-manager explain SHARD` gives the reasons"));
         }
-        troubles.extend(self.unfit_hosts());
+        troubles.extend(self.set_aside_troubles().into_iter().chain(self.suspects_trouble()).chain(self.unfit_hosts()));
         troubles
     }
 
-    /// For `explain`: every refusal of `shard`. If nobody serves it, also who is unfit.
+    /// For `explain`: every refusal of `shard`.
     pub(super) fn explain_reports(&self, shard: ShardId) -> Vec<String> {
         let sentence = |(name, ShardRefusal { epoch, reason }): (&ExecutorName, &ShardRefusal)| {
             format!("{name} refused it at epoch {epoch}: {reason}")
         };
-        let mut because: Vec<String> = self.refusals_of(shard).map(sentence).collect();
-        if !self.fleet().is_accepted(shard) {
-            because.extend(self.unfit_hosts());
-        }
-        because
+        self.refusals_of(shard).map(sentence).collect()
     }
 
     /// The shards without an owner, as `0-5, 9`.

@@ -2,9 +2,9 @@
 
 use super::{View, millis};
 use crate::follow::ExecutorKind;
+use crate::health::{Bar, Objection};
 use crate::ids::{ExecutorId, ShardId};
 use crate::message::{Condition, ShardExplanation};
-use crate::plan::Hosts;
 use crate::report::{MISSING_REPORTED_FOR, MissingExecutor};
 use crate::state::{Executor, ShardState};
 use crate::status::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
@@ -71,6 +71,7 @@ impl View {
             unassigned_because: (totals.unassigned > 0)
                 .then(|| format!("{} (shards {})", self.why_unassigned(None), self.unassigned_shards())),
             executors,
+            set_aside: self.count_set_aside(),
             leading_ms: millis(self.now.since(self.began)),
             ..ClusterStatus::new(self.state.cluster.clone(), self.manager, self.state.revision, self.state.shard_count)
         };
@@ -116,6 +117,7 @@ impl View {
             condition: record.map(|record| record.condition()).unwrap_or_default(),
             registered_at_ms: row.registered_at_ms,
             kind: record.map(|record| record.kind).unwrap_or_default(),
+            objection: self.objection(id, None).map(|it| it.to_string()),
         }
     }
 
@@ -219,6 +221,9 @@ impl View {
 
     /// Why `shard` has no owner; without one, why any has none.
     pub(super) fn why_unassigned(&self, shard: Option<ShardId>) -> String {
+        if let Some(why) = self.why_withheld(shard) {
+            return why;
+        }
         if self.state.executors().len() == 0 {
             return "no executor is registered".to_owned();
         }
@@ -231,23 +236,28 @@ impl View {
         if let Some(trouble) = &self.pass_trouble {
             return format!("the store does not take the assignment: {trouble}");
         }
-        let mut takers = self.state.executors().filter(|(_, row)| row.takes_shards()).peekable();
-        if takers.peek().is_none() {
+        let mut rest: Vec<_> = self.state.executors().map(|(id, _)| self.objection(id, None)).collect();
+        let mut covers_the_rest = |covers: fn(&Objection) -> bool| {
+            rest.retain(|objection| !objection.as_ref().is_some_and(covers));
+            rest.is_empty()
+        };
+        if covers_the_rest(|it| matches!(it, Objection::Draining | Objection::Stopping | Objection::Superseded)) {
             return "every registered executor is draining or superseded".to_owned();
         }
-        let mut takers = takers.filter(|(id, _)| !self.fleet().is_unfit(*id)).peekable();
-        if takers.peek().is_none() {
+        if covers_the_rest(|it| matches!(it, Objection::Unfit(_))) {
             return "every executor that could take it is unfit".to_owned();
         }
-        if self.fleet().refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
+        if self.refused_by_all().into_iter().any(|refused| shard.is_none_or(|shard| shard == refused)) {
             return "every executor that could take it has refused it".to_owned();
         }
-        let mut takers = takers.filter(|(id, _)| !self.state.lacks_tunnel(*id)).peekable();
-        if takers.peek().is_none() {
+        if covers_the_rest(|it| matches!(it, Objection::NoTunnel | Objection::Gone)) {
             return "no executor that could take it has a tunnel".to_owned();
         }
-        if takers.all(|(id, _)| !self.fleet().may_gain(id)) {
+        if covers_the_rest(|it| matches!(it, Objection::Silent | Objection::Lagging | Objection::Unreported)) {
             return "every executor that could take it is silent or lagging".to_owned();
+        }
+        if covers_the_rest(|it| it.bar() >= Bar::Gaining) {
+            return format!("no executor may take it: {}", self.objections(None).join("; "));
         }
         "the next pass assigns it".to_owned()
     }

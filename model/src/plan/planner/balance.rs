@@ -53,13 +53,18 @@ impl Planner {
 
     /// Whether a move of `shard` will end soon.
     fn is_on_its_way(&self, shard: ShardId, owner: Option<ExecutorId>) -> bool {
-        let loads =
-            |id| self.loading.get(id, shard).is_some() && self.shares.availability(id) <= Some(Availability::Busy);
+        let loads = |id| {
+            (self.loading.get(id, shard).is_some() || self.backlogs.contains(id))
+                && self.shares.availability(id) <= Some(Availability::Busy)
+        };
         self.queue.get(shard).is_some() || self.targets.contains_key(&shard) || owner.is_some_and(loads)
     }
 
     fn may_go_home(&self, input: &Input<'_>, shard: ShardId, from: ExecutorId, to: ExecutorId) -> bool {
-        let loads = self.shares.load_of(input.hosts, from).zip(self.shares.load_of(input.hosts, to));
+        let loads = self
+            .shares
+            .load_of(self.health.takers(input), from)
+            .zip(self.shares.load_of(self.health.takers(input), to));
         loads.is_some_and(|(from, to)| self.rules.by == By::Load || from.can_give(to))
             && self.is_spare(input, from, shard)
             && !self.refuses(input.now, to, shard)
@@ -74,7 +79,7 @@ impl Planner {
         while chosen.len() < budget
             && let Some(to) = self.next_receiver(input, &passed_over)
         {
-            let refuses = self.restricted.contains_key(&to.id);
+            let refuses = self.restricted.contains(&to.id);
             let Some(from) = self.giver(input, to, refuses, &spare) else {
                 if !refuses {
                     break;
@@ -103,15 +108,15 @@ impl Planner {
     /// The open taker that needs a shard most, unless a busy one must get its shards first.
     fn next_receiver(&mut self, input: &Input<'_>, passed_over: &BTreeSet<ExecutorId>) -> Option<Load> {
         let willing = |id| !passed_over.contains(&id) && (self.rules.by == By::Count || self.newcomers.contains(&id));
-        let open = self.shares.receiver(input.hosts, Availability::Open, willing)?;
-        let neediest = self.shares.receiver(input.hosts, Availability::Busy, willing)?;
+        let open = self.shares.receiver(self.health.takers(input), Availability::Open, willing)?;
+        let neediest = self.shares.receiver(self.health.takers(input), Availability::Busy, willing)?;
         (!neediest.comes_before(open)).then_some(open)
     }
 
     /// Who should give `to` a shard, now or once its shards have loaded.
     fn giver(&mut self, input: &Input<'_>, to: Load, refuses: bool, spare: &Spare) -> Option<ExecutorId> {
         let mut shares = std::mem::take(&mut self.shares);
-        let stalled = |id| self.stalls_at(id).is_some_and(|at| at <= input.now);
+        let stalled = |id| self.health.stalls_at(&self.loading, id).is_some_and(|at| at <= input.now);
         let accepted = |shard: ShardId| !(refuses && self.refuses(input.now, to.id, shard));
         let able = |from| {
             let has_one = match spare.get(&from) {
@@ -120,7 +125,7 @@ impl Planner {
             };
             has_one || (self.loading.at(from).any(|(shard, _)| !self.has_refused(from, shard)) && !stalled(from))
         };
-        let giver = shares.giver(input.hosts, to, able);
+        let giver = shares.giver(self.health.takers(input), to, able);
         self.shares = shares;
         giver
     }
@@ -134,8 +139,8 @@ impl Planner {
 
     /// Whether counts would give `id` another shard.
     pub(super) fn lacks_shards(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        let load = self.shares.load_of(input.hosts, id);
-        load.is_some_and(|to| self.giver(input, to, self.restricted.contains_key(&id), &Spare::new()).is_some())
+        let load = self.shares.load_of(self.health.takers(input), id);
+        load.is_some_and(|to| self.giver(input, to, self.restricted.contains(&id), &Spare::new()).is_some())
     }
 
     /// P7, P8. A newcomer need not wait for the next round. A restart is waited for, so that it ends in the same placement.

@@ -2,12 +2,14 @@
 
 use super::{Departure, Input, Planner};
 use crate::command::{Cause, Changes, Move};
-use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::health::{Health, Objection};
+use crate::ids::{ExecutorId, ShardId};
 use crate::plan::queue::{Intent, Stage};
 use crate::plan::{Arrival, Reason};
 use crate::progress::{Preparation, Progress};
 use crate::set::Claim;
 use crate::state::ClusterState;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Planner {
@@ -37,6 +39,7 @@ impl Planner {
     /// Takes in a commit that led from `input.state` to `after`.
     pub fn committed(&mut self, input: &Input<'_>, after: &ClusterState, changes: &Changes) {
         self.observe(changes);
+        self.note_crashes(input, changes);
         for step in &changes.moves {
             if let Some(owner) = step.from.state.owner() {
                 self.note_loss(input, after, owner, step);
@@ -46,13 +49,8 @@ impl Planner {
                 if input.hosts.progress(owner).is_some() {
                     self.loading.grant(input.now, owner, step.shard, after.revision);
                 } else {
-                    self.note_served(after, step.shard);
+                    self.note_served(step.shard);
                 }
-            }
-        }
-        for (id, row) in changes.executors.iter().filter(|(_, row)| row.superseded) {
-            for (shard, _) in Vec::from_iter(self.loading.at(*id).filter(|(_, it)| !it.lapsed)) {
-                self.fail_load(input, (*id, &row.name), shard, "its process was replaced");
             }
         }
         self.note_steering(input.state, after);
@@ -60,13 +58,13 @@ impl Planner {
 
     fn note_loss(&mut self, input: &Input<'_>, after: &ClusterState, owner: ExecutorId, step: &Move) {
         let unserved = self.loading.remove(owner, step.shard);
+        if self.loading.count(owner) == 0 {
+            self.backlogs.forget(owner);
+        }
         self.loads.restart(step.shard);
         let Some(row) = input.state.executor(owner).filter(|_| step.cause != Cause::EpochFloor) else { return };
         let stopping = row.draining || input.hosts.progress(owner).is_some_and(|it| it.stopping);
         let ended = after.executor(owner).is_none();
-        if ended && !stopping && unserved.is_some_and(|it| !it.lapsed) {
-            self.fail_load(input, (owner, &row.name), step.shard, "its process ended");
-        }
         let unfit = input.hosts.report(owner).is_some_and(|report| report.unfit.is_some());
         let leaves = ended || stopping || row.superseded || unfit || input.hosts.is_gone(owner);
         if leaves && (unserved.is_none() || self.homes.of(step.shard).is_none()) {
@@ -74,34 +72,54 @@ impl Planner {
         }
     }
 
-    /// P2: `shard` is out of service because this host could not load it. Failing it again before anybody has served it is no news.
-    pub(super) fn fail_load(
-        &mut self,
-        input: &Input<'_>,
-        host: (ExecutorId, &ExecutorName),
-        shard: ShardId,
-        why: &str,
-    ) {
-        if let Some(Departure { from, .. }) = self.departures.remove(&shard).filter(|it| it.from != host.0) {
+    /// Finds the processes that have ended without a word.
+    fn note_crashes(&mut self, input: &Input<'_>, changes: &Changes) {
+        let lost = changes.moves.iter().filter(|step| matches!(step.cause, Cause::Reaped | Cause::Replaced));
+        for id in BTreeSet::from_iter(lost.filter_map(|step| step.from.state.owner())) {
+            if !matches!(Health::against_keeping(input, id), Some(Objection::Draining | Objection::Stopping)) {
+                self.crashed(input, id, None, "its process ended");
+            }
+        }
+        for (id, _) in changes.executors.iter().filter(|(_, row)| row.superseded) {
+            self.crashed(input, *id, None, "its process was replaced");
+        }
+    }
+
+    /// The process `id` has crashed. Unless it is known which loads that `interrupted`, all that it had not ended count.
+    pub fn crashed(&mut self, input: &Input<'_>, id: ExecutorId, interrupted: Option<&BTreeSet<ShardId>>, how: &str) {
+        let unserved = self.loading.at(id).filter(|(_, it)| !it.lapsed).map(|(shard, _)| shard);
+        let mut shards: Vec<_> = unserved.collect();
+        shards.iter().for_each(|shard| self.send_back(id, *shard));
+        if let Some(interrupted) = interrupted {
+            // A load may run on while its shard is being released.
+            let is_held = |it: &ShardId| input.state.shard(*it).is_some_and(|row| row.state.executor() == Some(id));
+            shards = interrupted.iter().copied().filter(is_held).collect();
+        }
+        self.health.crashed(input, id, &shards, how);
+        self.changed_shards.extend(shards);
+    }
+
+    /// P2: the move of `shard` to `id` has failed, so its former owner is asked first.
+    pub(super) fn send_back(&mut self, id: ExecutorId, shard: ShardId) {
+        if let Some(Departure { from, .. }) = self.departures.remove(&shard).filter(|it| it.from != id) {
             self.fallbacks.insert(shard, from);
         }
-        if !self.windows.has_failed(host.1, shard) {
-            self.fail(input, host, format!("shard {shard} did not load: {why}"));
-            self.windows.charge(input.now, host.1, shard);
-        }
     }
 
-    pub(super) fn fail(&mut self, input: &Input<'_>, (id, name): (ExecutorId, &ExecutorName), why: String) {
-        self.windows.reset(id);
-        self.windows.fail(input.now, self.rules.lease, name, why.clone());
-        self.out.failures.push((name.clone(), why));
-    }
-
-    fn note_served(&mut self, state: &ClusterState, shard: ShardId) {
+    fn note_served(&mut self, shard: ShardId) {
         self.departures.remove(&shard);
         self.fallbacks.remove(&shard);
-        let relieved = self.windows.discharge(shard);
-        self.changed_executors.extend(relieved.iter().filter_map(|name| Some(state.named(name)?.0)));
+        self.health.served(shard);
+    }
+
+    /// Takes in what a new `progress` says of the life of `id`, before the hosts know it. Returns whether a plan waits for it.
+    pub fn hear_life(&mut self, input: &Input<'_>, id: ExecutorId, progress: &Progress) -> bool {
+        match (input.hosts.progress(id).is_some_and(|known| known.failed), progress.failed) {
+            (false, true) => self.crashed(input, id, progress.interrupted.as_ref(), "its application ended or hung"),
+            (true, false) => self.health.recovered(id),
+            _ => {}
+        }
+        self.health.answered(id)
     }
 
     /// Takes in what `id` admits. Returns the shards that have come into service.
@@ -113,11 +131,13 @@ impl Planner {
         progress: Option<&Progress>,
     ) -> Vec<(ShardId, Arrival)> {
         let served = self.loading.take_served(input.state, id, claim, progress);
-        served.iter().for_each(|(shard, _)| self.note_served(input.state, *shard));
-        if !served.is_empty() {
+        served.iter().for_each(|(shard, _)| self.note_served(*shard));
+        if let Some(since) = served.iter().map(|(_, it)| it.since).min() {
             self.touch(id);
-            if input.name(id).is_some_and(|name| !self.windows.is_paused(input.now, name)) {
-                self.windows.grow(id, served.len());
+            self.health.loaded(input, id, served.len());
+            match self.loading.count(id) {
+                0 => self.backlogs.forget(id),
+                left => self.backlogs.note(input.now, id, since, (served.len(), left)),
             }
         }
         let Some(progress) = progress else { return served };

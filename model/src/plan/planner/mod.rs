@@ -11,6 +11,7 @@
 
 mod balance;
 mod facts;
+mod idle;
 mod pacing;
 mod reading;
 mod steering;
@@ -19,14 +20,15 @@ mod telling;
 
 pub(crate) use telling::Snapshot;
 
+use super::backlogs::Backlogs;
 use super::homes::Homes;
 use super::load::Loads;
 use super::loading::Loading;
 use super::queue::{Intent, Queue, Stage};
 use super::shares::{Availability, Shares};
-use super::windows::Windows;
 use super::{By, Hosts, Plan, Reason};
 use crate::deadlines::Deadlines;
+use crate::health::{Finding, Health};
 use crate::ids::{ExecutorId, ExecutorName, ShardEpoch, ShardId};
 use crate::progress::Progress;
 use crate::state::{ClusterState, Shard, ShardState};
@@ -59,8 +61,14 @@ impl<'a> Input<'a> {
         self.state.shard(shard).expect("the planner knows only shards that exist")
     }
 
-    fn name(&self, id: ExecutorId) -> Option<&'a ExecutorName> {
+    pub fn name(&self, id: ExecutorId) -> Option<&'a ExecutorName> {
         self.state.executor(id).map(|row| &row.name)
+    }
+
+    /// Whether `shard` has an owner that has not refused it.
+    pub fn is_accepted(&self, shard: ShardId) -> bool {
+        let accepts = |owner| self.hosts.report(owner).is_none_or(|report| !report.refusals.contains_key(&shard));
+        self.state.shard(shard).and_then(|row| row.state.owner()).is_some_and(accepts)
     }
 
     fn is_free(&self, shard: ShardId) -> bool {
@@ -68,7 +76,7 @@ impl<'a> Input<'a> {
     }
 
     /// The progress and the name of a host that reports its progress. Only moves to such a host are paced.
-    fn paced(&self, id: ExecutorId) -> Option<(&'a Progress, &'a ExecutorName)> {
+    pub fn paced(&self, id: ExecutorId) -> Option<(&'a Progress, &'a ExecutorName)> {
         self.hosts.progress(id).zip(self.name(id))
     }
 }
@@ -77,22 +85,11 @@ impl<'a> Input<'a> {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Placement {
     pub plan: Plan,
-    /// Unassigned shards that every taker has refused, each with the taker whose turn it is to try again.
-    pub refused: Vec<(ShardId, ExecutorId)>,
-    /// The executors whose advice has changed.
+    /// The executors whose advice has changed, or who must show that they are alive.
     pub advised: BTreeSet<ExecutorId>,
-    /// Whose moves have failed, and why.
-    pub failures: Vec<(ExecutorName, String)>,
-}
-
-/// A taker's refusal of one shard.
-#[derive(Debug, Clone, Copy)]
-struct Refused {
-    epoch: ShardEpoch,
-    /// Until when it holds back a move of the shard (P3).
-    until: Tick,
-    /// How many earlier offers it has refused.
-    repeats: u32,
+    pub findings: Vec<Finding>,
+    /// When health has something to do next.
+    pub alarm: Tick,
 }
 
 /// A move that has taken its shard out of service.
@@ -109,9 +106,8 @@ struct Departure {
 pub(crate) struct Planner {
     rules: Rules,
     shares: Shares,
-    /// The executors that take no shards or refuse some, each with the shards that it has refused as a taker.
-    restricted: BTreeMap<ExecutorId, Vec<ShardId>>,
-    refusals: BTreeMap<ShardId, BTreeMap<ExecutorId, Refused>>,
+    /// The executors that take no shards or refuse some.
+    restricted: BTreeSet<ExecutorId>,
     queue: Queue,
     targets: BTreeMap<ShardId, ExecutorId>,
     /// The `targets` that have prepared their shards.
@@ -124,7 +120,12 @@ pub(crate) struct Planner {
     fallbacks: BTreeMap<ShardId, ExecutorId>,
     /// Unassigned shards whose epochs are exhausted. They are in nobody's share.
     exhausted: BTreeSet<ShardId>,
-    windows: Windows,
+    /// The parked shards. They are in nobody's share either.
+    parked: BTreeSet<ShardId>,
+    health: Health,
+    backlogs: Backlogs,
+    /// No taker was idle when they were last looked at, and none has become so.
+    all_busy: bool,
     homes: Homes,
     wishes: steering::Wishes,
     loads: Loads,
@@ -148,6 +149,7 @@ pub(crate) struct Planner {
 impl Hash for Planner {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.targets.hash(state);
+        self.health.hash(state);
         self.shares.waiting().map(|id| (id, self.changed_executors.contains(&id))).collect::<BTreeSet<_>>().hash(state);
     }
 }
@@ -159,10 +161,14 @@ fn is_movable(row: &Shard) -> bool {
 
 impl Planner {
     pub fn new(state: &ClusterState, rules: Rules) -> Self {
+        // An older manager ignores parking, and may have given a parked shard away.
+        let needs_reading =
+            |(shard, row): &(ShardId, &Shard)| row.state.owner().is_none() || state.records.parked.contains_key(shard);
         Self {
             rules,
+            health: Health::new(rules),
             changed_executors: state.executors().map(|(id, _)| id).collect(),
-            changed_shards: state.shards().filter(|(_, row)| row.state.owner().is_none()).map(|it| it.0).collect(),
+            changed_shards: state.shards().filter(needs_reading).map(|it| it.0).collect(),
             ..Self::default()
         }
     }
@@ -173,6 +179,7 @@ impl Planner {
         let new_round = self.loads.end_round(input.now, self.round());
         self.release_unservable(input);
         self.place_homeless(input);
+        self.employ_idle(input);
         self.follow_operator(input);
         self.drain(input);
         self.start_moves(input);
@@ -207,31 +214,43 @@ impl Planner {
         // The write may fail.
         self.changed_shards.extend(releases.iter().map(|(shard, _)| shard));
         self.changed_executors.extend(releases.iter().map(|(_, from)| from));
-        grants.extend(self.targets.iter().filter(|(shard, _)| input.is_free(**shard)).map(|(shard, to)| (*shard, *to)));
-        let refused = self.refusals.iter().filter(|(shard, _)| self.homeless.contains(shard) && input.is_free(**shard));
-        // Each offer has a new epoch, so offers go round.
-        out.refused.extend(refused.filter_map(|(shard, by)| {
-            let able = by.iter().filter(|(id, _)| input.hosts.may_gain(**id));
-            Some((*shard, *able.min_by_key(|(_, refused)| refused.epoch)?.0))
-        }));
+        let is_due = |(shard, to): &(ShardId, ExecutorId)| input.is_free(*shard) && !self.health.awaits_answer(*to);
+        grants.extend(self.targets.iter().map(|(shard, to)| (*shard, *to)).filter(is_due));
+        grants.extend(self.offer_refused(input));
+        grants.sort_unstable();
+        (out.findings, out.alarm) = (self.health.take_findings(), self.health.next_alarm(input.now));
         out
+    }
+
+    /// The shards that every taker has refused and whose pause is over. Each offer has a new epoch, so offers go round.
+    fn offer_refused(&mut self, input: &Input<'_>) -> Vec<(ShardId, ExecutorId)> {
+        let (health, refusals) = (&self.health, self.health.refusals());
+        let waits = |it: &ShardId| self.homeless.contains(it) && input.is_free(*it) && !health.suspects().contains(it);
+        let with_taker = |shard| {
+            let able = refusals.of(shard).filter(|(id, _)| health.takers(input).may_gain(*id));
+            Some((shard, able.min_by_key(|(_, refused)| refused.epoch)?.0))
+        };
+        let mut offers: Vec<_> = refusals.shards().filter(waits).filter_map(with_taker).collect();
+        offers.retain(|(shard, _)| self.health.take_offer(input.now, *shard));
+        offers
     }
 
     /// Whether `id` has refused `shard`, however long ago.
     fn has_refused(&self, id: ExecutorId, shard: ShardId) -> bool {
-        self.refusals.get(&shard).is_some_and(|by| by.contains_key(&id))
+        self.health.refusals().get(id, shard).is_some()
     }
 
     /// Whether a refusal of `id` still holds back a move of `shard`.
     fn refuses(&self, now: Tick, id: ExecutorId, shard: ShardId) -> bool {
-        self.refusals.get(&shard).and_then(|by| by.get(&id)).is_some_and(|refused| now < refused.until)
+        self.health.refusals().holds(now, id, shard)
     }
 
     /// Whether no move has taken `shard` from `owner`, and one could.
     fn is_at_rest(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         let taken =
             self.queue.get(shard).is_some() || self.targets.contains_key(&shard) || self.homeless.contains(&shard);
-        !taken && !self.has_refused(owner, shard) && is_movable(input.row(shard))
+        let withheld = self.parked.contains(&shard) || self.health.suspects().contains(&shard);
+        !taken && !withheld && !self.has_refused(owner, shard) && is_movable(input.row(shard))
     }
 
     /// Whether balancing may take `shard` from `owner`. A load is broken off only if it is the shard's first: to break off
@@ -239,6 +258,7 @@ impl Planner {
     fn is_spare(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.is_at_rest(input, owner, shard)
             && (self.loading.get(owner, shard).is_none() || input.row(shard).epoch.get() == 1)
+            && !self.backlogs.contains(owner)
             && !self.is_held_by_operator(input, owner, shard)
     }
 
@@ -270,7 +290,8 @@ impl Planner {
 
     /// Whether `id` is a taker that can be given a shard that is served.
     fn can_receive(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        self.shares.availability(id).is_some_and(|it| it <= Availability::Busy) && self.shares.may_gain(input.hosts, id)
+        self.shares.availability(id).is_some_and(|it| it <= Availability::Busy)
+            && self.shares.may_gain(self.health.takers(input), id)
     }
 }
 

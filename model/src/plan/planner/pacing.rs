@@ -8,7 +8,6 @@ use crate::plan::shares::Availability;
 use crate::progress::Preparation;
 use crate::report::span;
 use crate::time::Tick;
-use std::time::Duration;
 
 /// After this many pauses of its target, a drain does not wait for it to prepare.
 const PAUSES_BEFORE_COLD: u32 = 3;
@@ -27,9 +26,8 @@ impl Planner {
 
     /// How many more shards may be out of service on their way to `id`.
     fn window_room(&self, input: &Input<'_>, id: ExecutorId) -> usize {
-        let Some((_, name)) = input.paced(id) else { return usize::MAX };
         let released = self.shares.incoming(id).saturating_sub(self.queue.count_to(id));
-        self.windows.size(id).saturating_sub(released + self.loading.count(id) + self.windows.charged(input.now, name))
+        self.health.window_room(input, &self.loading, id).saturating_sub(released)
     }
 
     fn slots(input: &Input<'_>, id: ExecutorId) -> usize {
@@ -45,23 +43,14 @@ impl Planner {
         }
     }
 
-    /// When the longest load at `id` becomes a problem.
-    pub(super) fn stalls_at(&self, id: ExecutorId) -> Option<Tick> {
-        self.loading.oldest(id).map(|since| since.plus(self.rules.load_warning))
-    }
-
     /// Judges a taker again, and sets its alarm. One that is held loses its queued moves.
     pub(super) fn update_availability(&mut self, input: &Input<'_>, id: ExecutorId) {
         if self.shares.availability(id).is_none_or(|it| it == Availability::Waiting) {
             return;
         }
         let (now, name) = (input.now, input.paced(id).map(|(_, name)| name));
-        let stalls_at = self.stalls_at(id);
-        let held = name.is_some_and(|name| {
-            let blocked = self.windows.charged(now, name) > 0 && self.window_room(input, id) == 0;
-            blocked || self.windows.is_paused(now, name) || stalls_at.is_some_and(|at| at <= now)
-        });
-        let availability = if held {
+        self.note_if_idle(id);
+        let availability = if self.health.against_moves(input, &self.loading, id).is_some() {
             self.call_off_moves_to(id);
             Availability::Held
         } else if self.returning.contains(&id) || self.room(input, id) == 0 {
@@ -71,10 +60,9 @@ impl Planner {
         };
         self.shares.set_availability(id, availability);
         let Some(name) = name else { return };
-        let refusals = self.restricted.get(&id).into_iter().flatten().map(|shard| self.refusals[shard][&id].until);
         let deadline = |(_, it): (_, Intent)| if let Stage::Preparing(until) = it.stage { Some(until) } else { None };
         let deadlines = self.queue.preparing_at(id).filter_map(deadline);
-        let changes = self.windows.changes_at(name).chain(stalls_at).chain(refusals).chain(deadlines);
+        let changes = self.health.changes_at(&self.loading, id, name).chain(deadlines);
         match changes.filter(|at| now < *at && *at < Tick::NEVER).min() {
             Some(at) => self.alarms.set(id, at),
             None => self.alarms.remove(&id),
@@ -102,7 +90,10 @@ impl Planner {
                     self.queue.put(shard, Intent { stage: Stage::Planned, ..intent })
                 }
                 Some(Preparation::Failed(why)) => {
-                    self.fail(input, (id, name), format!("shard {shard} could not be prepared: {why}"));
+                    // The fault may be the shard's, so balancing tries the others first.
+                    self.homes.note_grant(input.state.shard_count, shard, input.state.revision.next());
+                    self.homes.forget(shard);
+                    self.health.fail(input.now, (id, name), format!("shard {shard} could not be prepared: {why}"));
                 }
                 Some(Preparation::Done) => {}
                 _ if !is_over => {}
@@ -114,26 +105,23 @@ impl Planner {
             }
         }
         if let Some(shard) = timed_out {
-            let within = span(crate::leader::millis(self.time_to_prepare(input, id)));
-            self.fail(input, (id, name), format!("shard {shard} was not prepared within {within}"));
-            self.windows.note_timeout(name);
+            let within = span(crate::leader::millis(self.health.time_to_prepare(input, id)));
+            self.health.fail(input.now, (id, name), format!("shard {shard} was not prepared within {within}"));
+            self.health.note_timeout(name);
         }
-    }
-
-    fn time_to_prepare(&self, input: &Input<'_>, id: ExecutorId) -> Duration {
-        input.paced(id).map_or(Duration::ZERO, |(progress, name)| {
-            self.windows.time_to_prepare(name, Duration::from_millis(progress.preparations.within_ms))
-        })
     }
 
     /// Begins the queued moves whose turn it is.
     pub(super) fn start_moves(&mut self, input: &Input<'_>) {
         let mut after = None;
-        while self.releases_left(input) > 0
-            && let Some(to) = self.queue.next_target(after)
-        {
+        while let Some(to) = self.queue.next_target(after) {
             after = Some(to);
-            if self.shares.may_gain(input.hosts, to) {
+            // Preparing costs no service, so it does not wait for the limit on moves.
+            let prepares = || self.queue.waiting_for(to).next().is_some() && Self::slots(input, to) > 0;
+            if self.releases_left(input) == 0 && !prepares() {
+                continue;
+            }
+            if self.shares.may_gain(self.health.takers(input), to) {
                 self.start_moves_to(input, to);
                 self.update_availability(input, to);
             } else {
@@ -143,13 +131,16 @@ impl Planner {
     }
 
     fn start_moves_to(&mut self, input: &Input<'_>, to: ExecutorId) {
-        let may_release = |planner: &Self| planner.releases_left(input) > 0 && planner.window_room(input, to) > 0;
+        let may_release = |planner: &Self| {
+            planner.releases_left(input) > 0 && planner.window_room(input, to) > 0 && !planner.health.awaits_answer(to)
+        };
         for (shard, intent) in Vec::from_iter(self.queue.preparing_at(to)) {
             if self.is_prepared(input, to, shard) && may_release(self) {
                 self.release(shard, intent);
+                self.health.move_began(input, to);
             }
         }
-        let pauses = input.name(to).and_then(|name| self.windows.failures.get(name)).map_or(0, |it| it.pauses);
+        let pauses = input.name(to).and_then(|name| self.health.failures().get(name)).map_or(0, |it| it.pauses);
         loop {
             let Some((shard, intent)) = self.queue.waiting_for(to).next() else { return };
             let gave_up =
@@ -158,11 +149,12 @@ impl Planner {
                 if !self.make_slot(input, intent) {
                     return;
                 }
-                let until = input.now.plus(self.time_to_prepare(input, to));
+                let until = input.now.plus(self.health.time_to_prepare(input, to));
                 self.queue.put(shard, Intent { stage: Stage::Preparing(until), ..intent });
                 self.out.advised.insert(to);
             } else if may_release(self) {
                 self.release(shard, intent);
+                self.health.move_began(input, to);
             } else {
                 return;
             }
@@ -170,8 +162,10 @@ impl Planner {
     }
 
     /// Whether the target of `intent` can begin to prepare. An urgent move takes the slot of one for balance.
+    /// C6: all shards of a drain will come, so those that are prepared and wait for the window leave their slots to the next.
     fn make_slot(&mut self, input: &Input<'_>, Intent { to, reason, .. }: Intent) -> bool {
-        let is_full = self.queue.count_preparing(to) >= Self::slots(input, to);
+        let has_slot = |(shard, _): &(ShardId, Intent)| reason != Reason::Drain || !self.is_prepared(input, to, *shard);
+        let is_full = self.queue.preparing_at(to).filter(has_slot).count() >= Self::slots(input, to);
         if reason.is_balancing() {
             return !is_full && self.budget(input) > 0;
         }
@@ -184,7 +178,7 @@ impl Planner {
     }
 
     /// The first commit of a hand-over (R25). The shard stays counted at its target.
-    fn release(&mut self, shard: ShardId, Intent { from, to, reason, stage }: Intent) {
+    pub(super) fn release(&mut self, shard: ShardId, Intent { from, to, reason, stage }: Intent) {
         let prepared = matches!(stage, Stage::Preparing(_));
         // A new leader can hear of a preparation before it hears that the owner stops.
         let reason = if reason == Reason::Count && !self.shares.contains(from) { Reason::Drain } else { reason };

@@ -1,10 +1,12 @@
-//! The operator's moves and pins (P9).
+//! The operator's moves, pins and parking (P9).
 
 use super::{Input, Planner};
+use crate::command::Command;
 use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
 use crate::plan::Reason;
 use crate::state::ClusterState;
+use crate::steering::{Request, Steer};
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,6 +57,19 @@ impl Planner {
         self.wishes.until.set(shard, now.plus(HONOURED));
     }
 
+    /// A write has parked or unparked `shard`.
+    pub fn note_parking(&mut self, shard: ShardId) {
+        self.health.parking_stored(shard);
+        self.changed_shards.insert(shard);
+    }
+
+    /// The commands that store what the leader has parked by itself.
+    pub fn parkings(&self, at_ms: i64) -> impl Iterator<Item = Command> {
+        let shards = self.health.unstored_parkings().iter();
+        shards
+            .map(move |(shard, by)| Command::Steer(Request { steer: Steer::Park(*shard), by: Some(by.clone()), at_ms }))
+    }
+
     /// Calls off the queued moves that a change of the pins or the pause makes wrong.
     pub(super) fn note_steering(&mut self, before: &ClusterState, after: &ClusterState) {
         for (shard, ..) in after.records.pins.changes_since(&before.records.pins) {
@@ -64,6 +79,9 @@ impl Planner {
                 self.call_off_all(|intent| intent.reason == Reason::Count);
                 self.call_off(*shard);
             }
+        }
+        for (shard, ..) in after.records.parked.changes_since(&before.records.parked) {
+            self.note_parking(*shard);
         }
         if before.pause().is_none() && after.pause().is_some() {
             self.call_off_all(|intent| intent.reason.is_balancing());

@@ -8,6 +8,9 @@ use crate::plan::{By, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// From this many shards on, their takers must show that they are alive.
+const MANY: usize = 8;
+
 impl Planner {
     pub(super) fn drop_target(&mut self, shard: ShardId) {
         if let Some(to) = self.targets.remove(&shard) {
@@ -27,7 +30,7 @@ impl Planner {
     }
 
     fn has_receiver(&mut self, input: &Input<'_>, worst: Availability) -> bool {
-        self.shares.receiver(input.hosts, worst, |_| true).is_some()
+        self.shares.receiver(self.health.takers(input), worst, |_| true).is_some()
     }
 
     /// Releases the shards that their owners cannot serve. Windows and the limit on moves protect shards that are served, so
@@ -35,7 +38,7 @@ impl Planner {
     pub(super) fn release_unservable(&mut self, input: &Input<'_>) {
         let can_move = !self.restricted.is_empty() && self.has_receiver(input, Availability::Held);
         let mut releases = Vec::new();
-        for &id in self.restricted.keys() {
+        for &id in &self.restricted {
             let superseded = input.state.executor(id).is_some_and(|row| row.superseded);
             let (report, gone) = (input.hosts.report(id), can_move && (superseded || input.hosts.is_gone(id)));
             if !gone && report.is_none_or(|report| report.is_clear()) {
@@ -43,7 +46,9 @@ impl Planner {
             }
             let is_lost = |shard: &ShardId| {
                 let row = input.row(*shard);
-                is_movable(row) && (gone || report.is_some_and(|report| report.rules_out(*shard, row.epoch)))
+                is_movable(row)
+                    && !self.parked.contains(shard)
+                    && (gone || report.is_some_and(|report| report.rules_out(*shard, row.epoch)))
             };
             releases.extend(input.state.held_by(id).owned.iter().filter(is_lost).map(|shard| (shard, id)));
         }
@@ -63,7 +68,8 @@ impl Planner {
         if self.homeless.is_empty() || !self.has_receiver(input, Availability::Held) {
             return;
         }
-        let (free, held): (Vec<_>, Vec<_>) = self.homeless.iter().copied().partition(|shard| input.is_free(*shard));
+        let shards = self.homeless.iter().copied().filter(|shard| !self.health.suspects().contains(shard));
+        let (free, held): (Vec<_>, Vec<_>) = shards.partition(|shard| input.is_free(*shard));
         let mut receivers = BTreeSet::new();
         for shards in [free, held] {
             for (shard, to) in self.choose_targets(input, shards, Availability::Held) {
@@ -77,7 +83,7 @@ impl Planner {
 
     /// Plans a move for each shard of those that leave, and notes who is left with shards that nobody takes.
     pub(super) fn drain(&mut self, input: &Input<'_>) {
-        let leavers: Vec<_> = self.restricted.keys().copied().filter(|id| !self.shares.contains(*id)).collect();
+        let leavers: Vec<_> = self.restricted.iter().copied().filter(|id| !self.shares.contains(*id)).collect();
         let has_receiver = !leavers.is_empty() && self.has_receiver(input, Availability::Busy);
         let mut owners = BTreeMap::new();
         for &id in leavers.iter().filter(|_| has_receiver) {
@@ -126,10 +132,14 @@ impl Planner {
             self.choose_by_load(input, &mut rest, worst, &mut chosen);
         }
         // Those that some takers refuse have fewer places to go.
-        rest.sort_by_key(|shard| !self.refusals.contains_key(shard));
+        rest.sort_by_key(|shard| !self.health.refusals().contains(*shard));
         let by_count = rest.into_iter().filter_map(|shard| Some((shard, self.choose_by_count(input, shard, worst)?)));
         let by_count = by_count.collect();
         chosen.extend(self.in_ranges(by_count));
+        if chosen.len() >= MANY {
+            let takers = BTreeSet::from_iter(chosen.iter().map(|(_, to)| *to));
+            self.out.advised.extend(takers.into_iter().filter(|id| self.health.ask(input, *id)));
+        }
         chosen
     }
 
@@ -141,22 +151,23 @@ impl Planner {
     fn preferred_target(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
         if let Some(former) = self.fallbacks.remove(&shard)
             && !self.has_refused(former, shard)
-            && self.shares.may_gain(input.hosts, former)
+            && self.shares.may_gain(self.health.takers(input), former)
         {
             return Some(former);
         }
         let home = self.homes.of(shard).and_then(|name| input.state.named(name)).map(|(id, _)| id);
         let has_room = |id: &ExecutorId| {
-            self.rules.by == By::Load || self.shares.load_of(input.hosts, *id).is_some_and(|load| load.has_room())
+            self.rules.by == By::Load
+                || self.shares.load_of(self.health.takers(input), *id).is_some_and(|load| load.has_room())
         };
         let wanted = [self.operators_target(input, shard).map(|(id, _)| id), home.filter(has_room)];
         wanted.into_iter().flatten().find(|id| !self.avoids(input, *id, shard, worst) && self.can_receive(input, *id))
     }
 
     fn choose_by_count(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
-        let refusers = self.refusals.get(&shard).into_iter().flat_map(BTreeMap::keys).copied();
+        let refusers = self.health.refusals().of(shard).map(|(id, _)| id);
         let avoided: BTreeSet<_> = refusers.filter(|id| self.avoids(input, *id, shard, worst)).collect();
-        let mut find = |worst| self.shares.receiver(input.hosts, worst, |id| !avoided.contains(&id));
+        let mut find = |worst| self.shares.receiver(self.health.takers(input), worst, |id| !avoided.contains(&id));
         let to = find(Availability::Busy).or_else(|| find(worst))?.id;
         self.shares.add_incoming(to, 1);
         Some(to)
@@ -202,14 +213,14 @@ impl Planner {
             shards.reserve(owned.len());
             shards.extend(owned.iter().filter(|shard| !moving[shard.index()]));
             let available = self.shares.availability(id) <= Some(Availability::Busy);
-            Bin { id, weight: weight.into(), receives: available && input.hosts.may_gain(id), shards }
+            Bin { id, weight: weight.into(), receives: available && self.health.takers(input).may_gain(id), shards }
         };
         self.shares.weights().map(bin).collect()
     }
 
     /// Shards that nobody has refused are interchangeable. They are dealt out in ranges, which logs and the history write briefly.
     pub(super) fn in_ranges(&self, chosen: Vec<(ShardId, ExecutorId)>) -> Vec<(ShardId, ExecutorId)> {
-        let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.refusals.contains_key(&it.0));
+        let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.health.refusals().contains(it.0));
         let (mut shards, mut targets): (Vec<_>, Vec<_>) = free.into_iter().unzip();
         shards.sort_unstable();
         targets.sort_unstable();

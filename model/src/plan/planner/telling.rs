@@ -1,14 +1,14 @@
 //! What the planner tells hosts, the history and people.
 
 use super::{Input, Planner};
+use crate::health::Health;
 use crate::history::Motive;
-use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::ids::{ExecutorId, ShardId};
 use crate::leader::millis;
 use crate::plan::load::Estimates;
 use crate::plan::loading::Loading;
 use crate::plan::queue::Stage;
 use crate::plan::shares::Availability;
-use crate::plan::windows::Failures;
 use crate::plan::{By, Reason};
 use crate::progress::Advice;
 use crate::report::span;
@@ -25,7 +25,7 @@ pub(crate) struct Snapshot {
     pub preparing: OrdMap<ShardId, ExecutorId>,
     /// How many moves are decided and have not begun their hand-over.
     pub queued: usize,
-    pub failures: OrdMap<ExecutorName, Failures>,
+    pub health: Health,
     pub estimates: Arc<Estimates>,
 }
 
@@ -35,9 +35,13 @@ impl Planner {
             loading: self.loading.clone(),
             preparing: self.queue.preparing.clone(),
             queued: self.queue.len(),
-            failures: self.windows.failures.clone(),
+            health: self.health.clone(),
             estimates: Arc::clone(&self.loads.estimates),
         }
+    }
+
+    pub const fn health(&self) -> &Health {
+        &self.health
     }
 
     pub const fn loading(&self) -> &Loading {
@@ -63,10 +67,10 @@ impl Planner {
             read.extend(&self.unsettled);
         }
         for id in read {
-            if self.shares.incoming(id) + self.loading.count(id) > 0 {
+            if self.shares.incoming(id) + self.health.count_loading(&self.loading, id) > 0 {
                 continue;
             }
-            self.windows.reset(id);
+            self.health.end_series(id);
             if self.newcomers.contains(&id) && !self.goes_by_load() && !self.lacks_shards(input, id) {
                 self.newcomers.remove(&id);
             }
@@ -82,7 +86,8 @@ impl Planner {
         let Some(availability) = self.shares.availability(id) else {
             return input.state.executor(id).is_some_and(|row| row.draining);
         };
-        let refuses = self.restricted.get(&id).is_some_and(|all| all.iter().any(|it| self.refuses(input.now, id, *it)));
+        let is_to_blame = |shard| self.health.bad().contains(&shard) || self.parked.contains(&shard);
+        let refuses = self.health.refusals().by(id).any(|(shard, it)| input.now < it.until && !is_to_blame(shard));
         let is_due = |planner: &mut Self| match planner.rules.by {
             _ if availability == Availability::Busy || !input.hosts.all_reported() => true,
             By::Count => planner.lacks_shards(input, id),
@@ -93,11 +98,14 @@ impl Planner {
 
     /// Why the last plan has released `shard`, where the rows alone do not say it.
     pub fn motive(&self, state: &ClusterState, shard: ShardId) -> Option<Motive> {
+        if let Some(parked) = state.records.parked.get(&shard) {
+            return Some(Motive { cause: Some("parked"), asked_by: parked.by.clone(), cold: false });
+        }
         let departure = self.departures.get(&shard)?;
         let asked_by = match departure.reason {
             Reason::Moved => self.wishes.get(shard).and_then(|wish| wish.by.clone()),
             Reason::Pinned => state.records.pins.get(&shard).and_then(|pin| pin.by.clone()),
-            Reason::Drain | Reason::Home | Reason::Count | Reason::Load => None,
+            Reason::Drain | Reason::Waiting | Reason::Home | Reason::Count | Reason::Load => None,
         };
         let cause = (departure.reason != Reason::Drain).then(|| departure.reason.as_str());
         Some(Motive { cause, asked_by, cold: departure.late })
@@ -117,7 +125,7 @@ impl Planner {
         }
         (self.rules.by, self.rules.max_moves) = (by, u32::MAX);
         self.changed_executors.extend(input.state.executors().map(|(id, _)| id));
-        self.loading = Loading::default();
+        (self.loading, self.backlogs) = Default::default();
         self.plan(input);
         if self.goes_by_load() {
             self.move_for_load(input, most_for_load);
@@ -151,10 +159,7 @@ impl Planner {
         if let Some(pin) = input.state.pin(shard, input.now_ms) {
             let left = pin.until_ms.map(|until| format!(" for {} more", span(until.abs_diff(input.now_ms))));
             let target = self.operators_target(input, shard).map(|(id, _)| id);
-            let takes = |id| {
-                self.shares.availability(id).is_some_and(|it| it <= Availability::Busy)
-                    && !self.refuses(input.now, id, shard)
-            };
+            let takes = |id| self.health.objection(input, &self.loading, id, Some(shard)).is_none();
             let holds = target.is_some_and(|id| takes(id) || input.row(shard).state.owner() == Some(id));
             let yields =
                 if holds { String::new() } else { format!("; the pin yields while {} cannot take it", pin.to) };

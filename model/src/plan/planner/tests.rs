@@ -1,5 +1,6 @@
 use super::*;
 use crate::command::{Command, Draft, Outcome};
+use crate::health::Objection;
 use crate::host_report::HostReport;
 use crate::message::Weight;
 use crate::state::Executor;
@@ -11,9 +12,9 @@ use std::cell::Cell;
 struct Counted(Cell<u32>);
 
 impl Hosts for Counted {
-    fn may_gain(&self, _: ExecutorId) -> bool {
+    fn objection(&self, _: ExecutorId) -> Option<Objection> {
         self.0.update(|asked| asked + 1);
-        true
+        None
     }
 
     fn report(&self, _: ExecutorId) -> Option<&HostReport> {
@@ -23,10 +24,6 @@ impl Hosts for Counted {
 
     fn progress(&self, _: ExecutorId) -> Option<&Progress> {
         None
-    }
-
-    fn is_gone(&self, _: ExecutorId) -> bool {
-        false
     }
 
     fn all_reported(&self) -> bool {
@@ -91,8 +88,8 @@ struct OneStops {
 }
 
 impl Hosts for OneStops {
-    fn may_gain(&self, id: ExecutorId) -> bool {
-        id == ExecutorId::from_u128(1)
+    fn objection(&self, id: ExecutorId) -> Option<Objection> {
+        (id != ExecutorId::from_u128(1)).then_some(Objection::Silent)
     }
 
     fn report(&self, _: ExecutorId) -> Option<&HostReport> {
@@ -100,11 +97,7 @@ impl Hosts for OneStops {
     }
 
     fn progress(&self, id: ExecutorId) -> Option<&Progress> {
-        self.may_gain(id).then_some(&self.progress)
-    }
-
-    fn is_gone(&self, _: ExecutorId) -> bool {
-        false
+        self.objection(id).is_none().then_some(&self.progress)
     }
 
     fn all_reported(&self) -> bool {
@@ -131,8 +124,8 @@ fn a_new_leader_hears_every_host_before_it_says_that_a_stop_has_no_taker() {
 struct Heard(Vec<ExecutorId>);
 
 impl Hosts for Heard {
-    fn may_gain(&self, id: ExecutorId) -> bool {
-        self.0.contains(&id)
+    fn objection(&self, id: ExecutorId) -> Option<Objection> {
+        (!self.0.contains(&id)).then_some(Objection::Unreported)
     }
 
     fn report(&self, _: ExecutorId) -> Option<&HostReport> {
@@ -141,10 +134,6 @@ impl Hosts for Heard {
 
     fn progress(&self, _: ExecutorId) -> Option<&Progress> {
         None
-    }
-
-    fn is_gone(&self, _: ExecutorId) -> bool {
-        false
     }
 
     fn all_reported(&self) -> bool {

@@ -3,6 +3,7 @@
 use super::fleet::Fleet;
 use super::*;
 use crate::leader::world::{LEASE, executor, key_hash};
+use leasehold_model::protocol::Ending;
 
 /// Executor `at` reserves `amount` and reports `used`. Returns whether it was served within 100 ms.
 fn call(fleet: &mut Fleet, at: usize, amount: u64, used: u64) -> bool {
@@ -52,7 +53,13 @@ fn q9_a_rate_holds_for_calls_that_use_ten_times_what_they_reserve() {
 fn q9_a_rates_debt_outlives_its_executor_and_the_leader() {
     let stop: fn(&mut Fleet) = |fleet| {
         let (request, quotas) = (fleet.w.request(), Some(fleet.members[0].final_report(fleet.w.now)));
-        fleet.w.step(Event::Deregister { request, id: executor(1), key_hash: key_hash(1), quotas });
+        fleet.w.step(Event::Deregister {
+            request,
+            id: executor(1),
+            key_hash: key_hash(1),
+            quotas,
+            ending: Ending::Stop,
+        });
     };
     for (leave, paid_after) in [(stop, SECOND * 100), (|_| {}, SECOND * 160)] {
         let mut fleet = Fleet::new(rate("10/s", 10), 2, MILLI * 10);

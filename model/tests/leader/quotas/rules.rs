@@ -4,6 +4,7 @@ use super::*;
 use crate::leader::world::{LEASE, executor, key_hash};
 use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, Effect, Note, RequestId};
+use leasehold_model::protocol::Ending;
 use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::{
     Allotment, CreditId, Demand, MAX_RESOURCES, NANO, QuotaGrant, QuotaReport, Renews, Supply, Usage,
@@ -51,7 +52,7 @@ impl World {
 
     fn stop(&mut self, n: u128, quotas: Option<QuotaReport>) {
         let request = self.request();
-        self.step(Event::Deregister { request, id: executor(n), key_hash: key_hash(n), quotas });
+        self.step(Event::Deregister { request, id: executor(n), key_hash: key_hash(n), quotas, ending: Ending::Stop });
     }
 
     fn stored_rate(&self, n: u128) -> u64 {

@@ -9,6 +9,7 @@ use leasehold_model::commits::{Begun, Commits, Due, Ended, WriteEnd};
 use leasehold_model::error::CallError;
 use leasehold_model::holder::{Attempt, Request};
 use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Reply, RequestId, Settings};
+use leasehold_model::protocol::Ending;
 use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::{QuotaChange, QuotaReport};
 use leasehold_model::state::{ClusterState, Executor, Head};
@@ -102,7 +103,9 @@ impl Cluster {
             Request::Renew(renewal) => {
                 Event::Renew { request, renewal: Box::new(Renewal { quotas, ..*renewal }), key_hash }
             }
-            Request::Deregister(_) => Event::Deregister { request, id: executor, key_hash, quotas },
+            Request::Deregister(_) => {
+                Event::Deregister { request, id: executor, key_hash, quotas, ending: Ending::Stop }
+            }
         });
     }
 

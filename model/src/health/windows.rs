@@ -6,6 +6,7 @@ use crate::ids::{ExecutorId, ExecutorName, ShardId};
 use crate::time::Tick;
 use imbl::OrdMap;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a failure is remembered, and how long a failed shard counts against a window at most.
@@ -31,11 +32,11 @@ pub(crate) struct Failures {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Windows {
     /// By how much a window has grown in the present series of moves.
-    grown: BTreeMap<ExecutorId, usize>,
+    grown: OrdMap<ExecutorId, usize>,
     pub failures: OrdMap<ExecutorName, Failures>,
-    forgotten_at: Deadlines<ExecutorName>,
+    forgotten_at: Arc<Deadlines<ExecutorName>>,
     /// Who has failed a shard that nobody serves yet.
-    failed_by: BTreeMap<ShardId, BTreeSet<ExecutorName>>,
+    failed_by: OrdMap<ShardId, BTreeSet<ExecutorName>>,
 }
 
 impl Windows {
@@ -60,7 +61,7 @@ impl Windows {
             failures.pauses = failures.pauses.saturating_add(1);
         }
         failures.why = why;
-        self.forgotten_at.set(name.clone(), failures.paused_until.plus(REMEMBERED));
+        Arc::make_mut(&mut self.forgotten_at).set(name.clone(), failures.paused_until.plus(REMEMBERED));
     }
 
     /// Whether `name` has failed `shard` since it was last served.
@@ -79,6 +80,17 @@ impl Windows {
         let names = self.failed_by.remove(&shard).unwrap_or_default();
         for name in &names {
             self.failures.get_mut(name).map(|failures| failures.unserved.remove(&shard));
+        }
+        names
+    }
+
+    /// `shard` is to blame, so the pauses of those who failed it end too. Returns their names.
+    pub fn excuse(&mut self, shard: ShardId) -> BTreeSet<ExecutorName> {
+        let names = self.discharge(shard);
+        for name in &names {
+            if let Some(failures) = self.failures.get_mut(name) {
+                (failures.paused_until, failures.pauses) = (Tick::ZERO, failures.pauses.saturating_sub(1));
+            }
         }
         names
     }
@@ -107,7 +119,7 @@ impl Windows {
 
     pub fn forget_old(&mut self, now: Tick) {
         for name in Vec::from_iter(self.forgotten_at.due(now).cloned()) {
-            self.forgotten_at.remove(&name);
+            Arc::make_mut(&mut self.forgotten_at).remove(&name);
             self.failures.remove(&name);
         }
     }

@@ -1,0 +1,159 @@
+//! What the planner tells [`Health`]: loads, refusals, crashes and the passing of time.
+
+use super::{Finding, Health};
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::plan::{Input, Loading};
+use crate::time::Tick;
+
+impl Health {
+    /// Lets time pass. Returns the executors whose objections may have changed.
+    pub fn review(&mut self, input: &Input<'_>) -> Vec<ExecutorId> {
+        self.windows.forget_old(input.now);
+        if self.blame.trial_due(self.rules.lease).is_some_and(|due| due <= input.now) {
+            self.blame.open_trial();
+            self.relieved.extend(self.windows.failures.keys().cloned());
+        }
+        let is_settled = |shard: &ShardId| input.is_accepted(*shard) && !self.suspects().contains(shard);
+        for shard in Vec::from_iter(self.offers.shards().filter(is_settled)) {
+            self.offers.forget(shard);
+        }
+        let mut changed = self.roll_call.expire(input.now);
+        self.findings.extend(changed.iter().filter_map(|id| input.name(*id).cloned()).map(Finding::Silent));
+        changed.extend(std::mem::take(&mut self.relieved).iter().filter_map(|name| Some(input.state.named(name)?.0)));
+        changed
+    }
+
+    pub fn take_findings(&mut self) -> Vec<Finding> {
+        std::mem::take(&mut self.findings)
+    }
+
+    /// Somebody serves `shard`, so nothing counts against it.
+    pub fn served(&mut self, shard: ShardId) {
+        self.relieved.extend(self.windows.discharge(shard));
+        self.blame.forget(shard);
+        self.suspects.forget(shard);
+    }
+
+    /// `id` has brought `count` shards into service.
+    pub fn loaded(&mut self, input: &Input<'_>, id: ExecutorId, count: usize) {
+        let Some(name) = input.name(id) else { return };
+        self.loaded_at.insert(id, input.now);
+        self.blame.loaded(name).into_iter().for_each(|shard| self.found_bad(shard));
+        if !self.windows.is_paused(input.now, name) {
+            self.windows.grow(id, count);
+        }
+    }
+
+    /// Reads the refusals of the taker `id`. Returns whether it refuses other shards than before. Those of an older host
+    /// never expire, because no window would protect the shards that it is tried with.
+    pub fn read_refusals(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
+        self.refusals.read(input.now, id, input.hosts.report(id), input.paced(id).map(|_| self.rules.lease * 2))
+    }
+
+    /// `shard` is out of service because `id` has refused it. Refusing it again before anybody has served it is no news.
+    pub fn refused(&mut self, input: &Input<'_>, loading: &Loading, (id, shard): (ExecutorId, ShardId), why: &str) {
+        let Some(name) = input.name(id).filter(|_| !self.bad().contains(&shard)) else { return };
+        // Its load has ended, and the process has not.
+        self.suspects.forget(shard);
+        if !self.windows.has_failed(name, shard) {
+            self.fail(input.now, (id, name), format!("shard {shard} did not load: {why}"));
+            self.windows.charge(input.now, name, shard);
+        }
+        let serves = input.state.held_by(id).owned.len() > loading.count(id).max(1);
+        if self.blame.refused(input.now, shard, name, serves.then(|| self.loaded_at(id).unwrap_or(Tick::ZERO))) {
+            self.found_bad(shard);
+        }
+    }
+
+    fn found_bad(&mut self, shard: ShardId) {
+        self.relieved.extend(self.windows.excuse(shard));
+        self.findings.push(Finding::Bad(shard));
+    }
+
+    /// The process `id` has ended while it was `loading` these. A crash counts once, in however many ways it is noticed.
+    pub fn crashed(&mut self, input: &Input<'_>, id: ExecutorId, loading: &[ShardId], how: &str) {
+        let (None, Some(name), Some(first)) = (self.crashed.insert(id), input.name(id), loading.first()) else {
+            return;
+        };
+        let others = if loading.len() > 1 { format!(" and {} more", loading.len() - 1) } else { String::new() };
+        self.fail(input.now, (id, name), format!("shard {first}{others} did not load: {how}"));
+        for shard in loading.iter().filter(|shard| !self.blame.bad.contains(*shard)) {
+            self.windows.charge(input.now, name, *shard);
+        }
+        let before = self.suspects().len();
+        if let Some(shard) = self.suspects.crashed(input.now, name, self.loaded_at.remove(&id), loading) {
+            self.findings.push(Finding::Parked(shard, self.suspects.to_park[&shard].clone()));
+            self.close_case(shard);
+        } else if self.suspects().len() > before {
+            self.findings.push(Finding::Suspects(self.suspects().len()));
+        }
+    }
+
+    /// The application behind `id` had failed, and works again.
+    pub fn recovered(&mut self, id: ExecutorId) {
+        self.crashed.remove(&id);
+    }
+
+    /// The store says from now on whether `shard` is parked.
+    pub fn parking_stored(&mut self, shard: ShardId) {
+        self.suspects.to_park.remove(&shard);
+        self.close_case(shard);
+    }
+
+    fn close_case(&mut self, shard: ShardId) {
+        self.relieved.extend(self.windows.excuse(shard));
+        self.blame.forget(shard);
+        self.suspects.forget(shard);
+        self.offers.forget(shard);
+    }
+
+    /// A move to this host has failed. Its window starts again, after a pause.
+    pub fn fail(&mut self, now: Tick, (id, name): (ExecutorId, &ExecutorName), why: String) {
+        self.windows.reset(id);
+        self.windows.fail(now, self.rules.lease, name, why.clone());
+        self.findings.push(Finding::MoveFailed(name.clone(), why));
+    }
+
+    /// The next preparation at `name` gets twice the time.
+    pub fn note_timeout(&mut self, name: &ExecutorName) {
+        self.windows.note_timeout(name);
+    }
+
+    /// A shard has gone out of service on its way to `id`. That may be the one move that goes despite the windows.
+    pub fn move_began(&mut self, input: &Input<'_>, id: ExecutorId) {
+        if self.blame.is_trial_open() && input.name(id).is_some_and(|name| self.windows.charged(input.now, name) > 0) {
+            self.blame.spend_trial();
+        }
+    }
+
+    /// Nothing is on its way to `id` any more.
+    pub fn end_series(&mut self, id: ExecutorId) {
+        self.windows.reset(id);
+    }
+
+    /// Whether it is time for another offer of a shard that is expected to fail.
+    pub fn take_offer(&mut self, now: Tick, shard: ShardId) -> bool {
+        self.offers.take(now, self.rules.lease, shard)
+    }
+
+    /// `id` is about to get its part of many shards. Returns whether to prompt it. An older host would not answer.
+    pub fn ask(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
+        input.paced(id).and(input.hosts.heard_at(id)).is_some_and(|at| self.roll_call.ask(input.now, id, at))
+    }
+
+    /// `id` has renewed. Returns whether it owed an answer.
+    pub fn answered(&mut self, id: ExecutorId) -> bool {
+        self.roll_call.forget(id)
+    }
+
+    /// `id` takes no shards, or has left.
+    pub fn forget_taker(&mut self, input: &Input<'_>, id: ExecutorId) {
+        self.windows.reset(id);
+        self.refusals.read(input.now, id, None, None);
+        if input.state.executor(id).is_none() {
+            self.roll_call.forget(id);
+            self.loaded_at.remove(&id);
+            self.crashed.remove(&id);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! What has failed, who is to blame, and so who may take a shard.
+//!
+//! [`Health::objection`] is the one answer to that. The planner asks for its levels one by one, and views quote it.
+//! This file has the questions, and `facts` has what changes the answers. Nothing here is stored or ends a lease.
+
+mod blame;
+mod facts;
+mod objection;
+mod refusals;
+mod roll_call;
+mod suspects;
+mod windows;
+
+pub(crate) use objection::{Bar, Objection};
+
+use crate::ids::{ExecutorId, ExecutorName, ShardId};
+use crate::plan::{Hosts, Input, Loading, Rules};
+use crate::state::ClusterState;
+use crate::time::Tick;
+use imbl::{OrdMap, OrdSet};
+use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+/// What the leader has found out, for its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Finding {
+    /// A move to this name has failed, for this reason. Further moves to it pause.
+    MoveFailed(ExecutorName, String),
+    /// Hosts that can load other shards refuse this one.
+    Bad(ShardId),
+    /// So many shards were loading in two crashes.
+    Suspects(usize),
+    /// This shard is parked, by whom and why.
+    Parked(ShardId, String),
+    /// This host was about to get many shards, and did not answer.
+    Silent(ExecutorName),
+}
+
+/// See the module. A copy shares nearly all of it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Health {
+    rules: Rules,
+    windows: windows::Windows,
+    refusals: refusals::Refusals,
+    offers: refusals::Offers,
+    blame: blame::Blame,
+    suspects: suspects::Suspects,
+    roll_call: roll_call::RollCall,
+    /// When each process last finished a load.
+    loaded_at: OrdMap<ExecutorId, Tick>,
+    /// The registered processes whose crash is counted.
+    crashed: OrdSet<ExecutorId>,
+    /// The names whose objections may have ended since the last review.
+    relieved: OrdSet<ExecutorName>,
+    findings: Vec<Finding>,
+}
+
+/// The rest follows from the reports, or only paces moves. The model checker need not tell states apart by it.
+impl Hash for Health {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.offers.hash(state);
+    }
+}
+
+/// What a choice among takers must know of them.
+#[derive(Clone, Copy)]
+pub(crate) struct Takers<'a> {
+    health: &'a Health,
+    hosts: &'a dyn Hosts,
+}
+
+impl Takers<'_> {
+    pub fn may_gain(self, id: ExecutorId) -> bool {
+        self.health.against_gaining(self.hosts, id).is_none()
+    }
+
+    pub fn all_reported(self) -> bool {
+        self.hosts.all_reported()
+    }
+}
+
+impl Health {
+    pub fn new(rules: Rules) -> Self {
+        Self { rules, ..Self::default() }
+    }
+
+    /// The strongest reason why `id` may not take `shard`, or without one, any shard.
+    pub fn objection(
+        &self,
+        input: &Input<'_>,
+        loading: &Loading,
+        id: ExecutorId,
+        shard: Option<ShardId>,
+    ) -> Option<Objection> {
+        Self::against_keeping(input, id)
+            .or_else(|| self.against_gaining(input.hosts, id))
+            .or_else(|| self.against_shard(input, id, shard?))
+            .or_else(|| self.against_moves(input, loading, id))
+    }
+
+    /// The level [`Bar::Keeping`].
+    pub fn against_keeping(input: &Input<'_>, id: ExecutorId) -> Option<Objection> {
+        let Some(row) = input.state.executor(id) else { return Some(Objection::Unregistered) };
+        let progress = input.hosts.progress(id);
+        let unfit = input.hosts.report(id).and_then(|report| report.unfit.as_deref());
+        if row.superseded {
+            Some(Objection::Superseded)
+        } else if row.draining {
+            Some(Objection::Draining)
+        } else if let Some(why) = unfit.or(progress.filter(|it| it.failed).map(|_| "its application has failed")) {
+            Some(Objection::Unfit(why.to_owned()))
+        } else if progress.is_some_and(|it| it.stopping) {
+            Some(Objection::Stopping)
+        } else {
+            input.hosts.objection(id).filter(|it| it.bar() == Bar::Keeping)
+        }
+    }
+
+    fn against_gaining(&self, hosts: &dyn Hosts, id: ExecutorId) -> Option<Objection> {
+        let unanswered = || self.missed_roll_call(id).then_some(Objection::Silent);
+        hosts.objection(id).filter(|it| it.bar() >= Bar::Gaining).or_else(unanswered)
+    }
+
+    fn against_shard(&self, input: &Input<'_>, id: ExecutorId, shard: ShardId) -> Option<Objection> {
+        if self.is_parked(input.state, shard) {
+            return Some(Objection::Parked);
+        }
+        let refusal = input.hosts.report(id)?.refusals.get(&shard)?;
+        self.refusals.holds(input.now, id, shard).then(|| Objection::Refused(refusal.reason.clone()))
+    }
+
+    /// The level [`Bar::Moves`].
+    pub fn against_moves(&self, input: &Input<'_>, loading: &Loading, id: ExecutorId) -> Option<Objection> {
+        input.hosts.objection(id).filter(|it| it.bar() == Bar::Moves).or_else(|| {
+            let (now, (_, name)) = (input.now, input.paced(id)?);
+            if let Some(failures) = self.failures().get(name).filter(|it| now < it.paused_until) {
+                Some(Objection::Paused(failures.paused_until.since(now), failures.why.clone()))
+            } else if self.charged(now, name) > 0 && self.window_room(input, loading, id) == 0 {
+                Some(Objection::WindowFull)
+            } else if self.stalls_at(loading, id).is_some_and(|at| at <= now) {
+                Some(Objection::Stalled)
+            } else {
+                loading.among(id, self.suspects()).next().map(Objection::LoadingSuspect)
+            }
+        })
+    }
+
+    pub const fn takers<'a>(&'a self, input: &Input<'a>) -> Takers<'a> {
+        Takers { health: self, hosts: input.hosts }
+    }
+
+    /// How many more shards may be out of service on their way to `id`, beside those that it loads (P2).
+    pub fn window_room(&self, input: &Input<'_>, loading: &Loading, id: ExecutorId) -> usize {
+        let Some((_, name)) = input.paced(id) else { return usize::MAX };
+        self.windows.size(id).saturating_sub(self.count_loading(loading, id) + self.charged(input.now, name))
+    }
+
+    fn charged(&self, now: Tick, name: &ExecutorName) -> usize {
+        if self.blame.is_trial_open() { 0 } else { self.windows.charged(now, name) }
+    }
+
+    /// How many shards `id` loads that are not bad.
+    pub fn count_loading(&self, loading: &Loading, id: ExecutorId) -> usize {
+        loading.count(id) - loading.among(id, self.bad()).count()
+    }
+
+    /// When the longest load at `id` becomes a problem.
+    pub fn stalls_at(&self, loading: &Loading, id: ExecutorId) -> Option<Tick> {
+        let loads = loading.at(id).filter(|(shard, it)| !it.lapsed && !self.bad().contains(shard));
+        loads.map(|(_, it)| it.since.plus(self.rules.load_warning)).min()
+    }
+
+    /// When the passing of time changes an objection to this host.
+    pub fn changes_at(&self, loading: &Loading, id: ExecutorId, name: &ExecutorName) -> impl Iterator<Item = Tick> {
+        self.windows
+            .changes_at(name)
+            .chain(self.stalls_at(loading, id))
+            .chain(self.refusals.by(id).map(|it| it.1.until))
+    }
+
+    /// When an offer, a trial or the end of a roll call is due next.
+    pub fn next_alarm(&self, now: Tick) -> Tick {
+        let alarms =
+            [self.offers.next_after(now), self.blame.trial_due(self.rules.lease), self.roll_call.next_deadline()];
+        alarms.into_iter().flatten().filter(|at| now < *at).min().unwrap_or(Tick::NEVER)
+    }
+
+    pub fn time_to_prepare(&self, input: &Input<'_>, id: ExecutorId) -> Duration {
+        input.paced(id).map_or(Duration::ZERO, |(progress, name)| {
+            self.windows.time_to_prepare(name, Duration::from_millis(progress.preparations.within_ms))
+        })
+    }
+
+    pub const fn failures(&self) -> &OrdMap<ExecutorName, windows::Failures> {
+        &self.windows.failures
+    }
+
+    /// Whether `name` has failed `shard` since it was last served.
+    pub fn has_failed(&self, name: &ExecutorName, shard: ShardId) -> bool {
+        self.windows.has_failed(name, shard)
+    }
+
+    pub const fn refusals(&self) -> &refusals::Refusals {
+        &self.refusals
+    }
+
+    pub fn next_offer(&self, shard: ShardId) -> Option<Tick> {
+        self.offers.next(shard)
+    }
+
+    pub const fn bad(&self) -> &OrdSet<ShardId> {
+        &self.blame.bad
+    }
+
+    pub const fn suspects(&self) -> &OrdSet<ShardId> {
+        &self.suspects.shards
+    }
+
+    /// `None` unless `shard` is a suspect.
+    pub fn crashes(&self, shard: ShardId) -> Option<&suspects::Crashes> {
+        self.suspects.get(shard)
+    }
+
+    pub fn loaded_at(&self, id: ExecutorId) -> Option<Tick> {
+        self.loaded_at.get(&id).copied()
+    }
+
+    /// The shards whose parking is not stored yet, by whom and why.
+    pub const fn unstored_parkings(&self) -> &OrdMap<ShardId, String> {
+        &self.suspects.to_park
+    }
+
+    pub fn is_parked(&self, state: &ClusterState, shard: ShardId) -> bool {
+        state.records.parked.contains_key(&shard) || self.suspects.to_park.contains_key(&shard)
+    }
+
+    /// Every parked shard, and who parked it.
+    pub fn parked<'a>(&'a self, state: &'a ClusterState) -> impl Iterator<Item = (ShardId, Option<&'a String>)> {
+        let stored = state.records.parked.iter().map(|(shard, it)| (*shard, it.by.as_ref()));
+        let all = stored.chain(self.suspects.to_park.iter().map(|(shard, by)| (*shard, Some(by))));
+        all.filter(|(shard, _)| state.shard(*shard).is_some())
+    }
+
+    /// Whether shards for `id` wait until it has answered.
+    pub fn awaits_answer(&self, id: ExecutorId) -> bool {
+        self.roll_call.awaits(id)
+    }
+
+    pub fn missed_roll_call(&self, id: ExecutorId) -> bool {
+        self.roll_call.is_silent(id)
+    }
+}
