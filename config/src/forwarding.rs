@@ -48,7 +48,7 @@ key!(
     "route.check_hosts",
     Kind::OneOf(&["false", "true"]),
     "false",
-    "Whether a new connection to a service with middleware is probed first, so that no stranger at its address gets a request."
+    "Whether hosts are probed, so that shards avoid unreachable ones and no stranger at a host's address gets a request."
 );
 key!(
     CORS_ORIGINS,

@@ -139,3 +139,45 @@ tests:
       - expr: count by (job) (ALERTS{alertname="LeaseholdCertificateExpiring",alertstate="firing"})
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_executors_unreachable{job="leasehold-good"}', values: 0x79 1 0x9}
+      - {series: 'leasehold_executors_unreachable{job="leasehold-bad"}', values: 0x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdHostsUnreachable",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_shards_parked{job="leasehold-good"}', values: 0x79 1 0x9}
+      - {series: 'leasehold_shards_parked{job="leasehold-bad"}', values: 0x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdShardsParked",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_shards_bad{job="leasehold-good"}', values: 0x79 1 0x9}
+      - {series: 'leasehold_shards_bad{job="leasehold-bad"}', values: 0x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdBadShards",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_witness_riding_through{job="leasehold-good"}', values: 0x79 1 0x9}
+      - {series: 'leasehold_witness_riding_through{job="leasehold-bad"}', values: 0x70 1x19}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdRidingThrough",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]

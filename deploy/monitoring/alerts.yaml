@@ -27,6 +27,38 @@ groups:
           summary: Shards have no owner.
           runbook: Run shard-manager status, then start or undrain an executor.
 
+      - alert: LeaseholdHostsUnreachable
+        expr: leasehold_executors_unreachable > 0 and on (job, instance) (leasehold_is_leader == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Gateways cannot reach a host.
+          runbook: Run shard-manager status. Check the address that the host listens on, and the network from the gateways.
+
+      - alert: LeaseholdShardsParked
+        expr: leasehold_shards_parked > 0 and on (job, instance) (leasehold_is_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Shards are parked, and their calls fail.
+          runbook: Run shard-manager status. Repair what crashes the hosts, then run shard-manager unpark SHARD.
+
+      - alert: LeaseholdBadShards
+        expr: leasehold_shards_bad > 0 and on (job, instance) (leasehold_is_leader == 1)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Shards fail to load on hosts that load others.
+          runbook: Run shard-manager explain SHARD for the errors, and repair its data.
+
+      - alert: LeaseholdRidingThrough
+        expr: max by (job) (leasehold_witness_riding_through) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Hosts keep their shards only through the witnesses.
+          runbook: Restore the store or the path to the leader before witness.ride_through ends. Keep a majority of the managers running.
+
       - alert: LeaseholdManagerStoreFailing
         expr: increase(leasehold_commits_total{outcome="failed"}[2m]) > 0
         for: 3m

@@ -9,6 +9,7 @@ pub mod http;
 pub mod lookup;
 mod presence;
 pub mod problem;
+mod reachability;
 pub mod reservations;
 mod retry;
 pub mod router;

@@ -65,6 +65,8 @@ pub enum Command {
     DrainLife(ExecutorId),
     /// Records that this name left on purpose. Refused while it is registered.
     Forget(ExecutorName),
+    /// Records whether gateways probe the hosts.
+    SetProbing(bool),
     /// Changes a pin, a parking or the pause, and records an operator's request in the history.
     Steer(Request),
     /// Records in the history that shards were not served, although they did not move.
@@ -293,6 +295,7 @@ impl Draft {
                 Ok(outcome)
             }
             Command::Forget(name) => self.state.forget(name, self.next),
+            Command::SetProbing(probing) => Ok(self.state.set_probing(*probing)),
             Command::Steer(request) => self.steer(request),
             Command::RecordLapse(lapse) => {
                 self.remarks.push(Remark::Lapse(lapse.clone()));

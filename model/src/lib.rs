@@ -24,6 +24,7 @@
 //! | [`program`] | which service and version a process runs |
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
+//! | [`reachability`] | what gateways report of the hosts that they reach |
 //! | [`lease`] | lease arithmetic of both sides |
 //! | [`witness`] | extending leases while no leader grants |
 //! | [`backoff`] | pauses between retries |
@@ -71,6 +72,7 @@ pub mod program;
 pub mod progress;
 pub mod protocol;
 pub mod quota;
+pub mod reachability;
 pub mod records;
 pub mod refusal;
 pub mod report;

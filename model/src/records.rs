@@ -14,6 +14,7 @@ pub use table::Table;
 use crate::departures::{Forgotten, LifeDrain};
 use crate::ids::ExecutorId;
 use crate::quota::Ledger;
+use crate::reachability::Probing;
 use crate::state::ClusterState;
 use crate::steering::{Parked, Pause, Pin};
 use crate::timeline::Timeline;
@@ -162,6 +163,7 @@ pub(crate) struct Records {
     pub(crate) timeline: Table<Timeline>,
     pub(crate) life_drains: Table<LifeDrain>,
     pub(crate) forgotten: Table<Forgotten>,
+    pub(crate) probing: Table<Probing>,
     pub(crate) pins: Table<Pin>,
     pub(crate) pauses: Table<Pause>,
     pub(crate) parked: Table<Parked>,
@@ -183,6 +185,7 @@ impl ClusterState {
         self.records.timeline = Table::load(stored)?;
         self.records.life_drains = Table::load(stored)?;
         self.records.forgotten = Table::load(stored)?;
+        self.records.probing = Table::load(stored)?;
         self.records.pins = Table::load(stored)?;
         self.records.pauses = Table::load(stored)?;
         self.records.parked = Table::load(stored)?;
@@ -217,6 +220,7 @@ impl Records {
         changes.add(&before.timeline, &self.timeline);
         changes.add(&before.life_drains, &self.life_drains);
         changes.add(&before.forgotten, &self.forgotten);
+        changes.add(&before.probing, &self.probing);
         changes.add(&before.pins, &self.pins);
         changes.add(&before.pauses, &self.pauses);
         changes.add(&before.parked, &self.parked);

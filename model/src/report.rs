@@ -39,7 +39,7 @@ pub enum Level {
     Moving,
     /// Its owner may not be serving it.
     InDoubt,
-    /// It has no owner that accepts it, or its owner is stuck loading it.
+    /// It has no owner that accepts it, or it has been on its way to one for too long.
     NotServed,
 }
 

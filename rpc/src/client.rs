@@ -27,6 +27,7 @@ use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, P
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -196,6 +197,12 @@ impl Manager for ManagerClient {
             ((*self.members).clone(), wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) });
         let call = move |request| async move { client.leave_gateway(request).await.map_err(no_membership) };
         send(message, self.deadline, call).await.map(drop)
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        let (mut client, message) = ((*self.members).clone(), encode::reachability::report(report));
+        let call = move |request| async move { client.report_reachability(request).await.map_err(no_membership) };
+        decode::reachability::answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {

@@ -12,6 +12,7 @@ use leasehold_model::message::{Push, ShardExplanation};
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -77,6 +78,11 @@ pub trait Manager: Send + Sync + 'static {
 
     /// `LeaveGateway`: ends a membership and clears its tunnel records. Succeeds if it has ended already.
     async fn leave_gateway(&self, _member: Member) -> Result<(), CallError> {
+        Err(no_membership())
+    }
+
+    /// `ReportReachability`: which hosts a gateway reaches. Safe to repeat.
+    async fn report_reachability(&self, _report: Report) -> Result<ReportAnswer, CallError> {
         Err(no_membership())
     }
 

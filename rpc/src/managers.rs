@@ -31,6 +31,7 @@ use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -455,6 +456,11 @@ impl Manager for Managers {
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         let member = &member;
         self.of_all(|manager| async move { manager.leave_gateway(member.clone()).await }).await
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        let report = &report;
+        self.of_all(|manager| async move { manager.report_reachability(report.clone()).await }).await
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {

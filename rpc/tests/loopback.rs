@@ -560,3 +560,20 @@ async fn a_server_whose_listener_is_dead_ends_and_says_so() {
     let (served, ()) = tokio::join!(served, kill);
     assert!(matches!(served, Err(leasehold_rpc::server::Error::ListenerDead)), "{served:?}");
 }
+
+/// Gateways and library hosts watch with the default settings.
+#[tokio::test]
+async fn a_watch_of_a_leader_that_vanished_without_a_reset_ends_within_seconds() {
+    let (served, silent) = (manager(&Fake::open(), Limits::default()).await, Arc::new(AtomicBool::new(false)));
+    let switch = Arc::clone(&silent);
+    let dialer = Dialer::with_connector(move |address: Address| {
+        let silent = Arc::clone(&silent);
+        async move { Ok(Silenced(tokio::net::TcpStream::connect(address.as_str()).await?, silent)) }
+    });
+    let client = ManagerClient::new(dialer.dial(&served.address));
+    let mut updates = client.watch_routing(routing::Pace::AtOnce).await.unwrap();
+    updates.next().await.unwrap().unwrap();
+    switch.store(true, Ordering::SeqCst);
+    tokio::time::pause();
+    tokio::time::timeout(Duration::from_secs(5), updates.next()).await.unwrap().unwrap().unwrap_err();
+}

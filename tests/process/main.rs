@@ -37,6 +37,7 @@ mod quota_examples;
 mod quota_kit;
 mod quota_reservations;
 mod quotas;
+mod reachability;
 mod registration;
 mod replicas;
 #[cfg(target_os = "linux")]

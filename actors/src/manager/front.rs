@@ -17,6 +17,7 @@ use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{
     QuotaChange, ReservationAction, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
 };
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -215,6 +216,10 @@ impl Manager for ManagerFront {
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         self.leadership()?.handle.leave_gateway(member).await
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        self.leadership()?.handle.report_reachability(report).await
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {

@@ -2,7 +2,7 @@
 
 use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
-use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway};
+use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, ReportReachability};
 use super::leader::placement::{AskPreviewer, SteerPlacement};
 use super::leader::polling::{AwaitYield, CheckWitnesses};
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
@@ -25,6 +25,7 @@ use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -236,6 +237,10 @@ impl Manager for ManagerHandle {
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         let _room = self.room()?;
         self.ask(|reply| LeaveGateway(member, reply)).await
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        self.ask(|reply| ReportReachability(report, reply)).await
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {

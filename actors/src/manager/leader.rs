@@ -33,6 +33,7 @@ use leasehold_model::leader::{self, Effect, Event, Published, Reply, RequestId, 
 use leasehold_model::membership::{BeatAnswer, Calendar, Joined};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::protocol::{Deregistration, Grant, Registration};
+use leasehold_model::reachability::ReportAnswer;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, ManagerId, ShardId, StoreMark, Tick};
 use leasehold_rpc::manager::Pushes;
@@ -131,6 +132,7 @@ enum ReplyTo {
     Renew(GrantReply),
     Done(DoneReply),
     Join(membership::Answer<Joined>),
+    Reachability(membership::Answer<ReportAnswer>),
     Beat(membership::Answer<BeatAnswer>),
     Reservation(oneshot::Sender<Reply>),
 }
@@ -288,6 +290,8 @@ impl Leader {
             (Some(ReplyTo::Join(to)), reply) => drop(to.send(Err(failure(reply)))),
             (Some(ReplyTo::Beat(to)), Reply::Beat(answer)) => drop(to.send(Ok(answer))),
             (Some(ReplyTo::Beat(to)), reply) => drop(to.send(Err(failure(reply)))),
+            (Some(ReplyTo::Reachability(to)), Reply::Reachability(answer)) => drop(to.send(Ok(answer))),
+            (Some(ReplyTo::Reachability(to)), reply) => drop(to.send(Err(failure(reply)))),
             (Some(ReplyTo::Reservation(to)), reply) => drop(to.send(reply)),
             (None, _) => {}
         }
@@ -355,7 +359,12 @@ fn failure(reply: Reply) -> CallError {
     match reply {
         Reply::Refused(refusal) => refusal.into(),
         Reply::Unknown(why) => CallError::Unknown(why),
-        Reply::Done | Reply::Granted(_) | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => {
+        Reply::Done
+        | Reply::Granted(_)
+        | Reply::Reservation(_)
+        | Reply::Joined(_)
+        | Reply::Beat(_)
+        | Reply::Reachability(_) => {
             unreachable!("the core gave the answer to another kind of request: {reply:?}")
         }
     }

@@ -43,6 +43,7 @@ struct Metrics {
     is_leader: LeaderGauge,
     executors: Gauge,
     unfit: Gauge,
+    unreachable: Gauge,
     refused: Gauge,
     parked: Gauge,
     bad: Gauge,
@@ -76,6 +77,7 @@ impl ManagerMetrics {
             is_leader: LeaderGauge::default(),
             executors: Gauge::default(),
             unfit: Gauge::default(),
+            unreachable: Gauge::default(),
             refused: Gauge::default(),
             parked: Gauge::default(),
             bad: Gauge::default(),
@@ -104,6 +106,7 @@ impl ManagerMetrics {
         registry.register("leasehold_is_leader", "1 while this process leads", m.is_leader);
         registry.register("leasehold_executors", "Registered executors", m.executors);
         registry.register("leasehold_unfit_executors", "Executors that say they can serve nothing", m.unfit);
+        registry.register("leasehold_executors_unreachable", "Executors that a gateway cannot reach", m.unreachable);
         registry.register("leasehold_refused_shards", "Shards that all who could take them have refused", m.refused);
         registry.register("leasehold_shards_parked", "Shards that nobody may load until they are unparked", m.parked);
         registry.register("leasehold_shards_bad", "Shards refused by executors that load other shards", m.bad);
@@ -136,12 +139,17 @@ impl ManagerMetrics {
         self.unable(0, 0);
         self.set_aside(0, 0);
         self.moving(0, 0);
+        self.unreachable(0);
         self.0.quotas.show(&[]);
     }
 
     pub(super) fn set_aside(&self, parked: usize, bad: usize) {
         self.0.parked.set(i64::try_from(parked).unwrap_or(i64::MAX));
         self.0.bad.set(i64::try_from(bad).unwrap_or(i64::MAX));
+    }
+
+    pub(super) fn unreachable(&self, executors: usize) {
+        self.0.unreachable.set(i64::try_from(executors).unwrap_or(i64::MAX));
     }
 
     pub(super) fn unable(&self, unfit: usize, refused: usize) {

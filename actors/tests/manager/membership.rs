@@ -399,3 +399,15 @@ fn status_reports_two_running_gateways_with_one_address_and_not_a_restarted_one(
         }
     });
 }
+
+#[test]
+fn w8_no_gateway_is_reaped_for_the_minutes_without_a_leader() {
+    with_tunnel(async |w, g1, _| {
+        w.manager.stop().await;
+        sleep(300 * SECOND).await;
+        let w = w.successor(settings(4)).await;
+        sleep(20 * SECOND).await;
+        w.beat_for(&g1, 15).await;
+        assert_eq!((w.gateways(), &*w.presence("e1").await), (1, "present at g1:1"));
+    });
+}

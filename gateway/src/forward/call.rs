@@ -69,11 +69,34 @@ impl<'a> Forwarded<'a> {
     /// Sets `sent` before anything of the request can leave.
     async fn send(&mut self, to: &Destination, sent: &mut bool) -> Result<Response<Body>, CallError> {
         // The last try must not meet a pooled connection that the service is just closing.
-        let way = self.forwarder.hops.open(to, !self.may_have_run).await?;
+        let way = tokio::select! {
+            biased;
+            way = self.forwarder.hops.open(to, !self.may_have_run) => way?,
+            () = async { Box::pin(self.rerouted()).await } => {
+                return Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)));
+            }
+        };
         let mut request = self.request.request();
         request.headers_mut().insert(MEMBER, to.host.member.clone());
         *sent = true;
         self.forwarder.hops.send(to, way, request).await
+    }
+
+    /// Notes what an attempt has shown of its host. `ended` is `None` if it was cut off.
+    fn note(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
+        let calls = &to.host.calls;
+        match (ended, self.shard) {
+            (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(verdict::Verdict::Stranger) => {
+                calls.not_connected("another member answers at its address");
+            }
+            (Some(Ok(_)), _) => calls.answered(),
+            (None, Some(shard)) => calls.timed_out(shard, began.elapsed()),
+            // The leader knows of a tunnel that broke.
+            _ if to.has_tunnel => {}
+            (Some(Err(CallError::Unreachable(why))), _) => calls.not_connected(why),
+            (Some(Err(CallError::Unknown(why))), Some(shard)) => calls.broken(shard, why),
+            (Some(Err(_)) | None, _) => {}
+        }
     }
 }
 
@@ -101,7 +124,7 @@ impl Call for Forwarded<'_> {
 
     async fn attempt(&mut self, to: Destination, deadline: &Deadline) -> Result<Self::Answer, Outcome> {
         self.visit.attempted(&to.owner);
-        let (name, mut sent) = (&to.owner.name, false);
+        let (name, began, mut sent) = (&to.owner.name, Instant::now(), false);
         let ended = {
             let sending = pin!(self.send(&to, &mut sent));
             tokio::select! {
@@ -110,6 +133,7 @@ impl Call for Forwarded<'_> {
                 () = to.failed() => None,
             }
         };
+        self.note(&to, ended.as_ref(), began);
         let Some(response) = ended.transpose()? else {
             let why = if to.has_failed() {
                 self.failed = Some((to.owner.executor, Instant::now()));

@@ -26,6 +26,7 @@ mod websocket;
 use crate::cors::CrossOrigin;
 use crate::http::{text, within};
 use crate::problem::{EXECUTOR, Problem};
+use crate::reachability::{self, Prober};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
 use crate::router::{Router, RouterSettings};
 use access_log::Visit;
@@ -34,7 +35,7 @@ use axum::response::IntoResponse;
 use call::Forwarded;
 use download::Download;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, RemoteHandle, Shared};
 use head::Sender;
 use hop::{Destination, Hops};
 use http_body_util::BodyExt;
@@ -69,7 +70,7 @@ type Stop = Shared<BoxFuture<'static, ()>>;
 pub struct Parts {
     /// Knows the owners.
     pub router: Router,
-    /// Reaches other gateways.
+    /// Reaches other gateways, and the executors of agents.
     pub dialer: Dialer,
     /// Reaches services without a tunnel. `None`: their callers are redirected.
     pub services: Option<Dialer>,
@@ -97,6 +98,7 @@ pub struct Forwarder {
     outcomes: Family<[(&'static str, &'static str); 1], Counter>,
     /// The usual outcome's counter.
     answered: OnceLock<Counter>,
+    _reporting: RemoteHandle<()>,
 }
 
 /// Where a request came in.
@@ -123,11 +125,13 @@ impl Forwarder {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop }: Parts) -> Arc<Self> {
+        let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
+        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober));
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
         let (hops, stop) = (Hops::new(router.clone(), dialer, services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let (outcomes, answered) = Default::default();
-        Arc::new(Self { router, access, settings, hops, deadline, retrier, stop, outcomes, answered })
+        Arc::new(Self { router, access, settings, hops, deadline, retrier, stop, outcomes, answered, _reporting })
     }
 
     /// Whether the gateway's own routes are on the port that forwards.

@@ -1,68 +1,71 @@
-//! Asks who is at an address, because addresses are reused (F7).
+//! Asks who is at an address before a request goes there, because addresses are reused (F7).
 
 use super::hop::Destination;
-use axum::http::{Request, header};
+use crate::reachability::{PROBE_TIMEOUT, identify, stranger};
 use leasehold_model::error::CallError;
 use leasehold_model::message::Owner;
+use leasehold_model::reachability::Finding;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::Connection;
-use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
-use leasehold_rpc::tunnel::Body;
+use leasehold_rpc::middleware::PROBE_PATH;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the probe after a host's first mark may take. Any other has the deadline of its request.
-const FIRST_PROBE: Duration = Duration::from_secs(10);
+/// How long the first request to a host that gives no id waits for the leader's word on it.
+const VETTING: Duration = Duration::from_secs(1);
 
-/// Opens a connection. If the host has marked answers, it must mark the probe's too.
-pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Connection, CallError> {
-    let Owner { name, address, .. } = &to.owner;
-    let named = |error| match error {
+pub(super) async fn open(dialer: &Dialer, Owner { name, address, .. }: &Owner) -> Result<Connection, CallError> {
+    dialer.open_http1(address).await.map_err(|error| match error {
         CallError::Unreachable(why) => CallError::Unreachable(format!("{name} at {address}: {why}")),
         CallError::Refused(_) | CallError::Unknown(_) => error,
-    };
-    let mut connection = dialer.open_http1(address).await.map_err(named)?;
-    if !to.host.has_marked.load(Ordering::Relaxed) || to.host.hides_probes.load(Ordering::Relaxed) {
+    })
+}
+
+/// Opens a connection and probes it, unless the host is known to have no middleware.
+pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Connection, CallError> {
+    let Destination { owner, host, .. } = to;
+    let mut connection = open(dialer, owner).await?;
+    // In this order: `identifies` is set first.
+    let (is_vetted, identifies) = (host.vetted.initialized(), host.identifies.load(Ordering::Relaxed));
+    if is_vetted && !identifies {
         return Ok(connection);
     }
-    if !is_owner(&mut connection, to).await? {
-        return Err(CallError::Unreachable(format!("another server than {name} answers at {address}")));
-    }
-    // A server without keep-alive has closed it.
-    if connection.idle().await { Ok(connection) } else { dialer.open_http1(address).await.map_err(named) }
-}
-
-/// Notes that the host marks its answers. Outer middleware may answer its probes, with a login page for example. So it is
-/// probed now, while it is known to be there.
-pub(super) fn note_mark(dialer: &Dialer, to: &Destination) {
-    if to.host.has_marked.swap(true, Ordering::Relaxed) {
-        return;
-    }
-    let (dialer, to) = (dialer.clone(), to.clone());
-    tokio::spawn(async move {
-        let probe = async { is_owner(&mut dialer.open_http1(&to.owner.address).await?, &to).await };
-        match timeout(FIRST_PROBE, probe).await {
-            Ok(Ok(true)) => {}
-            Ok(Ok(false)) => {
-                to.host.hides_probes.store(true, Ordering::Relaxed);
-                tracing::warn!(
-                    executor = %to.owner.name,
-                    "route.check_hosts cannot check this host: let GET {PROBE_PATH} reach its Leasehold middleware"
-                );
+    // A host that is known to answer probes has the deadline of the request.
+    let within = if identifies { Duration::MAX } else { PROBE_TIMEOUT };
+    match timeout(within, identify(&mut connection, owner, host)).await {
+        Ok(Ok(Finding::Identified)) => {
+            // A server without keep-alive has closed it.
+            if connection.idle().await {
+                return Ok(connection);
             }
-            // It may have just ended, so its address stays checked.
-            outcome => tracing::debug!(executor = %to.owner.name, ?outcome, "a host did not answer its first probe"),
         }
-    });
+        Ok(Err(CallError::Unknown(why))) if identifies => return Err(CallError::Unreachable(why)),
+        Ok(Err(error @ CallError::Unreachable(_))) => return Err(error),
+        Ok(_) | Err(_) => {
+            // A server that takes one connection at a time must be free for the next probe.
+            drop(connection);
+            vet(to).await?;
+        }
+    }
+    open(dialer, owner).await
 }
 
-async fn is_owner(connection: &mut Connection, to: &Destination) -> Result<bool, CallError> {
-    let probe =
-        Request::get(PROBE_PATH).header(header::HOST, to.owner.address.as_str()).header(MEMBER, &to.host.member);
-    match connection.send(probe.body(Body::empty()).expect("an address is ASCII")).await {
-        // A server that echoes the headers of a request must not pass.
-        Ok(answer) => Ok(answer.status() == 204 && answer.headers().get(MEMBER) == Some(&to.host.member)),
-        Err(_) => Err(CallError::Unreachable(format!("{} closed the connection during a probe", to.owner.address))),
+/// A stranger looks like a host without middleware. The leader knows whether this host has given its id to any gateway.
+async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallError> {
+    host.is_awaited.store(true, Ordering::Relaxed);
+    if timeout(VETTING, host.vetted.wait()).await.is_err() {
+        host.vetted.set(()).ok();
+    }
+    if host.identifies.load(Ordering::Relaxed) { Err(stranger(owner)) } else { Ok(()) }
+}
+
+/// The host has marked an answer. Warns once if outer middleware answers its probes, with a login page for example.
+pub(super) fn note_mark(Destination { owner, host, .. }: &Destination) {
+    if !host.identifies.load(Ordering::Relaxed) && !host.hides_probes.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            executor = %owner.name,
+            "route.check_hosts cannot check this host: let GET {PROBE_PATH} reach its Leasehold middleware"
+        );
     }
 }

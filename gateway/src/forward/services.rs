@@ -42,7 +42,8 @@ impl Services {
     pub(super) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
         match may_reuse.then(|| self.take(to.owner.executor)).flatten() {
             Some(connection) => Ok(connection),
-            None => Box::pin(probe::open_checked(&self.dialer, to)).await,
+            None if self.checks_hosts => Box::pin(probe::open_checked(&self.dialer, to)).await,
+            None => Box::pin(probe::open(&self.dialer, &to.owner)).await,
         }
     }
 
@@ -63,7 +64,7 @@ impl Services {
         }
         let response = connection.send(request).await?;
         if self.checks_hosts && response.headers().get(MEMBER) == Some(&to.host.member) {
-            probe::note_mark(&self.dialer, to);
+            probe::note_mark(to);
         }
         if connection.is_idle() {
             keep(&self.idle[lane()], member, connection);

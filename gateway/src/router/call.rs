@@ -158,6 +158,13 @@ impl Call for AgentCall<'_> {
             ended = timeout(bound, call) => ended,
             () = moved_away => return Err(Outcome::Moved),
         };
+        // A slow method explains a time-out, and the leader knows of a missing tunnel.
+        match &ended {
+            _ if self.tunnelled => {}
+            Ok(Ok(_) | Err(CallError::Refused(_))) => self.router.tables.hosts.get(asked).calls.answered(),
+            Ok(Err(CallError::Unreachable(why))) => self.router.tables.hosts.get(asked).calls.not_connected(why),
+            Ok(Err(CallError::Unknown(_))) | Err(_) => {}
+        }
         let outcome = match ended {
             Ok(Ok(answer)) => return Ok(answer),
             // The client has the same deadline, and may notice it first.

@@ -1,5 +1,6 @@
 //! What a gateway knows of each host besides its shards: whether it has failed, and whether it answers probes.
 
+use crate::reachability::FailedCalls;
 use axum::http::HeaderValue;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::Failure;
@@ -7,13 +8,18 @@ use leasehold_model::{ExecutorId, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, SetOnce};
 
 pub(crate) struct Host {
     /// Its id, as `Leasehold-Member` has it.
     pub(crate) member: HeaderValue,
-    /// Whether it has marked an answer.
-    pub(crate) has_marked: AtomicBool,
+    /// Whether it has answered a probe with its id, here or at another gateway.
+    pub(crate) identifies: AtomicBool,
+    /// Set once the leader was asked about that.
+    pub(crate) vetted: SetOnce<()>,
+    /// Whether a request has waited for `vetted`.
+    pub(crate) is_awaited: AtomicBool,
+    pub(crate) calls: FailedCalls,
     /// Whether something in front of its middleware answers the probes.
     pub(crate) hides_probes: AtomicBool,
     /// The revision of its last failure.
@@ -22,6 +28,12 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    pub(crate) fn new(id: ExecutorId) -> Self {
+        let member = id.to_string().try_into().expect("an id is ASCII");
+        let (identifies, vetted, is_awaited, calls, hides_probes, failed_at, failing) = Default::default();
+        Self { member, identifies, vetted, is_awaited, calls, hides_probes, failed_at, failing }
+    }
+
     pub(crate) fn has_failed_since(&self, revision: Revision) -> bool {
         self.failed_at.load(Ordering::Acquire) > revision.0
     }
@@ -46,9 +58,7 @@ impl Hosts {
         if let Some(host) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&id) {
             return Arc::clone(host);
         }
-        let member = id.to_string().try_into().expect("an id is ASCII");
-        let (has_marked, hides_probes, failed_at, failing) = Default::default();
-        let host = Arc::new(Host { member, has_marked, hides_probes, failed_at, failing });
+        let host = Arc::new(Host::new(id));
         Arc::clone(self.0.write().unwrap_or_else(PoisonError::into_inner).entry(id).or_insert(host))
     }
 

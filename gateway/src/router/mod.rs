@@ -179,6 +179,10 @@ impl Router {
         self.0.tables.hosts.get(id)
     }
 
+    pub(crate) fn managers(&self) -> &Managers {
+        &self.0.tables.managers
+    }
+
     /// Whether the last request for a table found no leader.
     pub(crate) fn lacks_leader(&self) -> bool {
         self.0.tables.lacks_leader()

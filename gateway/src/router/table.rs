@@ -62,6 +62,8 @@ pub(super) type Hold = (ExecutorId, ShardEpoch);
 
 /// The table in use; the tasks behind it end with it.
 pub(super) struct Tables {
+    /// One for all tasks: who leads is learned once.
+    pub(super) managers: Managers,
     table: watch::Sender<Option<Arc<RoutingTable>>>,
     /// The same table with its members, and when a manager last sent it. It changes before `table` does.
     routing: RwLock<Option<(Routing, Instant)>>,
@@ -226,7 +228,9 @@ pub(super) fn start(
     settings: &RouterSettings,
     metrics: Arc<RouterMetrics>,
 ) -> (Arc<Tables>, Tasks) {
+    let each = u32::try_from(managers.count()).unwrap_or(u32::MAX);
     let tables = Arc::new(Tables {
+        managers: managers.deadline(settings.refresh_timeout.saturating_mul(each)),
         table: watch::Sender::new(None),
         routing: RwLock::default(),
         rejected: watch::Sender::new(None),
@@ -242,18 +246,13 @@ pub(super) fn start(
         watched: AtomicBool::new(false),
         warned: Mutex::default(),
     });
-    let each = u32::try_from(managers.count()).unwrap_or(u32::MAX);
-    // One for both: who leads is learned once.
-    let managers = Arc::new(managers.deadline(settings.refresh_timeout.saturating_mul(each)));
-    let refresher =
-        Refresher { tables: Arc::clone(&tables), managers: Arc::clone(&managers), settings: settings.clone() };
-    let follower = Follower { tables: Arc::clone(&tables), managers, settings: settings.clone() };
+    let refresher = Refresher { tables: Arc::clone(&tables), settings: settings.clone() };
+    let follower = Follower { tables: Arc::clone(&tables), settings: settings.clone() };
     (tables, Tasks([tokio::spawn(refresher.run()), tokio::spawn(follower.run())]))
 }
 
 struct Refresher {
     tables: Arc<Tables>,
-    managers: Arc<Managers>,
     settings: RouterSettings,
 }
 
@@ -268,12 +267,12 @@ impl Refresher {
             if begun - rested >= self.settings.back_off_most {
                 vain = 0;
             }
-            match self.managers.routing().await {
+            match self.tables.managers.routing().await {
                 Ok(table) => {
                     let heard = self.tables.accept(table);
                     vain = if heard == Heard::News { 0 } else { vain.saturating_add(1) };
                     if heard.is_of_no_use() {
-                        self.managers.pass_over();
+                        self.tables.managers.pass_over();
                     }
                     self.tables.metrics.refreshed(match heard {
                         Heard::News | Heard::Nothing => "answered",
@@ -297,7 +296,6 @@ impl Refresher {
 
 struct Follower {
     tables: Arc<Tables>,
-    managers: Arc<Managers>,
     settings: RouterSettings,
 }
 
@@ -307,7 +305,13 @@ impl Follower {
         // Since when, and how often, the credentials were refused without a watch in between.
         let mut refused = None;
         loop {
-            match self.managers.watch_routing(Pace::AtOnce).await.map(|updates| tables(self.noting_failures(updates))) {
+            match self
+                .tables
+                .managers
+                .watch_routing(Pace::AtOnce)
+                .await
+                .map(|updates| tables(self.noting_failures(updates)))
+            {
                 Ok(stream) => {
                     refused = None;
                     self.tables.rejected.send_replace(None);
@@ -346,9 +350,9 @@ impl Follower {
     /// Tries the next manager. The refusal is final once each has had its turn.
     fn note_refusal(&self, refusal: Refusal, (since, times): &mut (Instant, usize)) {
         *times += 1;
-        self.managers.pass_over();
+        self.tables.managers.pass_over();
         let patient = self.tables.table.borrow().is_some() && since.elapsed() < REFUSAL_PATIENCE;
-        if *times >= self.managers.count() && !patient {
+        if *times >= self.tables.managers.count() && !patient {
             self.tables.rejected.send_replace(Some(refusal));
         }
     }
@@ -364,7 +368,7 @@ impl Follower {
                     Some(Ok(routing)) => {
                         let manager = routing.table.manager;
                         if self.tables.accept(routing).is_of_no_use() {
-                            self.managers.pass_over();
+                            self.tables.managers.pass_over();
                             return false;
                         }
                         mine = Some(manager);

@@ -6,12 +6,14 @@
 mod blame;
 mod facts;
 mod objection;
+mod reachability;
 mod refusals;
 mod roll_call;
 mod suspects;
 mod windows;
 
 pub(crate) use objection::{Bar, Objection};
+pub(crate) use reachability::{Complaint, Reachability, Verdict};
 
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
 use crate::plan::{Hosts, Input, Loading, Rules};

@@ -22,6 +22,12 @@ pub(crate) enum Objection {
     Lagging,
     NoTunnel,
     NotFound,
+    /// No gateway reaches it.
+    Unreachable,
+    /// The same, and others can take its shards.
+    Emptied,
+    Unprobed,
+    WasUnreachable,
     Parked,
     Refused(String),
     /// For this much longer, after this failure.
@@ -46,19 +52,28 @@ pub(crate) enum Bar {
 impl Objection {
     pub const fn bar(&self) -> Bar {
         match self {
-            Self::Unregistered | Self::Superseded | Self::Draining | Self::Stopping | Self::Unfit(_) | Self::Gone => {
-                Bar::Keeping
-            }
+            Self::Unregistered
+            | Self::Superseded
+            | Self::Draining
+            | Self::Stopping
+            | Self::Unfit(_)
+            | Self::Gone
+            | Self::Emptied => Bar::Keeping,
             Self::Silent
             | Self::Deaf
             | Self::Unreported
             | Self::Lagging
             | Self::NoTunnel
             | Self::NotFound
+            | Self::Unreachable
             | Self::Parked => Bar::Gaining,
-            Self::Refused(_) | Self::Paused(..) | Self::WindowFull | Self::Stalled | Self::LoadingSuspect(_) => {
-                Bar::Moves
-            }
+            Self::Refused(_)
+            | Self::Paused(..)
+            | Self::WindowFull
+            | Self::Stalled
+            | Self::Unprobed
+            | Self::WasUnreachable
+            | Self::LoadingSuspect(_) => Bar::Moves,
         }
     }
 }
@@ -77,6 +92,9 @@ impl fmt::Display for Objection {
             Self::Unreported => f.write_str("has not reported to this leader yet"),
             Self::Lagging => f.write_str("is lagging"),
             Self::NotFound => f.write_str("does not answer at its address"),
+            Self::Unreachable | Self::Emptied => f.write_str("is unreachable from the gateways"),
+            Self::Unprobed => f.write_str("has not passed a gateway's probe yet"),
+            Self::WasUnreachable => f.write_str("is paused because it was unreachable"),
             Self::Parked => f.write_str("may not load a parked shard"),
             Self::Refused(why) => write!(f, "has refused the shard: {why}"),
             Self::Paused(left, why) => write!(f, "is paused for {} more: {why}", span(millis(*left))),

@@ -4,6 +4,7 @@
 mod awaited;
 mod facts;
 mod recorder;
+mod replacements;
 
 pub use facts::{Lapse, LastWord, Motive, Remark};
 pub use recorder::{History, HistoryWrite, Prepared, Recorder};

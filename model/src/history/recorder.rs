@@ -17,6 +17,10 @@ const CATCH_UP: usize = 4;
 
 /// The cause of a gap in which an owner had no lease by its own clock.
 const LAPSED: &str = "its owner had no answer from a manager";
+/// The causes after a failure.
+pub(super) const LEASE_LAPSED: &str = "lease lapsed";
+pub(super) const RESTARTED: &str = "restarted";
+pub(super) const UNFIT: &str = "unfit";
 
 /// What a write changes of the stored history. No revision appears twice.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -217,15 +221,15 @@ impl Recorder {
         let stopping = word.and_then(|word| word.stopping);
         let Motive { cause: planned, mut asked_by, cold } = known.motive.cloned().unwrap_or_default();
         let (cause, since) = match step.cause {
-            Cause::Reaped => ("lease lapsed".to_owned(), heard_at),
-            Cause::Replaced => ("restarted".to_owned(), heard_at),
-            Cause::Deregistered if stopping == Some(false) => ("restarted".to_owned(), heard_at),
+            Cause::Reaped => (LEASE_LAPSED.to_owned(), heard_at),
+            Cause::Replaced => (RESTARTED.to_owned(), heard_at),
+            Cause::Deregistered if stopping == Some(false) => (RESTARTED.to_owned(), heard_at),
             Cause::Deregistered => ("stopped".to_owned(), Some(now)),
             Cause::EpochFloor if lapsed_at.is_some() => (LAPSED.to_owned(), None),
             Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
             Cause::Assign | Cause::Rebalance | Cause::Released => {
                 let cause = match word.and_then(|word| word.unfit.as_ref()) {
-                    Some(why) => format!("unfit: {why}"),
+                    Some(why) => format!("{UNFIT}: {why}"),
                     None if row.superseded => "superseded".to_owned(),
                     None if let Some(cause) = planned => cause.to_owned(),
                     None if row.draining => {

@@ -8,6 +8,7 @@ use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
 use crate::protocol::{Ending, Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
+use crate::reachability::{Report, ReportAnswer};
 use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::steering::Steer;
@@ -153,6 +154,8 @@ pub enum Event {
     Polled(PollId, Address, PollAnswer),
     /// A gateway called, and presented the key with this hash.
     Gateway(RequestId, GatewayCall, SecretHash),
+    /// A gateway says which hosts it reaches.
+    Reachability(RequestId, Report),
     /// A commit ended.
     CommitEnded {
         /// Which.
@@ -182,6 +185,8 @@ pub enum Reply {
     Joined(Joined),
     /// To [`GatewayCall::Beat`].
     Beat(BeatAnswer),
+    /// To [`Event::Reachability`].
+    Reachability(ReportAnswer),
     /// To the others.
     Done,
     /// Nothing was done.

@@ -40,7 +40,8 @@ impl Failures {
         let progress = |id: ExecutorId| records.get(id)?.progress.as_deref();
         let lost_shards = changes.moves.iter().filter_map(|step| {
             let holder = step.from.state.executor()?;
-            let is_gone = matches!(step.cause, Cause::Reaped | Cause::Replaced);
+            let is_gone =
+                matches!(step.cause, Cause::Reaped | Cause::Replaced) || records.reachability.is_emptied(holder);
             (is_gone || progress(holder).is_some_and(|it| it.failed)).then_some(holder)
         });
         let crashed = changes.removed.iter().filter(|id| {

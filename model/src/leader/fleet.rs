@@ -28,6 +28,8 @@ impl Hosts for Fleet<'_> {
         let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
         if self.state.lacks_tunnel(id) {
             Some(if self.records.gone.contains(&id) { Objection::Gone } else { Objection::NoTunnel })
+        } else if self.records.reachability.is_emptied(id) {
+            Some(Objection::Emptied)
         } else if record.is_unreported() {
             Some(Objection::Unreported)
         } else if !record.talks(self.now, self.half_lease(id)) {
@@ -36,8 +38,10 @@ impl Hosts for Fleet<'_> {
             Some(Objection::Deaf)
         } else if record.lags(self.now, self.settings.lag_after()) {
             Some(Objection::Lagging)
+        } else if record.is_found() == Some(false) && some_are_found() {
+            Some(Objection::NotFound)
         } else {
-            (record.is_found() == Some(false) && some_are_found()).then_some(Objection::NotFound)
+            self.records.reachability.objection(id)
         }
     }
 
@@ -93,6 +97,12 @@ impl Fleet<'_> {
     /// For questions that involve no pin, and so no calendar.
     fn input(&self) -> Input<'_> {
         Input { state: self.state, hosts: self, now: self.now, now_ms: 0 }
+    }
+
+    /// Whether some executor stays, is heard, and is reachable.
+    pub fn has_taker(self) -> bool {
+        let takes = |id| self.objection(id).or_else(|| Health::against_keeping(&self.input(), id)).is_none();
+        self.state.executors().any(|(id, _)| takes(id))
     }
 
     pub fn is_unfit(self, id: ExecutorId) -> bool {

@@ -15,6 +15,7 @@ impl Leader {
         let word = |id| {
             let record = self.records.get(id)?;
             let unfit = record.report().and_then(|report| report.unfit.clone());
+            let unfit = unfit.or_else(|| self.records.reachability.is_emptied(id).then(|| "unreachable".to_owned()));
             let refused = record.report().into_iter().flat_map(|report| report.refusals.keys().copied()).collect();
             let lapsed_at = self.planner.loading().at(id).filter(|(_, it)| it.lapsed).map(|(_, it)| it.since).min();
             let stopping = record.stops();
@@ -52,6 +53,7 @@ fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
         | Command::SetDraining(..)
         | Command::DrainLife(_)
         | Command::Forget(_)
+        | Command::SetProbing(_)
         | Command::Steer(_)
         | Command::RecordLapse(_) => Vec::new(),
     }

@@ -17,6 +17,7 @@ mod moves;
 mod note;
 mod pass;
 mod quotas;
+mod reachability;
 mod reconciliation;
 mod records;
 mod registration;
@@ -39,6 +40,7 @@ use crate::command::{Command, Outcome};
 use crate::compat::follower_mark::kind_of;
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
+use crate::health::Reachability;
 use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
 use crate::membership::{self, Calendar};
 use crate::plan::{self, Planner, Rules};
@@ -215,6 +217,7 @@ impl Leader {
             search: search::Search::default(),
             over: false,
         };
+        leader.records.reachability = Reachability::take_over(now, &state);
         // A session and a push for each. Growing in steps would leave megabytes of freed memory in the process.
         out.reserve(2 * state.executors().len() + 16);
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
@@ -264,6 +267,7 @@ impl Leader {
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
             Event::Polled(id, witness, answer) => self.on_polled(now, (id, witness), &answer, out),
             Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, (call, key_hash), out),
+            Event::Reachability(request, report) => self.on_reachability(now, request, report, out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Timer => self.on_timer(now, out),
@@ -280,6 +284,7 @@ impl Leader {
         match event {
             Event::Register { request, .. }
             | Event::Gateway(request, ..)
+            | Event::Reachability(request, _)
             | Event::Renew { request, .. }
             | Event::Quota(request, _)
             | Event::Reserve(request, _)
@@ -523,6 +528,7 @@ impl Leader {
         if self.records.get(id).is_some() {
             return;
         }
+        self.records.reachability.enter(&self.state, id);
         let kind = kind_of(id);
         if kind == ExecutorKind::Dialled {
             out.push(Effect::OpenSession(id, row.address.clone()));
@@ -540,6 +546,7 @@ impl Leader {
             }
         }
         self.search.forget(id);
+        self.records.reachability.leave(id);
         self.registrations.depart(id);
     }
 

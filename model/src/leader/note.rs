@@ -42,6 +42,10 @@ pub enum Note {
     StaysDrained(ExecutorId),
     /// This executor renews, and does not answer at the address that it gave: neither pushes nor callers reach it.
     NotFound(ExecutorId),
+    /// The number of executors that some gateway cannot reach has changed.
+    Unreachable(usize),
+    /// No gateway reaches this executor, so it gives up its shards.
+    Emptied(ExecutorId),
     /// Grants to this executor have gone unheard for a whole lease (R46).
     Unheard(ExecutorId),
     /// A host's fitness has changed, or the number of shards that it refuses.

@@ -100,6 +100,8 @@ impl Leader {
         }
         commands.extend(self.pass.confirmed_releases());
         commands.extend(self.pass.lapses.drain(..).map(Command::RecordLapse));
+        self.review_reachability(now, out);
+        commands.extend(self.records.reachability.unstored(&self.state));
         let (mut released, mut granted) = (0, 0);
         if self.reconciliation.is_none() && self.settled(now, out) {
             let plan = self.place_after(now, &commands, out);

@@ -1,6 +1,7 @@
 //! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
 
 use crate::follow::ExecutorKind;
+use crate::health::Reachability;
 use crate::host_report::HostReport;
 use crate::ids::{ExecutorId, Revision};
 use crate::message::Condition;
@@ -92,6 +93,8 @@ pub(super) struct Records {
     usual_progress: Arc<Progress>,
     /// Those that have had no tunnel for the reconnect grace.
     pub gone: OrdSet<ExecutorId>,
+    /// What the gateways say of them. It only chooses among safe moves, so it is not hashed.
+    pub reachability: Reachability,
 }
 
 /// The indexes follow from the records.

@@ -1,5 +1,6 @@
 //! The leader's decisions as tables: given a history, expect exact answers, commits and pushes.
 
+mod deployment;
 mod granting;
 mod health;
 mod history;
@@ -8,8 +9,10 @@ mod moving;
 mod oplog_store;
 mod passes;
 mod quotas;
+mod reachability;
 mod registering;
 mod returning;
+mod rollouts;
 mod service;
 mod standing_still;
 mod viewing;

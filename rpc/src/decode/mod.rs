@@ -9,6 +9,7 @@ mod lease;
 pub(crate) mod membership;
 pub(crate) mod placement;
 pub(crate) mod quota;
+pub(crate) mod reachability;
 pub(crate) mod routing;
 mod status;
 pub(crate) mod witness;

@@ -1,6 +1,6 @@
 //! `MembershipService`.
 
-use super::access::Requester;
+use super::access::{Peer, Requester};
 use super::admission::Bound;
 use super::run::answered;
 use crate::decode::membership as decode;
@@ -43,6 +43,16 @@ impl MembershipService for Handlers {
         let member = decode::member(request.into_inner().member).map_err(invalid)?;
         let outcome = requester.audit("leave-gateway", member.gateway, self.api.leave_gateway(member)).await;
         answered(outcome, |()| wire::LeaveGatewayResponse {})
+    }
+
+    async fn report_reachability(
+        &self,
+        request: Request<wire::ReportReachabilityRequest>,
+    ) -> Answer<wire::ReportReachabilityResponse> {
+        let _slot = self.beats.take().map_err(|refusal| refused(&refusal))?;
+        let from = Peer::of(request.extensions()).host();
+        let report = crate::decode::reachability::report(request.into_inner(), from).map_err(invalid)?;
+        answered(self.api.report_reachability(report).await, crate::encode::reachability::answer)
     }
 
     async fn get_presence(&self, request: Request<wire::GetPresenceRequest>) -> Answer<wire::GetPresenceResponse> {

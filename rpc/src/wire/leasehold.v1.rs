@@ -980,6 +980,57 @@ pub struct LeaveGatewayRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveGatewayResponse {}
+/// Each list, also in the answer, has at most 1024 executors.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportReachabilityRequest {
+    /// The cluster of its routing table.
+    #[prost(string, tag = "1")]
+    pub cluster: ::prost::alloc::string::String,
+    /// Tells it from other gateways.
+    #[prost(bytes = "vec", tag = "2")]
+    pub gateway_id: ::prost::alloc::vec::Vec<u8>,
+    /// Some host has passed its latest probe. Only then does the leader act on the report.
+    #[prost(bool, tag = "3")]
+    pub reaches_some: bool,
+    /// All that it cannot reach now.
+    #[prost(message, repeated, tag = "4")]
+    pub unreachable: ::prost::alloc::vec::Vec<UnreachableHost>,
+    /// These answered a probe with their ids. This list and the next two have only news, and what the leader asked for.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub identified: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// These answered a probe without an id.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub answered: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// It does not connect to these itself.
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    pub skipped: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnreachableHost {
+    #[prost(bytes = "vec", tag = "1")]
+    pub executor_id: ::prost::alloc::vec::Vec<u8>,
+    /// The last error: 1 to 200 bytes without control characters.
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
+    /// Callers' requests have failed.
+    #[prost(bool, tag = "3")]
+    pub fails_calls: bool,
+    /// It has failed several probes, while other hosts passed theirs.
+    #[prost(bool, tag = "4")]
+    pub fails_probes: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportReachabilityResponse {
+    /// The leader did not know this gateway, and wants all its findings.
+    #[prost(bool, tag = "1")]
+    pub is_first: bool,
+    /// The executors to probe now.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub wanted: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Those in `answered` that are known to answer with their ids. A stranger answered.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub mistaken: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetPresenceRequest {
     /// An executor's name.
@@ -1328,6 +1379,36 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// A gateway says which hosts it reaches. It need not have joined. A report counts for about 10 s.
+        pub async fn report_reachability(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportReachabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportReachabilityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/ReportReachability",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "leasehold.v1.MembershipService",
+                        "ReportReachability",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1374,6 +1455,14 @@ pub mod membership_service_server {
             request: tonic::Request<super::GetPresenceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetPresenceResponse>,
+            tonic::Status,
+        >;
+        /// A gateway says which hosts it reaches. It need not have joined. A report counts for about 10 s.
+        async fn report_reachability(
+            &self,
+            request: tonic::Request<super::ReportReachabilityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportReachabilityResponse>,
             tonic::Status,
         >;
     }
@@ -1623,6 +1712,55 @@ pub mod membership_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetPresenceSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.MembershipService/ReportReachability" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportReachabilitySvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::ReportReachabilityRequest>
+                    for ReportReachabilitySvc<T> {
+                        type Response = super::ReportReachabilityResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportReachabilityRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::report_reachability(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportReachabilitySvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -584,9 +584,12 @@ impl State {
             Waits::Registration(to, attempt) | Waits::Renewal(to, attempt, _) => (to, attempt),
             Waits::Departure(to, attempt) => {
                 let result = match reply {
-                    Reply::Granted(..) | Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => {
-                        Ok(())
-                    }
+                    Reply::Granted(..)
+                    | Reply::Done
+                    | Reply::Reservation(_)
+                    | Reply::Joined(_)
+                    | Reply::Beat(_)
+                    | Reply::Reachability(_) => Ok(()),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };
@@ -631,7 +634,9 @@ impl State {
                 Err(CallError::Refused(refusal))
             }
             Reply::Unknown(why) => Err(CallError::Unknown(why)),
-            Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => return Ok(()),
+            Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) | Reply::Reachability(_) => {
+                return Ok(());
+            }
         };
         self.send(Message::Granted(to, attempt, result));
         Ok(())

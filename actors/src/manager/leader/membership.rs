@@ -7,6 +7,7 @@ use leasehold_model::Address;
 use leasehold_model::error::CallError;
 use leasehold_model::leader::{Event, GatewayCall};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Members, Notice};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use tokio::sync::oneshot;
 
 pub(super) type Answer<T> = oneshot::Sender<Result<T, CallError>>;
@@ -25,6 +26,11 @@ pub struct BeatGateway(pub Beat, pub Answer<BeatAnswer>);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct LeaveGateway(pub Member, pub DoneReply);
+
+/// A gateway says which hosts it reaches.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct ReportReachability(pub Report, pub Answer<ReportAnswer>);
 
 impl Handler<JoinGateway> for Leader {
     type Result = ();
@@ -51,6 +57,14 @@ impl Handler<LeaveGateway> for Leader {
         let (request, call) =
             (self.request(ReplyTo::Done(reply)), GatewayCall::Leave((member.gateway, member.membership)));
         self.step(Event::Gateway(request, call, key_hash(&member.key)), ctx);
+    }
+}
+
+impl Handler<ReportReachability> for Leader {
+    type Result = ();
+    fn handle(&mut self, ReportReachability(report, reply): ReportReachability, ctx: &mut Self::Context) {
+        let request = self.request(ReplyTo::Reachability(reply));
+        self.step(Event::Reachability(request, report), ctx);
     }
 }
 

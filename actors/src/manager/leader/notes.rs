@@ -7,11 +7,20 @@ use leasehold_model::leader::{Finding, Note};
 /// What is said of a standstill; `in_full` counts those heard since the last one.
 const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
     no lease ended meanwhile, and those of executors it had heard are taken as running in full from now";
+const NOT_FOUND: &str = "this executor renews its lease, but does not answer at its address: callers will not reach it; \
+    check executor.address, and what is between";
+const EMPTIED: &str =
+    "this executor is unreachable from every gateway; its shards go to others until it passes a probe";
 
 impl Leader {
     fn whereabouts(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
         let row = self.core.state().executor(executor);
         (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
+    }
+
+    fn warn_of(&self, executor: ExecutorId, what: &str) {
+        let (name, address) = self.whereabouts(executor);
+        tracing::warn!(%executor, name, address, "{what}");
     }
 
     fn found(&self, finding: &Finding) {
@@ -93,10 +102,9 @@ impl Leader {
                 let (name, _) = self.whereabouts(*executor);
                 tracing::warn!(%executor, name, "this executor's name was drained before it started, and stays so: it is given no shards until `shard-manager undrain` names it");
             }
-            Note::NotFound(executor) => {
-                let (name, address) = self.whereabouts(*executor);
-                tracing::warn!(%executor, name, address, "this executor renews its lease, but does not answer at its address: callers will not reach it; check executor.address, and what is between");
-            }
+            Note::NotFound(executor) => self.warn_of(*executor, NOT_FOUND),
+            Note::Emptied(executor) => self.warn_of(*executor, EMPTIED),
+            Note::Unreachable(executors) => self.metrics.unreachable(*executors),
             Note::Unheard(executor) => {
                 tracing::warn!(%executor, "grants to this executor go unheard; it is granted no more");
             }

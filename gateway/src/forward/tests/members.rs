@@ -23,7 +23,7 @@ async fn f7_a_stranger_at_the_owners_address_gets_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn f7_a_host_whose_outer_middleware_answers_the_probe_is_still_served() {
-    let world = World::new(|settings| settings.check_hosts = true).await;
+    let world = World::start(|settings| settings.check_hosts = true);
     world.host(0).server = Server::Guarded;
     for _ in 0..3 {
         assert_eq!(world.ask(request("POST", 0)).await.0, 200);

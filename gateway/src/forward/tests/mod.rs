@@ -2,6 +2,7 @@
 
 mod limits;
 mod members;
+mod reachability;
 mod repeats;
 mod streams;
 mod world;

@@ -8,10 +8,11 @@ use axum::response::IntoResponse;
 use futures::{FutureExt, StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use leasehold_model::error::CallError;
+use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::forwarding::Settings;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, Route, RoutingTable};
+use leasehold_model::reachability::{Finding, Report, ReportAnswer};
 use leasehold_model::routing::{Failure, Pace, Update, shard_of_key};
 use leasehold_model::{Address, ExecutorId, ManagerId, Revision, ShardCount, ShardEpoch};
 use leasehold_rpc::channel::Dialer;
@@ -60,6 +61,8 @@ pub enum Server {
     AnotherMember,
     Stranger,
     Nobody,
+    /// It takes connections, and reads nothing.
+    Frozen,
 }
 
 #[derive(Default)]
@@ -72,14 +75,34 @@ pub struct Host {
     pub probes: usize,
 }
 
+/// The manager's side of reports.
+#[derive(Default)]
+pub struct Leader {
+    pub reports: Vec<Report>,
+    /// The hosts that have given their ids to another gateway.
+    pub identified: Vec<ExecutorId>,
+    pub is_old: bool,
+}
+
 #[derive(Clone)]
-struct Manager(watch::Sender<(RoutingTable, Vec<Failure>, bool)>);
+struct Manager(watch::Sender<(RoutingTable, Vec<Failure>, bool)>, Arc<Mutex<Leader>>);
 
 #[async_trait]
 impl leasehold_rpc::manager::Manager for Manager {
     async fn routing(&self) -> Result<Routing, CallError> {
         let (table, _, leads) = self.0.borrow().clone();
         if leads { Ok(Arc::new(table).into()) } else { Err(CallError::Unreachable("away".into())) }
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        let mut leader = self.1.lock().unwrap();
+        let mut mistaken = leader.identified.clone();
+        mistaken.retain(|id| report.findings.get(id) == Some(&Finding::Answered));
+        leader.reports.push(report);
+        if leader.is_old {
+            return Err(Refusal::UnknownMethod { what: "reports".into() }.into());
+        }
+        Ok(ReportAnswer { mistaken, ..ReportAnswer::default() })
     }
 
     async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
@@ -90,7 +113,7 @@ impl leasehold_rpc::manager::Manager for Manager {
     }
 }
 
-fn owner(number: usize) -> Owner {
+pub fn owner(number: usize) -> Owner {
     let (name, address) = (format!("h{number}").parse().unwrap(), format!("h{number}:1").parse().unwrap());
     Owner { executor: ExecutorId::from_u128(number as u128 + 1).into_follower(), name, address }
 }
@@ -119,10 +142,18 @@ pub struct World {
 
 impl World {
     pub async fn new(change: impl FnOnce(&mut Settings)) -> Self {
+        let world = Self::start(change);
+        sleep(SECOND).await;
+        world
+    }
+
+    /// The gateway has done nothing yet.
+    pub fn start(change: impl FnOnce(&mut Settings)) -> Self {
         let (owners, routes) = ((0..3).map(owner).collect(), (0..3).map(owned_by).collect());
         let (cluster, manager) = ("test".parse().unwrap(), ManagerId::from_u128(1));
         let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
-        let (manager, hosts) = (Manager(watch::Sender::new((table, Vec::new(), true))), Hosts::default());
+        let (manager, hosts) =
+            (Manager(watch::Sender::new((table, Vec::new(), true)), Arc::default()), Hosts::default());
         let (asked, reached) = (manager.clone(), Arc::clone(&hosts));
         let managers = Managers::over(&["m:1".parse().unwrap()], move |_| Arc::new(asked.clone()));
         let no_agents = |_: &Address| Err(CallError::Unreachable("no agents".into()));
@@ -139,7 +170,6 @@ impl World {
             limit: LIMIT as u32,
             stop: future::pending().boxed(),
         });
-        sleep(SECOND).await;
         Self { forwarder, manager, hosts }
     }
 
@@ -152,6 +182,10 @@ impl World {
 
     pub fn host(&self, number: usize) -> MutexGuard<'_, Host> {
         self.hosts[number].lock().unwrap()
+    }
+
+    pub fn leader(&self) -> MutexGuard<'_, Leader> {
+        self.manager.1.lock().unwrap()
     }
 
     pub fn runs(&self) -> [usize; 3] {
@@ -209,6 +243,9 @@ async fn answer(
     request: Request<Incoming>,
     reused: bool,
 ) -> io::Result<axum::response::Response> {
+    if server == Server::Frozen {
+        return future::pending().await;
+    }
     let id = owner(if server == Server::AnotherMember { 9 } else { number }).executor.to_string();
     let act = {
         let (mut host, is_probe) = (host.lock().unwrap(), request.uri() == PROBE_PATH);
@@ -223,7 +260,7 @@ async fn answer(
                 return Ok((StatusCode::MISDIRECTED_REQUEST, [(MEMBER, id)]).into_response());
             }
             _ if is_probe => return Ok((StatusCode::NO_CONTENT, [(MEMBER, id)]).into_response()),
-            Server::Member | Server::Guarded | Server::AnotherMember | Server::Nobody => {}
+            Server::Member | Server::Guarded | Server::AnotherMember | Server::Nobody | Server::Frozen => {}
         }
         let act =
             if host.script.len() > 1 { host.script.remove(0) } else { *host.script.first().unwrap_or(&Act::Answer(0)) };

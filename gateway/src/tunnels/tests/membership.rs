@@ -156,3 +156,22 @@ async fn a_leaving_gateway_refuses_new_connections_at_once_and_serves_the_open_o
         call(g2.router(), 0, 0).await.unwrap();
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn w8_gateways_keep_their_tables_readiness_and_tunnels_for_minutes_without_a_leader() {
+    let world = World::default();
+    let gateways = [world.gateway("g1").await, world.gateway("g2").await];
+    world.executor(0, &["g1", "g2"]).await;
+    world.manager.heard();
+    world.manager.change(|state| state.cut_off.extend(["g1", "g2"]));
+    for gateway in gateways.iter().cycle().take(10) {
+        gateway.router().refresh();
+        call(gateway.router(), 0, 30).await.unwrap();
+        assert!(gateway.router().lacks_leader());
+        assert_eq!((gateway.router().not_ready(), gateway.readiness()()), (None, None));
+    }
+    world.heal();
+    sleep(2 * SECOND).await;
+    assert_eq!(gateways.each_ref().map(|it| it.shared.metrics.member.get()), [1, 1]);
+    assert_eq!((world.manager.heard(), world.holder(0)), (vec![], Some(address("g1"))), "no new join or tunnel");
+}

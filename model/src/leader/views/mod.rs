@@ -1,11 +1,14 @@
 //! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
 
+mod absences;
 mod gateways;
 mod health;
 mod leases;
+mod outage;
 mod overview;
 mod placement;
 mod programs;
+mod reachability;
 mod reports;
 mod routing;
 mod status;

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 /// A renewal counts as missed when it is this late, or a sixth of a lease if that is less.
 const LATE: Duration = Duration::from_millis(500);
-/// How long a name that left blocks restarts, unless it comes back.
-const AWAITED_MS: i64 = 10 * 60 * 1000;
 
 /// The cluster at one moment.
 #[derive(Debug, Clone)]
@@ -43,6 +41,7 @@ impl View {
         let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
         let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
         let mut status = sorted(status);
+        let absent = self.add_absences(&mut status, wall_ms, history);
         self.add_details(&mut status);
         let in_doubt = self.in_doubt(&status, &doubts, asking);
         let mut parts = Vec::new();
@@ -50,10 +49,12 @@ impl View {
         let (stuck, loading): (Vec<_>, Vec<_>) =
             self.loading_part().into_iter().partition(|it| it.0 == Level::NotServed);
         parts.extend(stuck);
+        if parts.is_empty() {
+            parts.extend(self.long_outage(wall_ms, history).map(|text| (Level::NotServed, text)));
+        }
         parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
         parts.extend(self.moving(&status, history).map(|text| (Level::Moving, text)));
         parts.extend(loading);
-        let absent = absent(&self.state, wall_ms, history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
             (Level::Served, 1) => "The only shard is served.".to_owned(),
@@ -96,6 +97,8 @@ impl View {
             "has no tunnel".to_owned()
         } else if record.is_found() == Some(false) {
             format!("does not answer at {}", executor.address)
+        } else if let Some(doubt) = self.unreachable_doubt(executor) {
+            doubt
         } else {
             let lag = executor.lagging_ms.filter(|lag| *lag > millis(self.settings.lag_after()))?;
             format!("has not acknowledged its shards for {}", span(lag))
@@ -159,15 +162,6 @@ impl View {
 fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> String {
     let since = shards.filter_map(|shard| history.not_served_since(shard)).min();
     since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
-}
-
-/// Names those who left lately and are neither back nor forgotten.
-fn absent(state: &ClusterState, wall_ms: i64, history: &History) -> Option<String> {
-    let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
-    let left = recent.flat_map(|entry| entry.left.iter().filter(|name| !state.is_forgotten(name, entry.revision)));
-    let names: BTreeSet<_> = left.filter(|name| state.named(name).is_none()).collect();
-    let listed = list(names.iter().map(ToString::to_string), ", ");
-    (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
 }
 
 /// Why the present executors cannot spare one of them. The troubles about shards that are `set_aside` do not

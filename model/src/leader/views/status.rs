@@ -5,7 +5,6 @@ use crate::follow::ExecutorKind;
 use crate::health::{Bar, Objection};
 use crate::ids::{ExecutorId, ShardId};
 use crate::message::{Condition, ShardExplanation};
-use crate::report::{MISSING_REPORTED_FOR, MissingExecutor};
 use crate::state::{Executor, ShardState};
 use crate::status::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
 use std::fmt;
@@ -38,6 +37,7 @@ enum Severity {
     NotFound,
     NoTunnel,
     Silent,
+    Unreachable,
     Oplogs,
     Lagging,
     Wedged,
@@ -79,19 +79,10 @@ impl View {
         status
     }
 
-    /// Adds the oplog store, the programs, placement and the missing executors.
+    /// Adds the oplog store, the programs, placement and notes.
     pub(super) fn add_details(&self, status: &mut ClusterStatus) {
         status.oplog_store = self.state.oplog_store().cloned();
-        for (name, address, _, at) in self.missing.iter().filter(|(.., at)| self.now.since(*at) < MISSING_REPORTED_FOR)
-        {
-            let ago = self.now.since(*at);
-            status.troubles.push(format!(
-                "{name} ({address}) left without a clean stop: its lease lapsed {} s ago; start it again, check its network, or run `shard-manager forget {name}`",
-                ago.as_secs()
-            ));
-            let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };
-            status.missing_executors.push(missing);
-        }
+        status.notes.extend(self.cut_off_note());
         self.add_programs(status);
         self.add_placement(status);
     }
@@ -167,6 +158,7 @@ impl View {
             );
             troubles.push((Severity::NoTunnel, told));
         }
+        troubles.extend(self.unreachable_trouble(executor).map(|told| (Severity::Unreachable, told)));
         troubles.extend(self.stuck_loading(*id).map(|told| (Severity::Loading, told)));
         troubles.extend(self.lease_trouble(executor));
         if condition.oplog_failing_ms > 0 {

@@ -181,7 +181,11 @@ impl Cluster {
                 let Some((at, attempt, delivery)) = self.manager.callers.remove(&request) else { return };
                 let result = match reply {
                     Reply::Granted(grant) => Ok(Some(grant)),
-                    Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) => Ok(None),
+                    Reply::Done
+                    | Reply::Reservation(_)
+                    | Reply::Joined(_)
+                    | Reply::Beat(_)
+                    | Reply::Reachability(_) => Ok(None),
                     Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
                     Reply::Unknown(why) => Err(CallError::Unknown(why)),
                 };

@@ -13,6 +13,7 @@ use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, P
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ResourceName, ResourceStatus};
+use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
@@ -140,6 +141,10 @@ impl<M: Manager> Manager for HeardManager<M> {
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         self.inner.leave_gateway(member).await
+    }
+
+    async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
+        self.inner.report_reachability(report).await
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {

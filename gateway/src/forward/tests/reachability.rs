@@ -1,0 +1,127 @@
+//! What the gateway tells the leader of its hosts (C3), and calls to a host that has vanished.
+
+use super::world::{Act, LIMIT, SECOND, Server, World, owned_by, owner, request};
+use futures::future::join_all;
+use leasehold_model::reachability::{Finding, Report};
+use tokio::time::{sleep, timeout};
+
+async fn probing(first: Server) -> World {
+    let world = World::start(|settings| settings.check_hosts = true);
+    world.host(0).server = first;
+    sleep(SECOND).await;
+    world
+}
+
+/// The unreachable hosts of the last report, each with `fails_calls` and `fails_probes`.
+fn faults(world: &World) -> Vec<(usize, bool, bool)> {
+    let faults = world.leader().reports.last().map(|it| it.unreachable.clone()).unwrap_or_default();
+    (0..3).filter_map(|n| faults.get(&owner(n).executor).map(|it| (n, it.fails_calls, it.fails_probes))).collect()
+}
+
+fn blames_somebody(report: &Report) -> bool {
+    report.unreachable.values().any(|fault| fault.fails_probes)
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_host_that_fails_its_probes_is_reported_until_it_passes_one() {
+    for server in [Server::Nobody, Server::Stranger, Server::AnotherMember, Server::Frozen] {
+        let world = probing(Server::Member).await;
+        world.host(0).server = server;
+        sleep(25 * SECOND).await;
+        assert_eq!(faults(&world), [(0, false, true)], "{server:?}");
+        world.host(0).server = Server::Member;
+        world.leader().reports.clear();
+        sleep(5 * SECOND).await;
+        assert_eq!(faults(&world), []);
+        assert!(world.leader().reports.iter().any(|it| it.findings.contains_key(&owner(0).executor)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_host_without_middleware_is_reachable_and_is_served_also_under_an_older_manager() {
+    for is_old in [false, true] {
+        let world = World::start(|settings| settings.check_hosts = true);
+        (world.host(0).server, world.leader().is_old) = (Server::Stranger, is_old);
+        assert_eq!(timeout(SECOND / 2, world.ask(request("POST", 0))).await.unwrap().0, 200);
+        sleep(30 * SECOND).await;
+        assert_eq!(faults(&world), []);
+        let reports = &world.leader().reports;
+        assert!(reports.iter().any(|it| it.findings.get(&owner(0).executor) == Some(&Finding::Answered)));
+        assert!(reports.len() < 35, "{} reports", reports.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_busy_moment_and_a_slow_shard_are_no_failed_probe() {
+    let world = probing(Server::Frozen).await;
+    world.host(1).script = vec![Act::Hang];
+    sleep(6 * SECOND).await;
+    world.host(0).server = Server::Member;
+    for _ in 0..10 {
+        world.ask(request("POST", 1).header("leasehold-timeout", "3s")).await;
+    }
+    assert!(world.leader().reports.iter().all(|it| it.unreachable.is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_gateway_that_is_cut_off_blames_nobody_also_while_its_network_returns() {
+    let world = probing(Server::Member).await;
+    (0..3).for_each(|n| world.host(n).server = Server::Nobody);
+    sleep(60 * SECOND).await;
+    assert!(!world.leader().reports.last().unwrap().reaches_some);
+    for n in 0..3 {
+        world.host(n).server = Server::Member;
+        sleep(SECOND).await;
+    }
+    sleep(5 * SECOND).await;
+    assert!(!world.leader().reports.iter().any(blames_somebody));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_without_check_hosts_failed_calls_are_reported_but_not_one_slow_shard() {
+    let world = World::scripted(&[]).await;
+    let ask = |shard| world.ask(request("POST", shard).header("leasehold-timeout", "4s"));
+    world.reroute(owned_by(1), None);
+    (world.host(1).script, world.host(2).server) = (vec![Act::Hang], Server::Nobody);
+    for _ in 0..3 {
+        ask(1).await;
+    }
+    assert_eq!(world.leader().reports, []);
+    ask(0).await;
+    ask(2).await;
+    assert_eq!(faults(&world), [(1, true, false), (2, true, false)]);
+    world.host(1).script.clear();
+    ask(1).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(faults(&world), [(2, true, false)]);
+    sleep(30 * SECOND).await;
+    assert_eq!((faults(&world), world.host(1).probes), (vec![], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn f7_a_stranger_does_not_get_a_gateways_first_request() {
+    let running = probing(Server::Member).await;
+    let new = World::start(|settings| settings.check_hosts = true);
+    new.leader().identified.push(owner(0).executor);
+    for world in [new, running] {
+        world.host(0).server = Server::Stranger;
+        assert_eq!(world.ask(request("POST", 0)).await.1["reason"], "UNREACHABLE");
+        assert_eq!(world.runs(), [0, 0, 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_stuck_on_a_vanished_host_delay_no_others_and_follow_the_table_at_once() {
+    // A request that still waits for its connection follows an orderly move too.
+    for (server, method, failed) in [(Server::Member, "GET", Some(0)), (Server::Frozen, "POST", None)] {
+        let world = probing(Server::Member).await;
+        world.host(0).server = server;
+        world.host(0).script = vec![Act::Hang];
+        let stuck = join_all((0..10 * LIMIT).map(|_| world.ask(request(method, 0))));
+        sleep(7 * SECOND).await;
+        assert_eq!(timeout(SECOND / 50, world.ask(request("POST", 1))).await.unwrap().0, 200);
+        world.reroute(owned_by(1), failed);
+        let answers = timeout(SECOND / 50, stuck).await.unwrap();
+        assert_eq!(answers.iter().filter(|(status, _)| *status == 200).count(), LIMIT / 4 * 3);
+    }
+}

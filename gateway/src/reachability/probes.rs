@@ -1,0 +1,124 @@
+//! One probe of one host, on the way that its calls take. It enters no shard, so a slow shard cannot fail it.
+
+use crate::router::{Host, Router};
+use axum::http::{Request, StatusCode, header};
+use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::error::CallError;
+use leasehold_model::follow::ExecutorKind;
+use leasehold_model::membership::Routing;
+use leasehold_model::message::Owner;
+use leasehold_model::reachability::Finding;
+use leasehold_rpc::api::ExecutorApi;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::client::ExecutorClient;
+use leasehold_rpc::http1::Connection;
+use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
+use leasehold_rpc::tunnel::Body;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a host may take to answer a probe.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How this gateway reaches a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    Http,
+    Grpc,
+    Tunnel,
+    /// Through another gateway, or not at all.
+    Indirect,
+}
+
+pub(super) struct Probe {
+    pub(super) owner: Owner,
+    pub(super) way: Way,
+    pub(super) host: Arc<Host>,
+    /// How many probes of any host were passed before this one began.
+    pub(super) passes: u64,
+}
+
+pub(crate) struct Prober {
+    pub(crate) router: Router,
+    /// Reaches the executors of agents.
+    pub(crate) executors: Dialer,
+    /// Reaches services. `None` unless `route.forward` is on.
+    pub(crate) services: Option<Dialer>,
+}
+
+impl Prober {
+    /// `None` while the host lacks its tunnel. The leader knows that, and gives it time to reconnect.
+    pub(super) fn way(&self, routing: &Routing, owner: &Owner) -> Option<Way> {
+        if let Some(record) = routing.members.tunnels.get(&owner.executor) {
+            let is_here = self.router.tunnels().is_some_and(|tunnels| tunnels.address == owner.address);
+            return record.holder().map(|_| if is_here { Way::Tunnel } else { Way::Indirect });
+        }
+        // The library makes up such an address for a host without callers.
+        let has_callers = !owner.address.as_str().ends_with(".invalid:1");
+        Some(match kind_of(owner.executor) {
+            ExecutorKind::Dialled => Way::Grpc,
+            ExecutorKind::Follower if has_callers && self.services.is_some() => Way::Http,
+            ExecutorKind::Follower => Way::Indirect,
+        })
+    }
+
+    pub(super) async fn run(&self, probe: &Probe) -> Result<Finding, String> {
+        let host = &probe.host;
+        host.calls.take_answered();
+        let alive = || if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered };
+        match timeout(PROBE_TIMEOUT, self.ask(probe)).await {
+            Ok(Ok(finding)) => Ok(finding),
+            Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => Err(why),
+            // A full tunnel, and a host that answers callers first, are busy and not unreachable.
+            Ok(Err(CallError::Refused(_))) => Ok(alive()),
+            Err(_) if host.calls.take_answered() => Ok(alive()),
+            Err(_) => Err(format!("no answer to a probe within {PROBE_TIMEOUT:?}")),
+        }
+    }
+
+    async fn ask(&self, Probe { owner, way, host, .. }: &Probe) -> Result<Finding, CallError> {
+        match (way, &self.services, self.router.tunnels()) {
+            (Way::Http, Some(dialer), _) => identify(&mut dialer.open_http1(&owner.address).await?, owner, host).await,
+            (Way::Grpc, ..) => {
+                let found = ExecutorClient::new(self.executors.dial(&owner.address)).inspect().await?;
+                if found.executor == owner.executor { Ok(Finding::Identified) } else { Err(stranger(owner)) }
+            }
+            // The tunnel has proven whose it is, so any answer will do.
+            (Way::Tunnel, _, Some(tunnels)) => {
+                let link = tunnels.get(owner.executor).ok_or_else(|| tunnels.not_here())?;
+                link.tunnel.send(request(owner, host)).await.map(|_| Finding::Answered)
+            }
+            (Way::Http | Way::Tunnel | Way::Indirect, ..) => Ok(Finding::Skipped),
+        }
+    }
+}
+
+/// F7: asks who is at the other end. A host that has once answered with its id must always do so.
+///
+/// # Errors
+/// `Unreachable` if a stranger answers, and `Unknown` if nobody does.
+pub(crate) async fn identify(connection: &mut Connection, owner: &Owner, host: &Host) -> Result<Finding, CallError> {
+    let closed = |_| CallError::Unknown(format!("{} closed the connection during a probe", owner.address));
+    let answer = connection.send(request(owner, host)).await.map_err(closed)?;
+    let is_meant = answer.headers().get(MEMBER).map(|member| *member == host.member);
+    // A server that echoes the headers of a request must not pass.
+    if answer.status() == StatusCode::NO_CONTENT && is_meant == Some(true) {
+        host.identifies.store(true, Ordering::Relaxed);
+        Ok(Finding::Identified)
+    } else if is_meant == Some(false) || host.identifies.load(Ordering::Relaxed) {
+        Err(stranger(owner))
+    } else {
+        Ok(Finding::Answered)
+    }
+}
+
+fn request(owner: &Owner, host: &Host) -> Request<Body> {
+    let probe = Request::get(PROBE_PATH).header(header::HOST, owner.address.as_str()).header(MEMBER, &host.member);
+    probe.body(Body::empty()).expect("an address is ASCII")
+}
+
+pub(crate) fn stranger(Owner { name, address, .. }: &Owner) -> CallError {
+    CallError::Unreachable(format!("another server than {name} answers at {address}"))
+}

@@ -1,0 +1,38 @@
+//! The schedule at scale. `forward::tests::reachability` has the tests with hosts.
+
+use super::MAX_PROBES;
+use super::probes::Way;
+use super::schedule::Schedule;
+use crate::router::Host;
+use leasehold_model::ExecutorId;
+use leasehold_model::ids::GatewayId;
+use leasehold_model::message::Owner;
+use leasehold_model::reachability::{Finding, MAX_HOSTS, ReportAnswer};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+#[tokio::test(start_paused = true)]
+async fn c3_probes_and_reports_stay_bounded_with_ten_thousand_hosts_and_a_newcomer_comes_first() {
+    let owner =
+        |n| Owner { executor: ExecutorId::from_u128(n), name: "h".parse().unwrap(), address: "h:1".parse().unwrap() };
+    let (owners, mut schedule) = (Vec::from_iter((0..10_000).map(owner)), Schedule::default());
+    schedule.follow(owners.iter().map(|it| (it, Some(Way::Http))), |id| Arc::new(Host::new(id)));
+    let report = |schedule: &Schedule| schedule.report("test".parse().unwrap(), GatewayId::from_u128(1));
+    schedule.hear(&report(&schedule), &ReportAnswer { wanted: vec![owners[9999].executor], ..ReportAnswer::default() });
+    let first = schedule.begin(MAX_PROBES);
+    assert_eq!((first.len(), &first[0].owner), (MAX_PROBES, &owners[9999]));
+    first.iter().chain(&schedule.begin(usize::MAX)).for_each(|probe| schedule.note(probe, Ok(Finding::Identified)));
+    for told in (0..10_000).step_by(MAX_HOSTS).chain([10_000]) {
+        let report = report(&schedule);
+        assert_eq!(report.findings.len(), MAX_HOSTS.min(10_000 - told));
+        schedule.hear(&report, &ReportAnswer::default());
+    }
+    for due in [0, 10_000, 10_000] {
+        sleep(Duration::from_secs(199)).await;
+        let probes = schedule.begin(usize::MAX);
+        assert_eq!(probes.len(), due);
+        probes.iter().for_each(|probe| schedule.note(probe, Err("refused".to_owned())));
+    }
+    assert_eq!(report(&schedule).unreachable.len(), MAX_HOSTS);
+}

@@ -1,0 +1,94 @@
+//! Which of the names that left were replaced by new names, as in a rollout. Nobody waits for those.
+//!
+//! Each new name replaces one that left at most, so a fleet that has shrunk always misses somebody.
+//!
+//! | The new name came | It replaces the one that left |
+//! | --- | --- |
+//! | after that one's last sign of life | always |
+//! | before | if that one stopped in order and they did not start together, or if the whole fleet has been exchanged |
+
+use super::History;
+use super::recorder::{LEASE_LAPSED, RESTARTED, UNFIT};
+use crate::ids::ExecutorName;
+use crate::state::ClusterState;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The longest time between a departure and the arrival that makes up for it.
+const WITHIN_MS: i64 = 15 * 60 * 1000;
+/// Names that came within this time started together.
+const TOGETHER_MS: i64 = 10_000;
+
+/// What is known of one name, in Unix milliseconds.
+#[derive(Debug, Clone, Copy, Default)]
+struct Stay {
+    /// When it was first given shards, or registered.
+    came: Option<i64>,
+    /// Whether it was there before the history begins.
+    is_old: bool,
+    /// When it left for good. After a failure, the time of that.
+    left: Option<i64>,
+    /// When it last served, if it lost its last shards by a failure.
+    failed: Option<i64>,
+}
+
+impl History {
+    /// See the module. It reads the whole history.
+    pub(crate) fn replaced<'a>(&'a self, state: &'a ClusterState) -> BTreeSet<&'a ExecutorName> {
+        let stays = self.stays(state);
+        let came = |stay: &Stay| stay.came.filter(|_| !stay.is_old);
+        let mut arrivals = BTreeSet::from_iter(stays.iter().filter_map(|(name, it)| Some((came(it)?, Some(*name)))));
+        let departures = BTreeSet::from_iter(stays.iter().filter_map(|(name, it)| Some((it.left?, *name))));
+        let oldest_present = state.executors().map(|(_, row)| came(&stays[&row.name])).min().flatten();
+        let is_of_old_fleet = |stay: &Stay| came(stay) < oldest_present && oldest_present <= stay.left;
+        let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(came));
+        // The oldest host alone is no fleet, and nor are the first of those that started one by one.
+        let is_apart = |at: &Option<i64>| at.map(|at| at.saturating_add(TOGETHER_MS)) <= oldest_present;
+        let is_exchanged =
+            old_fleet.len() > 1 && (old_fleet.iter().all(is_apart) || old_fleet.iter().all(|at| *at == old_fleet[0]));
+        let mut replaced = BTreeSet::new();
+        for (left, name) in departures {
+            let stay = &stays[name];
+            let after_start = |ms| came(stay).map_or(i64::MIN, |came| came.saturating_add(ms));
+            let earliest = match oldest_present {
+                Some(oldest) if is_exchanged && is_of_old_fleet(stay) => oldest,
+                _ if stay.failed.is_some() || (stay.came.is_none() && !stay.is_old) => left,
+                _ => after_start(TOGETHER_MS).min(left),
+            };
+            let earliest = earliest.max(after_start(1)).max(left.saturating_sub(WITHIN_MS));
+            let next = arrivals.range((earliest, None)..).next().copied();
+            if let Some(arrival) = next.filter(|(at, _)| at.saturating_sub(left) <= WITHIN_MS) {
+                arrivals.remove(&arrival);
+                replaced.insert(name);
+            }
+        }
+        replaced
+    }
+
+    fn stays<'a>(&'a self, state: &'a ClusterState) -> BTreeMap<&'a ExecutorName, Stay> {
+        let mut stays = BTreeMap::<_, Stay>::new();
+        for entry in self.entries() {
+            for transfer in entry.transfers.iter().filter(|it| it.count > 0) {
+                if let Some(from) = &transfer.from {
+                    let stay = stays.entry(from).or_insert(Stay { is_old: true, ..Stay::default() });
+                    let failed = [LEASE_LAPSED, RESTARTED, UNFIT].iter().any(|cause| transfer.cause.starts_with(cause));
+                    stay.failed = failed.then(|| transfer.since_ms.unwrap_or(entry.at_ms));
+                }
+                if let Some(to) = &transfer.to {
+                    let stay = stays.entry(to).or_default();
+                    (stay.came, stay.failed) = (stay.came.or(Some(entry.at_ms)), None);
+                }
+            }
+            for name in &entry.left {
+                let stay = stays.entry(name).or_default();
+                stay.left = stay.failed.or(Some(entry.at_ms));
+            }
+        }
+        for (_, row) in state.executors() {
+            let stay = stays.entry(&row.name).or_default();
+            // A spare that has come back is not new.
+            stay.is_old |= stay.left.take().is_some() && stay.came.is_none();
+            stay.came = Some(stay.came.map_or(row.registered_at_ms, |came| came.min(row.registered_at_ms)));
+        }
+        stays
+    }
+}

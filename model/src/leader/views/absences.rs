@@ -1,0 +1,37 @@
+//! The executors that have left, and for which `status` and may-restart wait.
+
+use super::reports::list;
+use super::{View, millis};
+use crate::history::History;
+use crate::report::{MISSING_REPORTED_FOR, MissingExecutor};
+use crate::status::ClusterStatus;
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+/// How long a name that left blocks restarts, unless it comes back.
+const AWAITED_MS: i64 = 10 * 60 * 1000;
+
+impl View {
+    /// Adds those that vanished. Returns a sentence on all that left lately and are not back, replaced or forgotten.
+    pub(super) fn add_absences(&self, status: &mut ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
+        let state = &self.state;
+        let replaced = LazyCell::new(|| history.replaced(state));
+        for (name, address, _, at) in self.missing.iter() {
+            let ago = self.now.since(*at);
+            if ago >= MISSING_REPORTED_FOR || replaced.contains(name) {
+                continue;
+            }
+            status.troubles.push(format!(
+                "{name} ({address}) left without a clean stop: its lease lapsed {} s ago; start it again, check its network, or run `shard-manager forget {name}`",
+                ago.as_secs()
+            ));
+            let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };
+            status.missing_executors.push(missing);
+        }
+        let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
+        let left = recent.flat_map(|entry| entry.left.iter().filter(|name| !state.is_forgotten(name, entry.revision)));
+        let names: BTreeSet<_> = left.filter(|name| state.named(name).is_none() && !replaced.contains(name)).collect();
+        let listed = list(names.iter().map(ToString::to_string), ", ");
+        (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
+    }
+}

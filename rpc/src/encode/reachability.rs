@@ -1,0 +1,29 @@
+//! What gateways report of hosts.
+
+use crate::wire;
+use leasehold_model::ExecutorId;
+use leasehold_model::reachability::{Fault, Finding, Report, ReportAnswer};
+
+fn ids<'a>(ids: impl IntoIterator<Item = &'a ExecutorId>) -> Vec<Vec<u8>> {
+    ids.into_iter().map(|id| id.as_bytes().to_vec()).collect()
+}
+
+pub(crate) fn report(report: Report) -> wire::ReportReachabilityRequest {
+    let found = |finding| ids(report.findings.iter().filter(|(_, it)| **it == finding).map(|(id, _)| id));
+    let unreachable = report.unreachable.into_iter().map(|(id, Fault { why, fails_calls, fails_probes })| {
+        wire::UnreachableHost { executor_id: id.as_bytes().to_vec(), why, fails_calls, fails_probes }
+    });
+    wire::ReportReachabilityRequest {
+        cluster: report.cluster.into(),
+        gateway_id: report.gateway.as_bytes().to_vec(),
+        reaches_some: report.reaches_some,
+        unreachable: unreachable.collect(),
+        identified: found(Finding::Identified),
+        answered: found(Finding::Answered),
+        skipped: found(Finding::Skipped),
+    }
+}
+
+pub(crate) fn answer(ReportAnswer { is_first, wanted, mistaken }: ReportAnswer) -> wire::ReportReachabilityResponse {
+    wire::ReportReachabilityResponse { is_first, wanted: ids(&wanted), mistaken: ids(&mistaken) }
+}
