@@ -185,6 +185,7 @@ impl Refusal {
             | Self::WrongOwner { .. }
             | Self::HandoffInProgress { .. }
             | Self::ShardUnassigned { .. }
+            | Self::ShardParked { .. }
             | Self::Draining { .. }
             | Self::NotLeader { .. }
             | Self::LeadershipUnconfirmed { .. }
@@ -195,7 +196,6 @@ impl Refusal {
             | Self::QuotaExhausted(_)
             | Self::Overloaded { .. } => Class::Retry,
             Self::PlanStale { .. }
-            | Self::ShardParked { .. }
             | Self::InvalidField(_)
             | Self::UnknownMethod { .. }
             | Self::AppFault { .. }
@@ -250,15 +250,15 @@ impl Refusal {
         match self {
             Self::QuotaExhausted(QuotaExhausted { retry_after_ms: 0, .. }) => None,
             Self::QuotaExhausted(exhausted) => Some(Duration::from_millis(exhausted.retry_after_ms)),
-            Self::ShardingNotReady { .. } | Self::HandoffInProgress { .. } | Self::ShardUnassigned { .. } => {
-                Some(Duration::from_millis(50))
-            }
+            Self::ShardingNotReady { .. }
+            | Self::HandoffInProgress { .. }
+            | Self::ShardUnassigned { .. }
+            | Self::ShardParked { .. } => Some(Duration::from_millis(50)),
             Self::LeadershipUnconfirmed { .. }
             | Self::StoreUnavailable { .. }
             | Self::AppUnavailable { .. }
             | Self::NameTaken { .. }
             | Self::Overloaded { .. } => Some(Duration::from_millis(200)),
-            Self::ShardParked { .. } => Some(Duration::from_secs(10)),
             Self::WrongOwner { .. }
             | Self::Draining { .. }
             | Self::NotLeader { .. }

@@ -18,7 +18,7 @@ def test_callers_and_drains_do_not_wait_for_a_parked_shard(world: World) -> None
     for address in (gateway, h1.address):
         wait_for("the routing table", lambda: "parked" in request(address, f"/keys/{key}")[2])  # noqa: B023
         code, headers, body = request(address, f"/keys/{key}")
-        assert (code, headers["retry-after"]) == (503, "10")
+        assert (code, headers["retry-after"]) == (503, "1")
         assert json.loads(body).items() >= {"reason": "SHARD_UNASSIGNED", "parked": "true"}.items()
     assert h1.ask("enter", key=key, patience=10 * PATIENCE)["reason"] == "SHARD_UNASSIGNED"
     world.admin("drain", "h1", "--wait")

@@ -5,7 +5,6 @@ import type { Duplex } from "node:stream";
 import { problem, rawResponse } from "./problem.js";
 
 const RETRY_AFTER_MS = 50;
-const PARKED_RETRY_AFTER_MS = 10_000;
 /** @internal */
 export const NO_SHARD = -1;
 
@@ -54,14 +53,13 @@ export class NotMine extends Error {
       "content-type": "application/problem+json",
       "leasehold-shard": this.shard === NO_SHARD && this.status === 503 ? "none" : String(this.shard),
       ...(owner && { "leasehold-owner": `${owner.name} ${owner.address}`, "leasehold-epoch": String(owner.epoch) }),
-      ...(this.status === 503 && { "retry-after": this.parked ? String(PARKED_RETRY_AFTER_MS / 1000) : "1" }),
+      ...(this.status === 503 && { "retry-after": "1" }),
     };
   }
 
   /** The problem, as JSON. */
   get body(): string {
-    const waitMs = this.parked ? PARKED_RETRY_AFTER_MS : RETRY_AFTER_MS;
-    const fields = { ...this.#details, retry_after_ms: this.status === 503 ? waitMs : undefined };
+    const fields = { ...this.#details, retry_after_ms: this.status === 503 ? RETRY_AFTER_MS : undefined };
     return problem(this.status, this.reason, this.message, fields).body;
   }
 

@@ -86,8 +86,6 @@ impl<'r> AgentCall<'r> {
         let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
         let Located { shard, owner } = located.ok_or_else(no_table)?;
         if owner.is_none() && self.router.tables.routing().is_some_and(|(it, _)| it.parked.contains(&shard)) {
-            // A table that is not watched would never show the end of that.
-            self.router.tables.refresh();
             return Err(Outcome::Refused(Refusal::ShardParked { shard }));
         }
         let mut owner = named.or(owner.map(|(owner, _)| owner)).ok_or(Outcome::NoOwner)?;

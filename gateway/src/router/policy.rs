@@ -141,6 +141,8 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
     }
     let wait = Next::Wait(refusal.retry_after().unwrap_or(Duration::ZERO));
     match (refusal, refusal.class()) {
+        // A table that is not watched would never show that it is unparked.
+        (Refusal::ShardParked { .. }, _) => Step { refresh: true, next: Next::GiveUp },
         (_, Class::Rejected | Class::Fatal) => Step { refresh: false, next: Next::GiveUp },
         (Refusal::WrongOwner { owner: Some(owner), .. }, Class::Retry)
             if facts.hints < MAX_HINTS && facts.asked != Some(owner.executor) =>
@@ -235,6 +237,7 @@ mod tests {
             (Outcome::NoTable, again(0)),
             (Outcome::Refused(Refusal::ShardingNotReady { executor: executor() }), again(50)),
             (Outcome::Refused(Refusal::HandoffInProgress { shard: SHARD, why: why() }), again(50)),
+            (Outcome::Refused(Refusal::ShardParked { shard: SHARD }), (true, Next::GiveUp)),
             (Outcome::Refused(Refusal::ShardUnassigned { shard: SHARD, why: why() }), again(50)),
             (Outcome::Refused(Refusal::Draining { executor: executor() }), again(0)),
             (Outcome::Refused(Refusal::EpochFenced { held: epoch(2), recorded: epoch(3) }), again(0)),

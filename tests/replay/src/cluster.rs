@@ -128,7 +128,7 @@ impl Cluster {
                     let (state, changes) = draft.finish();
                     let committed = Committed { state: Arc::new(state), changes: Arc::new(changes), results };
                     events.push_back(Event::CommitEnded { batch, result: Ok(committed) });
-                } else if let Effect::Push(push) = effect {
+                } else if let Effect::Push(push) | Effect::Prompt(push) = effect {
                     self.pushed.insert(push.executor);
                 } else if effect == Effect::Confirm {
                     events.push_back(Event::Confirmed(Confirmation::Leads));

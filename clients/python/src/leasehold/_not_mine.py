@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from ._errors import LeaseholdError
 
 RETRY_AFTER_MS = 50
-PARKED_RETRY_AFTER_MS = 10_000
 NO_SHARD = -1
 PROBLEM_HEADERS = {"content-type": "application/problem+json"}
 # The start of a problem's `type`. It is an identifier, not a link.
@@ -58,14 +57,13 @@ class NotMine(LeaseholdError):
             headers["leasehold-owner"] = f"{self.owner.name} {self.owner.address}"
             headers["leasehold-epoch"] = str(self.owner.epoch)
         if self.status == 503:
-            headers["retry-after"] = str(PARKED_RETRY_AFTER_MS // 1000) if self.parked else "1"
+            headers["retry-after"] = "1"
         return headers
 
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        wait_ms = PARKED_RETRY_AFTER_MS if self.parked else RETRY_AFTER_MS
-        retry = {"retry_after_ms": wait_ms} if self.status == 503 else {}
+        retry = {"retry_after_ms": RETRY_AFTER_MS} if self.status == 503 else {}
         return problem_body(self.status, self.reason, self.message, {**self._details, **retry})
 
 
