@@ -1,11 +1,10 @@
 //! The start of a session. The relay answers SCRAM itself, and leaves other methods to the driver.
 
 use super::binding::{ChannelBinding, certificate_hash};
-use super::scram::Scram;
 use super::{Relay, Stream};
+use postgres_protocol::authentication::sasl::{self, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use sqlx::{Error, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use uuid::Uuid;
 
 /// The longest message of a login, in bytes.
 const MAX_MESSAGE: u32 = 64 << 10;
@@ -17,9 +16,6 @@ const PASSWORD: u8 = b'p';
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
-
-const UNBOUND: &str = "SCRAM-SHA-256";
-const BOUND: &str = "SCRAM-SHA-256-PLUS";
 
 struct Message {
     kind: u8,
@@ -77,7 +73,9 @@ pub(super) async fn run(
     let offers = |name: &str| mechanisms.split(|byte| *byte == 0).any(|it| it == name.as_bytes());
     let hash = match certificate {
         None => Err("the connection has no TLS"),
-        Some(_) if !offers(BOUND) => Err("the server does not offer it; it needs scram-sha-256 in pg_hba.conf"),
+        Some(_) if !offers(SCRAM_SHA_256_PLUS) => {
+            Err("the server does not offer it; it needs scram-sha-256 in pg_hba.conf")
+        }
         Some(it) => certificate_hash(it).ok_or("the server's certificate is not signed with RSA (PKCS #1) or ECDSA"),
     };
     let unmet = |why| Error::Configuration(format!("channel_binding=require, but {why}").into());
@@ -86,28 +84,39 @@ pub(super) async fn run(
         ChannelBinding::Prefer => hash.ok(),
         ChannelBinding::Require => Some(hash.map_err(unmet)?),
     };
-    if bound_to.is_none() && !offers(UNBOUND) {
+    if bound_to.is_none() && !offers(SCRAM_SHA_256) {
         return write(client, &[request.kind], &request.body).await;
     }
-    exchange(Scram { nonce: Uuid::new_v4().to_string(), bound_to }, relay.password.clone(), client, server).await
+    exchange(&relay.password, bound_to, client, server).await
 }
 
-async fn exchange(scram: Scram, password: String, client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
-    let (mechanism, first) = (if scram.bound_to.is_some() { BOUND } else { UNBOUND }, scram.first());
-    let first = [mechanism.as_bytes(), &[0], &(first.len() as u32).to_be_bytes(), first.as_bytes()].concat();
+/// SCRAM, bound to the hash of a certificate if there is one.
+async fn exchange(
+    password: &str,
+    bound_to: Option<Vec<u8>>,
+    client: &mut impl Stream,
+    server: &mut impl Stream,
+) -> Result<()> {
+    let (mechanism, binding) = match bound_to {
+        Some(hash) => (SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash)),
+        None => (SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
+    };
+    let mut scram = ScramSha256::new(password.as_bytes(), binding);
+    let first = [mechanism.as_bytes(), &[0], &(scram.message().len() as u32).to_be_bytes(), scram.message()].concat();
     write(server, &[PASSWORD], &first).await?;
     let message = Message::read(server).await?;
     let Some(challenge) = message.step(SASL_CONTINUE).map(<[u8]>::to_vec) else {
         return message.pass_error(client).await;
     };
-    let answer = tokio::task::spawn_blocking(move || scram.answer(&challenge, &password)).await;
-    let invalid = || Error::Protocol("the server's SCRAM challenge is invalid".to_owned());
-    let (answer, proof) = answer.map_err(std::io::Error::from)?.ok_or_else(invalid)?;
-    write(server, &[PASSWORD], answer.as_bytes()).await?;
+    // Hashing the password takes milliseconds of CPU.
+    let updated = tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await;
+    let invalid = |why| Error::Protocol(format!("the server's SCRAM challenge is invalid: {why}"));
+    let mut scram = updated.map_err(std::io::Error::from)?.map_err(invalid)?;
+    write(server, &[PASSWORD], scram.message()).await?;
+    let unproved = |why| Error::Protocol(format!("the server did not prove that it knows the password: {why}"));
     let message = Message::read(server).await?;
     match message.step(SASL_FINAL) {
-        Some(last) if proof.is_in(last) => Ok(()),
-        Some(_) => Err(Error::Protocol("the server did not prove that it knows the password".to_owned())),
+        Some(last) => scram.finish(last).map_err(unproved),
         None => message.pass_error(client).await,
     }
 }
@@ -119,18 +128,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_does_not_prove_that_it_knows_the_password_is_refused() {
-        let (challenge, accepted) = ((SASL_CONTINUE, "r=own1,s=AAAA,i=1"), (0, ""));
+        let (challenge, accepted) = ((SASL_CONTINUE, "r=NONCE1,s=AAAA,i=1"), (0, ""));
         for (script, why) in [
             (vec![accepted], "skipped a step"),
             (vec![challenge, accepted], "skipped a step"),
             (vec![challenge, (SASL_FINAL, "v=AAAA")], "did not prove"),
         ] {
             let ((mut client, _driver), (mut server, mut mock)) = (duplex(1024), duplex(1024));
-            for (step, data) in script {
-                write(&mut mock, &[AUTHENTICATION], &[&step.to_be_bytes(), data.as_bytes()].concat()).await.unwrap();
-            }
-            let scram = Scram { nonce: "own".to_owned(), bound_to: Some(vec![1]) };
-            let error = exchange(scram, "secret".to_owned(), &mut client, &mut server).await.unwrap_err();
+            let answer = async {
+                let first = String::from_utf8(Message::read(&mut mock).await.unwrap().body).unwrap();
+                for (step, data) in script {
+                    let data = data.replace("NONCE", first.split_once(",r=").unwrap().1);
+                    write(&mut mock, &[AUTHENTICATION], &[&step.to_be_bytes(), data.as_bytes()].concat())
+                        .await
+                        .unwrap();
+                }
+            };
+            let error =
+                tokio::join!(exchange("secret", Some(vec![1]), &mut client, &mut server), answer).0.unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
         }
     }

@@ -5,7 +5,6 @@
 
 mod binding;
 mod login;
-mod scram;
 mod socket;
 mod tls;
 
