@@ -205,8 +205,8 @@ mutants: tools ## break the deciding code one expression at a time; every surviv
 
 MODEL = $(CARGO) run --locked --profile model --package leasehold-model-check
 
-model: ## explore the protocol with a model checker: over a million states; fails if an invariant breaks or if not everything was reached
-	@$(MODEL) -- bound
+model: ## explore the protocol with a model checker: over a million states; fails if an invariant breaks or if not everything was reached; ONLY=WORD for some scenarios
+	@$(MODEL) -- bound $(if $(ONLY),"$(ONLY)")
 
 model-deep: ## the same, over ten million states (half an hour on two processors, 3 GB)
 	@$(MODEL) -- deep
@@ -226,6 +226,10 @@ sim: protoc ## simulate one seed and print its trace; SEED=N says which
 
 sim-many: protoc ## simulate N seeds (200; fewer than 150 do not reach everything that must be), two at a time on two processors; fails if an invariant does
 	@$(SIMULATE) -- many $(N)
+
+.PHONY: sim-witnesses
+sim-witnesses: protoc ## simulate only N seeds with witnesses
+	@$(SIMULATE) -- many $(N) --from 1000000 --incomplete
 
 sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulation find each; BUG=NAME for some
 	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"

@@ -104,4 +104,13 @@ bugs! {
     QuotaLapseReturnsCapacity, "capacity orders", Q4 => "capacity that a lapsed executor may have spent is handed out again (Q4)",
     QuotaFreshBurst, "rate", Q1 => "a new leader begins with a full bucket (Q6)",
     QuotaRedefinitionRefills, "capacity orders", Q7 => "a redefinition forgets what former executors spent (Q7)",
+    WitnessRevivesLease, "witness extensions", S5 => "answers of witnesses that come after a lapse revive the lease (W2)",
+    WitnessExtendsForEver, "witness extensions", S5 => "extensions go on beyond the time to ride through (W2)",
+    WitnessIgnoresDrift, "witness extensions", S5 => "an extension is not shortened by the allowance for clocks (W2)",
+    WitnessMinorityEndsLease, "witness polls", S5 => "the silence of one witness ends a lease (W3)",
+    WitnessPollIgnoresDelay, "witness polls", S5 => "a silence need not cover the time since the poll began (W3)",
+    WitnessStartsSilent, "witness polls", S5 => "a witness that starts reports a long silence (W4)",
+    WitnessOldListIgnored, "witness settings", S5 => "a majority of the newest list alone ends a lease (W5)",
+    WitnessFailoverSkipsWait, "witness timelines", S5 => "a leader grants and reaps while the former primary still commits (W9)",
+    WitnessFailoverReusesEpochs, "witness timelines", S2 => "epochs of lost commits are minted again (W9)",
 }

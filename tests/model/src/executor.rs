@@ -23,7 +23,11 @@ pub(crate) fn life(executor: ExecutorId) -> Life {
 
 /// The holder of a new process at the address numbered `at`.
 pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId, reuse_epochs: bool) -> Holder {
-    let identity = Identity {
+    Holder::new(settings(reuse_epochs), identity(name, at), life(id))
+}
+
+pub(crate) fn identity(name: String, at: usize) -> Identity {
+    Identity {
         cluster: ClusterName::new("model").expect("a valid name"),
         name: ExecutorName::new(name).expect("a valid name"),
         address: Address::new(format!("executor-{at}:1")).expect("a valid address"),
@@ -32,8 +36,11 @@ pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId, reuse_epochs: 
         shard_count: None,
         oplog_store: None,
         program: Default::default(),
-    };
-    let settings = Settings {
+    }
+}
+
+pub(crate) fn settings(reuse_epochs: bool) -> Settings {
+    Settings {
         handoff_grace: UNIT,
         call_deadline_floor: UNIT,
         registration_patience: UNIT * 1000,
@@ -41,8 +48,7 @@ pub(crate) fn new_holder(name: String, at: usize, id: ExecutorId, reuse_epochs: 
         reuse_epochs,
         allowance: Allowance::default(),
         managers: "managers".to_owned(),
-    };
-    Holder::new(settings, identity, life(id))
+    }
 }
 
 /// What a holder is told, and what its shell needs to know to do what it answers.

@@ -14,9 +14,11 @@ pub mod protocol;
 pub mod quota;
 pub mod run;
 pub mod scenario;
+mod search;
 pub mod state;
 mod step;
 pub mod truth;
+pub mod witness;
 pub mod worlds;
 
 pub use protocol::Protocol;

@@ -6,7 +6,7 @@ mod share;
 use comfy_table::Table;
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
-use leasehold_model_check::{quota, scenario, worlds};
+use leasehold_model_check::{quota, scenario, witness, worlds};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ const DEEP_STEPS: usize = 2_200_000;
 const FOLLOWER_SHARE: usize = 6;
 /// So do the worlds of quotas, where a step is a whole call with its writes.
 const QUOTA_SHARE: usize = 3;
+/// And those of witnesses, where a step lasts for seconds.
+const WITNESS_SHARE: usize = 10;
 /// Scenarios explored at a time. More would need more memory: each of `deep` takes up to 2 GB.
 const AT_A_TIME: usize = 2;
 
@@ -72,6 +74,7 @@ fn every(only: &str, steps: usize, least: usize) -> bool {
         let followers = scenario::named(name).is_some_and(|scenario| scenario.followers);
         let steps = if followers { steps / FOLLOWER_SHARE } else { steps };
         let steps = if quota::ALL.iter().any(|scenario| scenario.name == *name) { steps / QUOTA_SHARE } else { steps };
+        let steps = if witness::ALL.iter().any(|it| it.name == *name) { steps / WITNESS_SHARE } else { steps };
         let report = worlds::explore(name, None, bound(steps)).expect("it is one of the worlds");
         println!("{name}: done, {} states, depth {}, {} s", report.states, report.depth, report.took.as_secs());
         report

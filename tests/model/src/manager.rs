@@ -27,6 +27,19 @@ use std::time::Duration;
 /// What the leader is to be told next.
 type Queue = VecDeque<Event>;
 
+/// A leader without witnesses.
+pub(crate) fn settings(lease: Ttl) -> Settings {
+    Settings {
+        lease,
+        settle: Duration::ZERO,
+        max_moves: 2,
+        program: Default::default(),
+        placement: Default::default(),
+        membership: Default::default(),
+        witnesses: None,
+    }
+}
+
 impl Store {
     /// The shipped compare and swap: all of a write or nothing, and only from the owner, on the state that it was made of.
     fn take(&mut self, bug: Option<Bug>, (manager, number): (ManagerId, u8), due: &Due) -> Said {
@@ -61,19 +74,10 @@ impl State {
         let id = ManagerId::from_u128(number.into());
         let units = if number == 1 { protocol.scenario.leases.0 } else { protocol.scenario.leases.1 };
         let lease = Ttl::from_duration(UNIT * units.into()).expect("a valid lease");
-        let settings = Settings {
-            lease,
-            settle: Duration::ZERO,
-            max_moves: 2,
-            program: Default::default(),
-            placement: Default::default(),
-            membership: Default::default(),
-            witnesses: None,
-        };
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
         let state = self.loaded(protocol.bug, lease);
         let mut effects = Vec::new();
-        let leader = Leader::take_over(settings, id, Arc::clone(&state), instant(self.now), &mut effects);
+        let leader = Leader::take_over(settings(lease), id, Arc::clone(&state), instant(self.now), &mut effects);
         if number > 1 {
             self.marks.add(Mark::TookOver);
             if runs {

@@ -69,6 +69,13 @@ marks! {
     WrittenOff => "capacity was written off",
     Lingered => "slots stayed taken after their executor was removed",
     NextPeriod => "capacity of the next day was granted",
+    Extended => "witnesses extended a lease",
+    ExtendedInHandOver => "witnesses extended the lease of an executor that was to release a shard",
+    ExtendedInChange => "witnesses extended a lease while its lengths or its list changed",
+    WitnessRefused => "a witness refused an executor that stayed away from the leader",
+    Yielded => "a leader that executors did not reach wanted to yield",
+    MoveLost => "a former primary gave a shard to an executor",
+    Reconciled => "a leader on a later timeline moved shards again",
     Healed => "faults stopped and every shard was served again",
 }
 

@@ -3,9 +3,8 @@
 use crate::bug::Bug;
 use crate::election::{self, Elections};
 use crate::protocol::Protocol;
-use crate::quota::{self, Quotas};
 use crate::run::{self, Bound, Report};
-use crate::scenario;
+use crate::{quota, scenario, witness};
 
 /// The names of all.
 pub fn names() -> impl Iterator<Item = &'static str> {
@@ -13,6 +12,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
         .map(|scenario| scenario.name)
         .chain(election::ALL.iter().map(|scenario| scenario.name))
         .chain(quota::ALL.iter().map(|scenario| scenario.name))
+        .chain(witness::ALL.iter().map(|scenario| scenario.name))
 }
 
 /// Explores the world called `name`, if there is one.
@@ -22,7 +22,10 @@ pub fn explore(name: &str, bug: Option<Bug>, bound: Bound) -> Option<Report> {
         return Some(run::explore(&Elections::new(*scenario, bug), bound));
     }
     if let Some(scenario) = quota::ALL.iter().find(|scenario| scenario.name == name) {
-        return Some(run::explore(&Quotas::new(scenario), bound));
+        return Some(run::explore(&scenario.search(), bound));
+    }
+    if let Some(scenario) = witness::ALL.iter().find(|scenario| scenario.name == name) {
+        return Some(run::explore(&scenario.search(), bound));
     }
     let scenario = scenario::named(name)?;
     Some(run::explore(&Protocol::new(*scenario, bug), bound))

@@ -4,7 +4,7 @@
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
 use leasehold_model_check::truth::Rule;
-use leasehold_model_check::{quota, worlds};
+use leasehold_model_check::{quota, witness, worlds};
 
 fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
     let bound = Bound { steps: Some(steps), progress: None };
@@ -12,7 +12,9 @@ fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
 }
 
 fn hold_at_first<'a>(worlds: impl Iterator<Item = &'a str>) {
-    for world in worlds.filter(|world| quota::ALL.iter().all(|scenario| scenario.name != *world)) {
+    let is_coarse =
+        |world| quota::ALL.iter().any(|it| it.name == world) || witness::ALL.iter().any(|it| it.name == world);
+    for world in worlds.filter(|world| !is_coarse(*world)) {
         let report = explore(world, None, 1_000);
         assert!(report.violation.is_none(), "{world}: {:#?}", report.violation);
         assert!(report.complete || report.steps >= 1_000, "{world}: {} steps", report.steps);
@@ -36,6 +38,15 @@ fn no_invariant_breaks_within_the_first_steps_of_any_other_world() {
 fn quotas_stay_within_their_limits_in_walks_that_use_them_up() {
     for scenario in quota::ALL.iter().filter(|scenario| scenario.walks()) {
         let Report { violation, unreached, .. } = explore(scenario.name, None, 2_500);
+        assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
+    }
+}
+
+/// W1 to W7 and W9, in the first walks of each kind.
+#[test]
+fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders() {
+    for scenario in witness::ALL.iter().filter(|scenario| scenario.walks()) {
+        let Report { violation, unreached, .. } = explore(scenario.name, None, 1_000);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }

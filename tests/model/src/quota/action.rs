@@ -54,6 +54,8 @@ pub enum Action {
     StopLeader,
     /// Sets the limit to this many halves of the scenario's. 0 removes the resource.
     Redefine(u64),
+    /// As [`Action::CutOff`], but the process reaches the witness.
+    RideThrough(usize),
 }
 
 impl Action {
@@ -68,6 +70,7 @@ impl Action {
                     Self::Finish(at),
                     Self::Cancel(at),
                     Self::CutOff(at),
+                    Self::RideThrough(at),
                 ])
         };
         (0..2)
@@ -85,7 +88,7 @@ impl Action {
             Self::Renew(_, Delivery::Prompt) | Self::Reserve(_, 1) => 40,
             Self::Finish(_) | Self::Tick | Self::ResumeStore { .. } => 20,
             Self::Renew(..) | Self::Cancel(_) | Self::Deliver(_) | Self::Redefine(2) => 12,
-            Self::Reserve(..) | Self::StallStore | Self::Failover(_) | Self::Redefine(1) => 8,
+            Self::Reserve(..) | Self::StallStore | Self::RideThrough(_) | Self::Failover(_) | Self::Redefine(1) => 8,
             Self::StopLeader => 4,
             Self::Restart(..) | Self::CutOff(_) => 2,
             Self::Stop(..) | Self::Supersede | Self::Redefine(_) => 1,

@@ -6,13 +6,15 @@ use super::executor::Process;
 use super::manager::Manager;
 use super::observer::Observer;
 use crate::mark::Marks;
+use crate::search::Explorable;
 use crate::state::instant;
 use crate::truth::Breach;
 use leasehold_model::error::CallError;
-use leasehold_model::holder::{self, Attempt, Request};
+use leasehold_model::holder::{self, Attempt, Purpose, Request};
 use leasehold_model::protocol::Grant;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, QuotaReport, Rate, Resource, ResourceName};
 use leasehold_model::state::ClusterState;
+use leasehold_model::witness::Witness;
 use leasehold_model::{ClusterName, ShardCount, Tick, leader};
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -38,6 +40,7 @@ pub struct Cluster {
     pub full: Definition,
     pub ticks: u8,
     pub manager: Manager,
+    pub witness: Option<Witness>,
     pub processes: [Option<Process>; 2],
     /// How many executor lives have begun.
     pub lives: u8,
@@ -58,7 +61,8 @@ impl Cluster {
         let mut cluster = Self {
             full: Definition { limit: scenario.limit, when_exhausted: scenario.when_exhausted },
             ticks: 0,
-            manager: Manager::take_over(1, empty, instant(0), &mut Vec::new()),
+            manager: Manager::take_over(1, scenario.witnessed, empty, instant(0), &mut Vec::new()),
+            witness: scenario.witnessed.then(super::witness::start),
             processes: [None, None],
             lives: 0,
             arriving: VecDeque::new(),
@@ -70,7 +74,7 @@ impl Cluster {
         cluster.fail_over(LastWrite::Lost);
         let start = [Action::Redefine(2), Action::Restart(0, Delivery::Prompt), Action::Restart(1, Delivery::Prompt)];
         start.iter().chain(scenario.opening).for_each(|action| cluster.take(*action));
-        Self { marks: Marks::default(), ..cluster }
+        cluster
     }
 
     pub fn now(&self) -> Tick {
@@ -82,24 +86,51 @@ impl Cluster {
         self.manager.stored().quotas().resource(&NAME).expect("it is defined first")
     }
 
-    pub fn allows(&self, action: Action) -> bool {
+    pub fn send(&mut self, message: Message, delivery: Delivery) {
+        let late = match message {
+            Message::Request(..) => delivery == Delivery::RequestDelayed,
+            Message::Answer(..) => delivery == Delivery::AnswerDelayed,
+        };
+        if late || delivery == Delivery::Doubled {
+            if self.delayed.len() == DELAYED {
+                self.delayed.remove(0);
+            }
+            self.delayed.push(message.clone());
+        }
+        if !late {
+            self.arriving.push_back((message, delivery));
+        }
+    }
+}
+
+impl Explorable for Cluster {
+    type Action = Action;
+    const WALK_LENGTH: u8 = 60;
+    const IDLE: Action = Action::Tick;
+    const LAST: Option<Action> = None;
+
+    fn weighted_actions(&self) -> impl Iterator<Item = (Action, usize)> {
+        Action::all().map(|action| (action, action.weight()))
+    }
+
+    fn allows(&self, action: Action) -> bool {
         let runs = |at: usize| self.processes[at].as_ref().filter(|process| !process.holder.is_leaving());
-        let possible = match action {
+        match action {
             Action::Reserve(at, _) => runs(at).is_some_and(|process| process.may_reserve(self.now())),
             Action::Finish(at) | Action::Cancel(at) => runs(at).is_some_and(|process| !process.open.is_empty()),
             Action::Renew(at, _) | Action::Stop(at, _) => runs(at).is_some(),
             Action::CutOff(at) => runs(at).is_some_and(|process| self.now() < process.lease_end),
+            Action::RideThrough(at) => self.witness.is_some() && self.allows(Action::CutOff(at)),
             Action::Deliver(at) => at < self.delayed.len(),
             Action::StallStore => !self.manager.stalled,
             Action::ResumeStore { .. } => self.manager.stalled,
             Action::Failover(last) => last == LastWrite::Lost || self.manager.writing.is_some(),
             Action::Redefine(halves) => self.resource().limit() != self.full.limit.most_at_once() * halves / 2,
             Action::Restart(..) | Action::Supersede | Action::Tick | Action::StopLeader => true,
-        };
-        possible && self.breach.is_none()
+        }
     }
 
-    pub fn take(&mut self, action: Action) {
+    fn take(&mut self, action: Action) {
         match action {
             Action::Reserve(at, amount) => self.reserve(at, amount),
             Action::Finish(at) => self.settle(at, true),
@@ -108,9 +139,12 @@ impl Cluster {
             Action::Stop(at, delivery) => self.tell_holder(at, holder::Event::Shutdown, None, delivery),
             Action::Restart(at, delivery) => self.start_process(at, at, delivery),
             Action::Supersede => self.start_process(1, 0, Delivery::Prompt),
-            Action::CutOff(at) => {
+            Action::CutOff(at) | Action::RideThrough(at) => {
                 for _ in 0..=LEASE {
                     self.take(Action::Tick);
+                    if action == Action::RideThrough(at) {
+                        self.tell_holder(at, holder::Event::Timer(Purpose::Witnesses), None, Delivery::Prompt);
+                    }
                     self.take(Action::Renew(1 - at, Delivery::Prompt));
                 }
             }
@@ -149,20 +183,12 @@ impl Cluster {
         }
     }
 
-    pub fn send(&mut self, message: Message, delivery: Delivery) {
-        let late = match message {
-            Message::Request(..) => delivery == Delivery::RequestDelayed,
-            Message::Answer(..) => delivery == Delivery::AnswerDelayed,
-        };
-        if late || delivery == Delivery::Doubled {
-            if self.delayed.len() == DELAYED {
-                self.delayed.remove(0);
-            }
-            self.delayed.push(message.clone());
-        }
-        if !late {
-            self.arriving.push_back((message, delivery));
-        }
+    fn findings(&mut self) -> (Marks, Option<Breach>) {
+        (std::mem::take(&mut self.marks), self.breach.take())
+    }
+
+    fn describe(&self) -> String {
+        self.summary()
     }
 }
 

@@ -4,6 +4,7 @@ use super::action::Delivery;
 use super::cluster::{Cluster, Message, NAME};
 use super::observer::Spender;
 use crate::executor::{life, new_holder};
+use crate::mark::Mark;
 use leasehold_model::error::CallError;
 use leasehold_model::holder::{Attempt, Effect, Event, Holder, Request};
 use leasehold_model::protocol::Grant;
@@ -105,9 +106,12 @@ impl Cluster {
                     Effect::Sweep { id, .. } => events.push_back(Event::Swept(id)),
                     Effect::Recover { id, .. } => events.push_back(Event::Recovered(id)),
                     Effect::Exit(_) => return,
-                    Effect::AskWitness { .. }
-                    | Effect::Extended(_)
-                    | Effect::CancelCall
+                    Effect::AskWitness { call, request, .. } => events.push_back(self.ask_witness(call, &request)),
+                    Effect::Extended(deadline) => {
+                        self.marks.add(Mark::Extended);
+                        process.accounts.set_deadline(now, deadline);
+                    }
+                    Effect::CancelCall
                     | Effect::Arm { .. }
                     | Effect::SizeFence(_)
                     | Effect::OpenShard(..)

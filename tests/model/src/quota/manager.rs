@@ -16,7 +16,6 @@ use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{ManagerId, Tick, Ttl};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The process that waits for an answer, its call, and what the network does to the answer.
 type Caller = (usize, Attempt, Delivery);
@@ -35,20 +34,11 @@ pub struct Manager {
 }
 
 impl Manager {
-    pub fn take_over(number: u8, state: ClusterState, now: Tick, effects: &mut Vec<Effect>) -> Self {
+    pub fn take_over(number: u8, witnessed: bool, state: ClusterState, now: Tick, effects: &mut Vec<Effect>) -> Self {
         let lease = Ttl::from_duration(UNIT * LEASE.into()).expect("a valid lease");
-        let (settings, state) = (
-            Settings {
-                lease,
-                settle: Duration::ZERO,
-                max_moves: 1,
-                program: Default::default(),
-                placement: Default::default(),
-                membership: Default::default(),
-                witnesses: None,
-            },
-            Arc::new(state),
-        );
+        let witnesses = witnessed.then(super::witness::settings);
+        let (settings, state) =
+            (Settings { max_moves: 1, witnesses, ..crate::manager::settings(lease) }, Arc::new(state));
         let leader = Leader::take_over(settings, ManagerId::from_u128(number.into()), Arc::clone(&state), now, effects);
         Self { number, leader, commits: Commits::new(state), callers: BTreeMap::new(), writing: None, stalled: false }
     }
@@ -82,7 +72,8 @@ impl Manager {
 impl Cluster {
     pub fn fail_over(&mut self, last: LastWrite) {
         let (before, mut effects) = (Arc::clone(self.manager.stored()), Vec::new());
-        self.manager = Manager::take_over(self.manager.number + 1, self.manager.load(last), self.now(), &mut effects);
+        let (number, witnessed) = (self.manager.number + 1, self.witness.is_some());
+        self.manager = Manager::take_over(number, witnessed, self.manager.load(last), self.now(), &mut effects);
         self.marks.add(Mark::TookOver);
         self.check_write(&before);
         let utc_ms = (86_400 - i64::from(MIDNIGHT) + i64::from(self.ticks)) * 1000;
@@ -99,10 +90,15 @@ impl Cluster {
         self.manager.callers.insert(request, caller);
         let (executor, key_hash) = (caller.1.executor, key_hash(caller.1.executor));
         self.tell_leader(match call {
-            Request::Register(registration) => Event::Register { request, registration, key_hash, at_ms: 0 },
-            Request::Renew(renewal) => {
-                Event::Renew { request, renewal: Box::new(Renewal { quotas, ..*renewal }), key_hash }
+            Request::Register(mut registration) => {
+                registration.asks_witnesses = true;
+                Event::Register { request, registration, key_hash, at_ms: 0 }
             }
+            Request::Renew(renewal) => Event::Renew {
+                request,
+                renewal: Box::new(Renewal { quotas, asks_witnesses: true, ..*renewal }),
+                key_hash,
+            },
             Request::Deregister(_) => {
                 Event::Deregister { request, id: executor, key_hash, quotas, ending: Ending::Stop }
             }
@@ -171,7 +167,10 @@ impl Cluster {
                 let ended = self.manager.commits.add(batch, commands, ());
                 self.tell_ended(ended, effects);
             }
-            Effect::Poll { .. } | Effect::Yield(_) => unreachable!("there are no witnesses"),
+            Effect::Poll { id, poll, .. } => {
+                let answer = self.poll_witness(id, &poll);
+                self.step(answer, effects);
+            }
             Effect::Probe { request, .. } => {
                 let process = self.processes[self.manager.callers[&request].0].as_ref();
                 let answered_by = process.map(|process| process.holder.life().executor);

@@ -3,7 +3,11 @@
 use super::action::Action::{self, CutOff, Deliver, Failover, Finish, Redefine, Renew, Reserve, Stop, Tick};
 use super::action::Delivery::{AnswerDelayed, Doubled, Prompt};
 use super::action::LastWrite;
-use crate::mark::Mark::{self, Deficit, Lingered, NextPeriod, QuotaShared, QuotaUsedUp, TookOver, WrittenOff};
+use super::cluster::Cluster;
+use crate::mark::Mark::{
+    self, Deficit, Extended, Lingered, NextPeriod, QuotaShared, QuotaUsedUp, TookOver, WrittenOff,
+};
+use crate::search::{Explorable, Search};
 use leasehold_model::quota::{Limit, Rate, Renews, TimeUnit, WhenExhausted};
 
 /// One resource, and how it is explored.
@@ -14,6 +18,7 @@ pub struct Scenario {
     pub(super) text: &'static str,
     pub(super) limit: Limit,
     pub(super) when_exhausted: WhenExhausted,
+    pub(super) witnessed: bool,
     /// What has happened after both executors registered.
     pub(super) opening: &'static [Action],
     /// The actions of which every order is tried. With none, random walks take any action.
@@ -27,6 +32,11 @@ impl Scenario {
     pub const fn walks(&self) -> bool {
         self.orders.is_empty()
     }
+
+    pub(crate) fn search(&self) -> Search<impl Explorable + use<>> {
+        let Self { name, text, orders, reach, .. } = self;
+        Search { name, text, first: Cluster::new(self), orders, reach, reached: Default::default() }
+    }
 }
 
 const SLOTS: Scenario = Scenario {
@@ -34,6 +44,7 @@ const SLOTS: Scenario = Scenario {
     text: "walks with two slots",
     limit: Limit::Concurrency { slots: 2, linger_ms: 0 },
     when_exhausted: WhenExhausted::Wait,
+    witnessed: false,
     opening: &[],
     orders: &[],
     reach: &[QuotaShared, QuotaUsedUp, Deficit, TookOver],
@@ -62,6 +73,28 @@ pub const ALL: &[Scenario] = &[
     SLOTS,
     CAPACITY,
     RATE,
+    Scenario {
+        name: "witness slots",
+        text: "walks with two slots and a witness",
+        witnessed: true,
+        reach: &[QuotaShared, QuotaUsedUp, Extended],
+        ..SLOTS
+    },
+    Scenario {
+        name: "witness rate",
+        text: "walks with a rate and a witness",
+        witnessed: true,
+        reach: &[QuotaShared, QuotaUsedUp, Extended],
+        ..RATE
+    },
+    Scenario {
+        name: "witness capacity",
+        text: "walks with a budget across midnight, and a witness",
+        limit: Limit::Capacity { amount: 8, renews: Some(Renews::Daily) },
+        witnessed: true,
+        reach: &[QuotaShared, WrittenOff, NextPeriod, Extended],
+        ..SLOTS
+    },
     Scenario {
         name: "lingering slots",
         text: "walks with slots that linger, and refusals",

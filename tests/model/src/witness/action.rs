@@ -1,0 +1,88 @@
+//! What can happen.
+
+use super::network::Link::{self, Cut, Open, Slow};
+use super::network::Node::{self, Executor, Leader, Witness};
+use super::settings::{Config, WITNESSES};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Action {
+    /// So many seconds pass.
+    Wait(u8),
+    /// Changes what happens to messages from the first node to the second.
+    Link(Node, Node, Link),
+    /// The same for messages from this node to all witnesses.
+    LinkToWitnesses(Node, Link),
+    /// Opens every link.
+    Mend,
+    /// This node's clock runs slow by the whole allowance, or right again.
+    Drift(Node),
+    /// Restarts this witness.
+    RestartWitness(usize),
+    /// Kills this executor.
+    Kill(usize),
+    /// Starts an executor. One that is not `witnessed` gets plain leases.
+    Start { at: usize, witnessed: bool },
+    /// Begins or ends a drain of this executor.
+    Drain(usize),
+    /// Writes and confirmations stay in flight from now on.
+    StallStore,
+    /// The store answers again. The write in flight is stored or refused.
+    ResumeStore { stored: bool },
+    /// The leader dies, and one with these settings takes over. The write in flight is stored or lost.
+    Failover { config: Config, stored: bool },
+    /// The store's replica receives no further commit.
+    Lag,
+    /// The replica becomes the primary, and gets a leader. The former leader goes on for the demotion time.
+    Promote,
+    /// This executor calls the other of the two leaders from now on.
+    Redial(usize),
+    /// Every fault ends, and the cluster must work.
+    Heal,
+}
+
+/// The faults that walks have beyond those of the network, the clocks and the processes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Extra {
+    None,
+    /// Successors have other settings.
+    Settings,
+    /// The store fails over and loses commits.
+    Timelines,
+}
+
+/// The actions of walks, each with how likely it is taken.
+pub fn weighted(extra: Extra) -> Vec<(Action, usize)> {
+    let mut actions = vec![(Action::Wait(1), 80), (Action::Wait(3), 120), (Action::Wait(8), 50), (Action::Mend, 12)];
+    let witnesses = 0..if extra == Extra::Settings { WITNESSES } else { 3 };
+    for node in [Executor(0), Executor(1), Leader] {
+        actions.push((Action::Drift(node), 6));
+        for link in [Open, Cut, Slow(1), Slow(4)] {
+            actions.push((Action::LinkToWitnesses(node, link), 2));
+            for witness in witnesses.clone().map(Witness) {
+                actions.extend([(Action::Link(node, witness, link), 2), (Action::Link(witness, node, link), 1)]);
+            }
+        }
+    }
+    actions.extend(witnesses.flat_map(|at| [(Action::RestartWitness(at), 5), (Action::Drift(Witness(at)), 1)]));
+    for at in 0..2 {
+        for (link, weight) in [(Open, 6), (Cut, 8), (Slow(1), 2), (Slow(4), 2)] {
+            actions.push((Action::Link(Executor(at), Leader, link), 2 * weight));
+            actions.push((Action::Link(Leader, Executor(at), link), weight));
+        }
+        actions.extend([(Action::Kill(at), 3), (Action::Drain(at), 15), (Action::Redial(at), 40)]);
+        actions.extend([(true, 60), (false, 20)].map(|(witnessed, weight)| (Action::Start { at, witnessed }, weight)));
+    }
+    actions.push((Action::StallStore, 12));
+    for stored in [true, false] {
+        let failover = |config| (Action::Failover { config, stored }, 8);
+        actions.extend([(Action::ResumeStore { stored }, 30), failover(Config::Usual)]);
+        if extra == Extra::Settings {
+            actions
+                .extend([Config::Shorter, Config::Longer, Config::OtherList, Config::Off, Config::Older].map(failover));
+        }
+    }
+    if extra == Extra::Timelines {
+        actions.extend([(Action::Lag, 40), (Action::Promote, 40)]);
+    }
+    actions
+}

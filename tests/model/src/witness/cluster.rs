@@ -1,0 +1,171 @@
+//! The processes, and what each action and each message does.
+
+use super::action::{self, Action, Extra};
+use super::executor::Process;
+use super::manager::{Manager, Store};
+use super::network::{Message, Network, Node};
+use super::observer::Observer;
+use super::settings::{Config, WITNESSES, address, seconds};
+use crate::mark::{Mark, Marks};
+use crate::search::Explorable;
+use crate::state::{instant, key_hash};
+use crate::truth::Breach;
+use leasehold_model::witness::{ExtensionAnswer, PollAnswer, Witness};
+use leasehold_model::{holder, leader};
+
+/// More messages than this in one instant are a loop.
+const MAX_MESSAGES: usize = 1000;
+
+#[derive(Debug, Clone, Hash)]
+pub struct Cluster {
+    extra: Extra,
+    pub network: Network,
+    pub store: Store,
+    /// The leader, and after it the leader on a former primary.
+    pub managers: Vec<Manager>,
+    witnesses: [Witness; WITNESSES],
+    pub processes: [Option<Process>; 2],
+    /// How many executor lives and leaderships have begun.
+    pub ids: u16,
+    pub observer: Observer,
+}
+
+impl Cluster {
+    /// Each of two executors serves one shard.
+    pub fn new(extra: Extra) -> Self {
+        let mut cluster = Self {
+            extra,
+            network: Network::default(),
+            store: Store::default(),
+            managers: Vec::new(),
+            witnesses: std::array::from_fn(|at| Witness::start(address(at), instant(0))),
+            processes: [None, None],
+            ids: 0,
+            observer: Observer::default(),
+        };
+        cluster.take_over(Config::Usual, &Store::empty());
+        (0..2).for_each(|at| cluster.take(Action::Start { at, witnessed: true }));
+        cluster.wait(8);
+        cluster
+    }
+
+    pub fn wait(&mut self, span: u8) {
+        let until = self.network.time + seconds(span);
+        while self.network.time < until {
+            self.network.advance();
+            self.demote_if_due();
+            self.fire_leaders_timers();
+            (0..self.processes.len()).for_each(|at| self.fire_holders_timers(at));
+            self.deliver_all();
+        }
+    }
+
+    fn deliver_all(&mut self) {
+        for _ in 0..MAX_MESSAGES {
+            self.check_admission();
+            let Some(message) = self.network.receive() else { return };
+            self.deliver(message);
+        }
+        panic!("the cluster does not come to rest: {:?}", self.network.receive());
+    }
+
+    fn deliver(&mut self, message: Message) {
+        match message {
+            Message::Call(from, to, attempt, request) => self.serve(to, (from, attempt), request),
+            Message::Answer(to, attempt, result) => self.end_call(to, attempt, result),
+            Message::Push(to, push) => {
+                self.tell_holder(to, holder::Event::Pushed { token: holder::Token(0), proven: true, push });
+            }
+            Message::Claim(_, to, executor, claim) => {
+                self.tell_leader(to, leader::Event::PushAnswered { executor, claim })
+            }
+            // W9 does not cover a host of the lost history that reaches witnesses but not the leader.
+            Message::Extend(_, _, call, _) if self.store.forgotten.contains(&call.executor) => {}
+            Message::Extend(from, to, call, request) => {
+                let now = self.network.clock(Node::Witness(to));
+                let extended = self.witnesses[to].extend(now, &request, key_hash(call.executor)).expect("it is listed");
+                if !extended {
+                    self.observer.marks.add(Mark::WitnessRefused);
+                }
+                let answer = ExtensionAnswer { extended, has_leader: !self.managers[0].stalled };
+                self.network.send(Message::Extended(to, from, call, answer));
+            }
+            Message::Extended(_, to, call, answer) => self.tell_holder(to, holder::Event::Witnessed(call, answer)),
+            Message::Poll(from, to, id, poll) => {
+                let silences = self.witnesses[to].poll(self.network.clock(Node::Witness(to)), &poll);
+                let answer = PollAnswer { silences: silences.expect("it is listed"), is_standby: true };
+                self.network.send(Message::Polled(to, from, id, answer));
+            }
+            Message::Polled(from, to, id, answer) => {
+                self.tell_leader(to, leader::Event::Polled(id, address(from), answer))
+            }
+        }
+    }
+}
+
+impl Explorable for Cluster {
+    type Action = Action;
+    const WALK_LENGTH: u8 = 40;
+    const IDLE: Action = Action::Wait(1);
+    const LAST: Option<Action> = Some(Action::Heal);
+
+    fn weighted_actions(&self) -> impl Iterator<Item = (Action, usize)> {
+        action::weighted(self.extra).into_iter()
+    }
+
+    fn allows(&self, action: Action) -> bool {
+        let (leader, is_forked) = (&self.managers[0], self.managers.len() > 1);
+        match action {
+            Action::Link(from, to, link) => self.network.link((from, to)) != link,
+            Action::Kill(at) | Action::Drain(at) => self.processes[at].is_some(),
+            Action::Start { at, .. } => self.processes[at].is_none(),
+            Action::StallStore => !leader.stalled,
+            Action::ResumeStore { .. } => leader.stalled,
+            Action::Failover { stored, .. } => !stored || leader.is_writing(),
+            Action::Lag => self.store.replica.is_none(),
+            Action::Promote => !is_forked,
+            Action::Redial(at) => is_forked && self.processes[at].is_some(),
+            Action::Wait(_)
+            | Action::LinkToWitnesses(..)
+            | Action::Mend
+            | Action::Drift(_)
+            | Action::RestartWitness(_)
+            | Action::Heal => true,
+        }
+    }
+
+    fn take(&mut self, action: Action) {
+        match action {
+            Action::Wait(span) => self.wait(span),
+            Action::Link(from, to, link) => self.network.set_link((from, to), link),
+            Action::LinkToWitnesses(from, link) => {
+                (0..WITNESSES).for_each(|to| self.network.set_link((from, Node::Witness(to)), link));
+            }
+            Action::Mend => self.network.mend(),
+            Action::Drift(node) => self.network.toggle_drift(node),
+            Action::RestartWitness(at) => {
+                self.witnesses[at] = Witness::start(address(at), self.network.clock(Node::Witness(at)));
+            }
+            Action::Kill(at) => self.processes[at] = None,
+            Action::Start { at, witnessed } => self.start_process(at, witnessed),
+            Action::Drain(at) => self.set_draining(at, |was| !was),
+            Action::StallStore => self.managers[0].stalled = true,
+            Action::ResumeStore { stored } => self.resume_store(stored),
+            Action::Failover { config, stored } => self.fail_over(config, stored),
+            Action::Lag => self.store.replica = Some(self.managers[0].stored().clone()),
+            Action::Promote => self.promote(),
+            Action::Redial(at) => self.store.calls_former[at] ^= true,
+            Action::Heal => self.heal(),
+        }
+        self.deliver_all();
+    }
+
+    fn findings(&mut self) -> (Marks, Option<Breach>) {
+        (std::mem::take(&mut self.observer.marks), self.observer.breach.take())
+    }
+
+    fn describe(&self) -> String {
+        let admitted = [0, 1].map(|at| Vec::from_iter(self.admitted(at).map(|(shard, epoch)| (shard.0, epoch.get()))));
+        format!("{:?}, (shard, epoch) admitted {admitted:?}", self.network.time)
+    }
+}

@@ -1,0 +1,250 @@
+//! Leaders and their stores. A `side` is an index into [`Cluster::managers`].
+
+use super::cluster::Cluster;
+use super::executor::name;
+use super::network::{Message, Node};
+use super::settings::{Config, DEMOTION, seconds, witness_at};
+use crate::mark::Mark;
+use crate::state::key_hash;
+use leasehold_model::commits::{Begun, Commits, Ended, WriteEnd};
+use leasehold_model::error::CallError;
+use leasehold_model::holder::{Attempt, Request};
+use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Note, Reply, RequestId};
+use leasehold_model::state::ClusterState;
+use leasehold_model::witness::Witnessing;
+use leasehold_model::{ClusterName, ExecutorId, ManagerId, ShardCount, Tick};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const SHARDS: u32 = 2;
+/// The request of an operator, who waits for no answer.
+const OPERATOR: RequestId = RequestId(u64::MAX);
+/// More writes and confirmations than this in one instant are a loop.
+const MAX_ROUNDS: usize = 100;
+
+/// PostgreSQL with an asynchronous replica. Each primary's state is with its leader.
+#[derive(Debug, Clone, Hash, Default)]
+pub struct Store {
+    pub failovers: u32,
+    /// What the replica has, if it lags.
+    pub replica: Option<Arc<ClusterState>>,
+    demoted_at: Duration,
+    /// For each executor, whether it calls the leader on the former primary.
+    pub calls_former: [bool; 2],
+    /// The lives that only a demoted primary knew.
+    pub forgotten: BTreeSet<ExecutorId>,
+}
+
+impl Store {
+    pub fn empty() -> ClusterState {
+        let count = ShardCount::new(SHARDS).expect("a valid count");
+        ClusterState::empty(ClusterName::new("model").expect("a valid name"), count)
+    }
+
+    /// Reads the records back from their stored form. For an older manager, those of witnesses get keys that it does not know.
+    fn load(&self, config: Config, state: &ClusterState) -> Arc<ClusterState> {
+        let (known, unknown) = ("witnessed_leases/", "unknown/");
+        let (from, to) = if config == Config::Older { (known, unknown) } else { (unknown, known) };
+        let records = state.stored_records().into_iter().map(|(key, value)| (key.replace(from, to), value));
+        let state = state.clone().with_records(records).expect("the stored records are sound");
+        Arc::new(state.read_on_timeline(Some(self.failovers + 1)))
+    }
+}
+
+#[derive(Debug, Clone, Hash)]
+pub struct Manager {
+    pub config: Config,
+    leader: Leader,
+    commits: Commits<()>,
+    callers: BTreeMap<RequestId, (usize, Attempt)>,
+    timer: Option<Tick>,
+    confirming: bool,
+    pub stalled: bool,
+}
+
+impl Manager {
+    pub fn id(&self) -> ManagerId {
+        self.leader.manager()
+    }
+
+    pub const fn stored(&self) -> &Arc<ClusterState> {
+        self.commits.committed()
+    }
+
+    pub const fn is_writing(&self) -> bool {
+        self.commits.in_flight()
+    }
+}
+
+impl Cluster {
+    pub fn take_over(&mut self, config: Config, stored: &ClusterState) {
+        self.ids += 1;
+        let (id, now) = (ManagerId::from_u128(self.ids.into()), self.network.clock(Node::Leader));
+        let (state, mut effects) = (self.store.load(config, stored), Vec::new());
+        let leader = Leader::take_over(config.settings(), id, Arc::clone(&state), now, &mut effects);
+        let (commits, (callers, timer, confirming, stalled)) = (Commits::new(state), Default::default());
+        self.managers.insert(0, Manager { config, leader, commits, callers, timer, confirming, stalled });
+        self.perform(0, effects);
+    }
+
+    pub fn fail_over(&mut self, config: Config, stored: bool) {
+        if stored {
+            self.end_write(0, &WriteEnd::Applied, &mut Vec::new());
+        }
+        let dead = self.managers.remove(0);
+        self.take_over(config, dead.stored());
+    }
+
+    pub fn promote(&mut self) {
+        let replica = self.store.replica.take().unwrap_or_else(|| Arc::clone(self.managers[0].stored()));
+        self.store.failovers += 1;
+        (self.store.demoted_at, self.store.calls_former) = (self.network.time + seconds(DEMOTION), [true; 2]);
+        self.take_over(self.managers[0].config, &replica);
+    }
+
+    pub fn demote_if_due(&mut self) {
+        if self.managers.len() > 1 && self.network.time >= self.store.demoted_at {
+            let (former, stored) = (self.managers.remove(1), self.managers[0].stored());
+            let lives = former.stored().executors().map(|(id, _)| id);
+            self.store.forgotten.extend(lives.filter(|id| stored.executor(*id).is_none()));
+        }
+    }
+
+    pub fn resume_store(&mut self, stored: bool) {
+        let mut effects = Vec::new();
+        self.managers[0].stalled = false;
+        self.end_write(0, &if stored { WriteEnd::Applied } else { WriteEnd::Refused("full".to_owned()) }, &mut effects);
+        self.perform(0, effects);
+    }
+
+    /// The leader that this executor calls.
+    pub fn leader_of(&self, at: usize) -> &Manager {
+        self.managers.get(usize::from(self.store.calls_former[at])).unwrap_or(&self.managers[0])
+    }
+
+    pub fn set_draining(&mut self, at: usize, change: fn(bool) -> bool) {
+        let (manager, name) = (self.leader_of(at), name(at));
+        let draining = change(manager.stored().named(&name).is_some_and(|(_, row)| row.draining));
+        self.tell_leader(manager.id(), Event::SetDraining { request: OPERATOR, name, draining });
+    }
+
+    pub fn fire_leaders_timers(&mut self) {
+        for side in 0..self.managers.len() {
+            if self.managers[side].timer.take_if(|due| *due <= self.network.clock(Node::Leader)).is_some() {
+                self.tell_leader(self.managers[side].id(), Event::Timer);
+            }
+        }
+    }
+
+    pub fn serve(&mut self, to: ManagerId, caller: (usize, Attempt), call: Request) {
+        let Some(manager) = self.managers.iter_mut().find(|manager| manager.id() == to) else { return };
+        let request = RequestId(manager.callers.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+        manager.callers.insert(request, caller);
+        let key_hash = key_hash(caller.1.executor);
+        let event = match call {
+            Request::Register(registration) => Event::Register { request, registration, key_hash, at_ms: 0 },
+            Request::Renew(renewal) => Event::Renew { request, renewal, key_hash },
+            Request::Deregister(_) => panic!("executor {} leaves unasked", caller.0),
+        };
+        self.tell_leader(to, event);
+    }
+
+    pub fn tell_leader(&mut self, to: ManagerId, event: Event) {
+        let Some(side) = self.managers.iter().position(|manager| manager.id() == to) else { return };
+        let mut effects = Vec::new();
+        self.step(side, event, &mut effects);
+        self.perform(side, effects);
+    }
+
+    fn step(&mut self, side: usize, event: Event, effects: &mut Vec<Effect>) {
+        self.managers[side].leader.step(self.network.clock(Node::Leader), event, effects);
+    }
+
+    fn end_write(&mut self, side: usize, end: &WriteEnd, effects: &mut Vec<Effect>) {
+        let ended = self.managers[side].commits.end(end);
+        if let Some(Ended { result: Ok(committed), .. }) = ended.first() {
+            self.check_write(side, &committed.changes);
+        }
+        self.tell_ended(side, ended, effects);
+    }
+
+    fn tell_ended(&mut self, side: usize, ended: Vec<Ended<()>>, effects: &mut Vec<Effect>) {
+        for Ended { batch, result, .. } in ended {
+            self.step(side, Event::CommitEnded { batch, result }, effects);
+        }
+    }
+
+    /// Runs the leader until it is idle. A confirmation overtakes a write, so a grant can find lengths not stored yet.
+    fn perform(&mut self, side: usize, mut effects: Vec<Effect>) {
+        for _ in 0..MAX_ROUNDS {
+            for effect in std::mem::take(&mut effects) {
+                self.perform_one(side, effect, &mut effects);
+            }
+            let stalled = self.managers[side].stalled;
+            if !stalled && std::mem::take(&mut self.managers[side].confirming) {
+                self.step(side, Event::Confirmed(Confirmation::Leads), &mut effects);
+            }
+            match self.managers[side].commits.begin() {
+                Begun::Write(_) if !stalled => self.end_write(side, &WriteEnd::Applied, &mut effects),
+                Begun::Unchanged(ended) => self.tell_ended(side, ended, &mut effects),
+                Begun::Nothing if effects.is_empty() => return,
+                Begun::Write(_) | Begun::Nothing => {}
+            }
+        }
+        panic!("the leader does not come to rest: {effects:?}");
+    }
+
+    #[allow(clippy::wildcard_enum_match_arm, reason = "sessions and hints are left out: renewals carry the same")]
+    fn perform_one(&mut self, side: usize, effect: Effect, effects: &mut Vec<Effect>) {
+        let manager = &mut self.managers[side];
+        match effect {
+            Effect::Commit { batch, commands } => {
+                let ended = manager.commits.add(batch, commands, ());
+                self.tell_ended(side, ended, effects);
+            }
+            Effect::Confirm => manager.confirming = true,
+            Effect::Arm(at) => manager.timer = Some(at),
+            Effect::Reply(request, reply) => self.reply(side, request, reply),
+            Effect::Poll { id, poll, .. } => {
+                self.network.send(Message::Poll(manager.id(), witness_at(&poll.witness), id, poll));
+            }
+            Effect::Push(push) => {
+                self.check_told(push.executor, &push.set);
+                if let Some(at) = self.process_of(push.executor) {
+                    self.network.send(Message::Push(at, push));
+                }
+            }
+            Effect::Probe { request, .. } => {
+                let answered_by = self.processes[manager.callers[&request].0].as_ref().map(|process| process.id());
+                self.step(side, Event::Probed { request, answered_by }, effects);
+            }
+            Effect::Look(executor, _) => {
+                self.step(side, Event::Looked { executor, found: self.process_of(executor).is_some() }, effects);
+            }
+            // It leads on until an action replaces it, as if the election were slow.
+            Effect::Yield(_) => self.observer.marks.add(Mark::Yielded),
+            Effect::Note(Note::Reconciled) => self.observer.marks.add(Mark::Reconciled),
+            _ => {}
+        }
+    }
+
+    fn reply(&mut self, side: usize, request: RequestId, reply: Reply) {
+        let Some((at, attempt)) = self.managers[side].callers.remove(&request) else { return };
+        let result = match reply {
+            Reply::Granted(mut grant) => {
+                self.check_told(attempt.executor, &grant.set);
+                // A life that never heard the former primary's answer can register again.
+                self.store.forgotten.remove(&attempt.executor);
+                if self.managers[side].config == Config::Older {
+                    grant.witnessing = Witnessing::Unsupported;
+                }
+                Ok(grant)
+            }
+            Reply::Refused(refusal) => Err(CallError::Refused(refusal)),
+            Reply::Unknown(why) => Err(CallError::Unknown(why)),
+            Reply::Done | Reply::Reservation(_) | Reply::Joined(_) | Reply::Beat(_) | Reply::Reachability(_) => return,
+        };
+        self.network.send(Message::Answer(at, attempt, result));
+    }
+}

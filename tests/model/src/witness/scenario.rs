@@ -1,0 +1,127 @@
+//! The scenarios of witnesses.
+
+use super::action::Action::{self, Drain, Drift, Link, LinkToWitnesses, Promote, Redial, RestartWitness, Wait};
+use super::action::Extra;
+use super::cluster::Cluster;
+use super::network::Link::{Cut, Open, Slow};
+use super::network::Node::{Executor, Leader, Witness};
+use super::settings::Config;
+use crate::mark::Mark::{
+    self, Extended, ExtendedInChange, ExtendedInHandOver, Healed, Lapsed, LetGo, MoveLost, Reaped, Reconciled,
+    WitnessRefused, Yielded,
+};
+use crate::search::{Explorable, Search};
+
+/// Some faults, and how they are explored.
+#[derive(Debug)]
+pub struct Scenario {
+    /// Its name on the command line.
+    pub name: &'static str,
+    text: &'static str,
+    extra: Extra,
+    /// What has happened after both executors got a shard.
+    opening: &'static [Action],
+    /// The actions of which every order is tried. With none, random walks take any action.
+    orders: &'static [Action],
+    reach: &'static [Mark],
+}
+
+impl Scenario {
+    /// Whether it takes random walks instead of trying every order.
+    #[must_use]
+    pub const fn walks(&self) -> bool {
+        self.orders.is_empty()
+    }
+
+    pub(crate) fn search(&self) -> Search<impl Explorable + use<>> {
+        let (Self { name, text, orders, reach, .. }, mut first) = (self, Cluster::new(self.extra));
+        self.opening.iter().for_each(|action| first.take(*action));
+        Search { name, text, first, orders, reach, reached: Default::default() }
+    }
+}
+
+const WALKS: Scenario = Scenario {
+    name: "witness walks",
+    text: "walks with cuts, delays, drift, restarts, drains and store outages",
+    extra: Extra::None,
+    opening: &[],
+    orders: &[],
+    reach: &[Extended, ExtendedInHandOver, Lapsed, LetGo, Reaped, WitnessRefused, Yielded, Healed],
+};
+
+/// Executor 0 does not reach the leader.
+const STAYS_AWAY: Action = Link(Executor(0), Leader, Cut);
+
+const fn failover(config: Config) -> Action {
+    Action::Failover { config, stored: false }
+}
+
+/// Every scenario.
+pub const ALL: &[Scenario] = &[
+    WALKS,
+    Scenario {
+        name: "witness setting walks",
+        text: "the same while lengths and lists change, witnesses are switched off, and older managers lead",
+        extra: Extra::Settings,
+        reach: &[ExtendedInChange, LetGo, Reaped, Healed],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness timeline walks",
+        text: "the same while the store fails over, loses commits and has two leaders",
+        extra: Extra::Timelines,
+        reach: &[Extended, MoveLost, Reconciled, Healed],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness extensions",
+        text: "extensions are late or lost during a hand-over, on a slow clock",
+        opening: &[Drift(Executor(0)), STAYS_AWAY, Link(Leader, Executor(0), Cut), Drain(0)],
+        orders: &[
+            Wait(3),
+            Wait(12),
+            LinkToWitnesses(Executor(0), Slow(4)),
+            LinkToWitnesses(Executor(0), Cut),
+            LinkToWitnesses(Leader, Cut),
+            Action::Mend,
+        ],
+        reach: &[ExtendedInHandOver, Lapsed, LetGo, Reaped],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness polls",
+        text: "an executor changes its majority while polls are slow and witnesses restart",
+        opening: &[STAYS_AWAY, Link(Executor(0), Witness(0), Cut), Link(Leader, Witness(1), Slow(3))],
+        orders: &[
+            Wait(1),
+            Wait(3),
+            Link(Executor(0), Witness(0), Open),
+            Link(Executor(0), Witness(1), Cut),
+            RestartWitness(2),
+        ],
+        reach: &[Extended, Lapsed, Reaped],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness settings",
+        text: "leaders with other lists and lengths follow each other, and an executor misses some",
+        orders: &[
+            Wait(4),
+            STAYS_AWAY,
+            failover(Config::OtherList),
+            failover(Config::Shorter),
+            failover(Config::Off),
+            failover(Config::Older),
+        ],
+        reach: &[ExtendedInChange],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness timelines",
+        text: "shards move on a former primary, and executors change between the two leaders",
+        opening: &[Promote],
+        orders: &[Wait(7), Wait(16), Drain(0), Redial(0), Redial(1), Link(Executor(1), Leader, Cut)],
+        reach: &[MoveLost, Reconciled],
+        ..WALKS
+    },
+];
