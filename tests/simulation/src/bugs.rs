@@ -40,7 +40,7 @@ const AROUND: [(&str, Around); 8] = [
     ("successor reads an older state", Around::StaleLoad),
 ];
 
-/// Patches of `tests/bugs`, each with the invariant that must find it.
+/// Patches of `tests/bugs`, each with the invariant that must find it. `Witness…` runs on the seeds with witnesses.
 const PATCHES: &[(&str, &str)] = &[
     ("FenceCheckedOnce", "S1"),
     ("EpochForgotten", "S3"),
@@ -62,6 +62,13 @@ const PATCHES: &[(&str, &str)] = &[
     ("StopsWithoutMoving", "G4"),
     ("DatesDepartureTwice", "tunnels"),
     ("CleansUpByName", "tunnels"),
+    ("WitnessRevivesLease", "W2"),
+    ("WitnessExtendsForEver", "S5"),
+    ("WitnessMinorityEndsLease", "S5"),
+    ("WitnessStartsSilent", "S5"),
+    ("WitnessOldListIgnored", "S5"),
+    ("WitnessFailoverSkipsWait", "L2"),
+    ("WitnessFailoverReusesEpochs", "S2"),
 ];
 
 static PLANTED: OnceLock<Around> = OnceLock::new();
@@ -105,7 +112,8 @@ struct Found {
 fn hunt_one(name: &str, seeds: u64, jobs: usize) -> Result<Found, BTreeSet<String>> {
     let mut others = BTreeSet::new();
     let (began, mut tried, mut found) = (Instant::now(), 0, None);
-    many::run_all(0..seeds, jobs, Some(name), |report| {
+    let first = if name.starts_with("Witness") { crate::witnesses::FIRST_SEED } else { 0 };
+    many::run_all(&Vec::from_iter(first..first + seeds), jobs, Some(name), |report| {
         let Some(report) = report else { return found.is_none() };
         tried += 1;
         let Some((id, _)) = &report.violation else { return found.is_none() };

@@ -1,8 +1,9 @@
 //! What goes wrong, and when: drawn from the seed.
 
 mod gateways;
+mod witnesses;
 
-use crate::cluster::{CALLERS, Cluster, EXECUTORS, MANAGERS, SPARE};
+use crate::cluster::{CALLERS, Cluster, EXECUTORS, SPARE};
 use crate::coverage;
 use crate::invariants::Violation;
 use crate::process::callers::Request;
@@ -43,6 +44,8 @@ enum Undo {
     Hear(String),
     /// Grants of this manager arrive in time again.
     Grants(String),
+    /// Requests of this executor reach the witnesses again.
+    Extensions(String),
     Undrain(String),
     MendHost(String),
     Steer(Steer),
@@ -59,6 +62,7 @@ pub struct Chaos {
     backup: Option<Snapshot>,
     restores: bool,
     forgets: bool,
+    witnessed: bool,
 }
 
 impl Chaos {
@@ -67,7 +71,9 @@ impl Chaos {
         let mut rng = StdRng::seed_from_u64(seed ^ 5);
         let pause = Duration::from_millis(rng.random_range(400..2_500));
         let (restores, forgets) = (seed % RESTORES == RESTORES - 1, seed % FORGETS == FORGETS / 2);
-        Self { rng, undo: Vec::new(), pause, backup: None, restores, forgets }
+        let witnessed = crate::witnesses::in_seed(seed);
+        // An executor that a restored store has forgotten may ride through, which would excuse every fault for long.
+        Self { rng, undo: Vec::new(), pause, backup: None, restores: restores && !witnessed, forgets, witnessed }
     }
 
     /// Lets things go wrong for a while.
@@ -120,7 +126,8 @@ impl Chaos {
         if cluster.runs(SPARE) {
             cluster.crash(SPARE);
         }
-        for host in MANAGERS
+        for host in cluster
+            .managers()
             .iter()
             .chain(&EXECUTORS)
             .chain(cluster.gateways())
@@ -166,6 +173,7 @@ impl Chaos {
             Undo::CalmStores => cluster.storage.weather(Weather::default()),
             Undo::Hear(host) => order(cluster, &host, |orders| orders.deaf = false),
             Undo::Grants(host) => order(cluster, &host, |orders| orders.unheard = false),
+            Undo::Extensions(host) => order(cluster, &host, |orders| orders.extends_late = false),
             Undo::MendHost(host) => order(cluster, &host, |orders| {
                 (orders.unfit, orders.lets_go_late, orders.refused) = (false, false, 0);
                 (orders.load_time, orders.prepares) = Default::default();
@@ -210,6 +218,9 @@ impl Chaos {
         }
         if !cluster.gateways().is_empty() {
             self.trouble_tunnel(cluster);
+        }
+        if self.witnessed {
+            self.trouble_witnesses(cluster);
         }
         if self.restores {
             self.restore(cluster);
@@ -257,6 +268,14 @@ impl Chaos {
         Some((one, self.one_of(&hosts)?))
     }
 
+    fn cut(&mut self, cluster: &mut Cluster<'_>, one: &str, others: &[&str], span: Duration) {
+        cluster.trace.say(&format!("{one} is cut off from {others:?} for {span:?}"));
+        for other in others {
+            cluster.sim.partition(one, *other);
+            self.later(cluster, span, Undo::Repair(one.to_owned(), (*other).to_owned()));
+        }
+    }
+
     fn break_network(&mut self, cluster: &mut Cluster<'_>, span: Duration) {
         let Some((one, other)) = self.pair(cluster) else { return };
         match self.rng.random_range(0..10) {
@@ -294,7 +313,8 @@ impl Chaos {
     fn end_process(&mut self, cluster: &mut Cluster<'_>, span: Duration) {
         let manager = self.rng.random_bool(0.4);
         let leader = cluster.world.leader().filter(|_| self.rng.random_bool(0.7));
-        let candidates = if manager { MANAGERS.map(str::to_owned).to_vec() } else { cluster.executors() };
+        let candidates =
+            if manager { cluster.managers().iter().map(ToString::to_string).collect() } else { cluster.executors() };
         let Some(host) = leader.filter(|_| manager).or_else(|| self.one_of(&candidates)) else { return };
         if !cluster.runs(&host) {
             return;
@@ -318,7 +338,12 @@ impl Chaos {
     fn stop_clock(&mut self, cluster: &mut Cluster<'_>, span: Duration) {
         let mut candidates = cluster.executors();
         candidates.extend(
-            MANAGERS.iter().chain(cluster.gateways()).filter(|host| cluster.runs(host)).map(|host| (*host).to_owned()),
+            cluster
+                .managers()
+                .iter()
+                .chain(cluster.gateways())
+                .filter(|host| cluster.runs(host))
+                .map(|host| (*host).to_owned()),
         );
         let Some(host) = self.one_of(&candidates) else { return };
         let Some(machine) = cluster.machine(&host).cloned() else { return };
@@ -414,7 +439,7 @@ impl Chaos {
         cluster.storage.depose(true);
         cluster.storage.cut(&leader, Cut::Requests);
         self.later(cluster, span, Undo::MendStore(leader.clone()));
-        for other in MANAGERS.iter().filter(|other| **other != leader) {
+        for other in cluster.managers().iter().filter(|other| **other != leader) {
             cluster.sim.partition(executor.as_str(), *other);
             self.later(cluster, span, Undo::Repair(executor.clone(), (*other).to_owned()));
         }
@@ -482,7 +507,8 @@ pub fn order(cluster: &Cluster<'_>, host: &str, change: impl FnOnce(&mut Orders)
     }
 }
 
-fn drain(cluster: &Cluster<'_>, name: String, draining: bool) {
+/// An operator begins or ends a drain.
+pub fn drain(cluster: &Cluster<'_>, name: String, draining: bool) {
     // The callers' host lives as long as the simulation.
     let _ = cluster.drains.send(Request::Drain(name.parse().expect("a plain name"), draining));
 }

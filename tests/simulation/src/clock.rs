@@ -115,6 +115,11 @@ impl Clock for MachineClock {
         Tick(if self.sleepless { awake - self.of.slept(&naps, now) } else { awake + naps.unnoticed })
     }
 
+    fn slept(&self) -> Duration {
+        let counting_sleep = Self { sleepless: false, ..self.clone() };
+        counting_sleep.now().since(self.now())
+    }
+
     fn wall_ms(&self) -> i64 {
         const A_DAY: i64 = 1_700_000_000_000;
         A_DAY.saturating_add_unsigned(u64::try_from(now().as_millis()).unwrap_or(u64::MAX))

@@ -7,6 +7,7 @@ use crate::process::{Machine, Orders, Site, executor, gateway, manager};
 use crate::quotas;
 use crate::storage::{STORE, Storage};
 use crate::trace::Trace;
+use crate::witnesses::{self, Config};
 use crate::world::{TICK, World, lock};
 use leasehold_model::protocol::Registration;
 use rand::rngs::StdRng;
@@ -18,8 +19,8 @@ use tokio::sync::mpsc;
 
 /// The callers' host.
 pub const CALLERS: &str = "callers";
-/// Managers.
-pub const MANAGERS: [&str; 2] = ["m0", "m1"];
+/// Managers. Seeds without witnesses have the first two.
+pub const MANAGERS: [&str; 3] = ["m0", "m1", "m2"];
 /// Gateways, in the seeds that have tunnels.
 pub const GATEWAYS: [&str; 3] = ["g0", "g1", "g2"];
 /// Executors that are there from the beginning.
@@ -70,10 +71,10 @@ impl Cluster<'_> {
     /// A cluster of which everything follows from `seed`.
     pub fn new(seed: u64, world: Arc<World>, trace: Trace) -> Self {
         let storage = Storage::new(Arc::clone(&world), seed ^ 1);
-        let tunnels = seed % TUNNELS == TUNNELS - 1;
+        let (tunnels, witnessed) = (seed % TUNNELS == TUNNELS - 1, witnesses::in_seed(seed));
         let sim = turmoil::Builder::new()
-            // Gateways also keep dialling a paused manager, and turmoil panics when its backlog is full.
-            .tcp_capacity(if tunnels { 512 } else { 128 })
+            // Gateways and callers of witnesses keep dialling a paused manager, and turmoil panics when its backlog is full.
+            .tcp_capacity(if tunnels || witnessed { 512 } else { 128 })
             .rng_seed(seed ^ 2)
             .tick_duration(TICK)
             .simulation_duration(Duration::from_secs(600))
@@ -81,7 +82,8 @@ impl Cluster<'_> {
             .max_message_latency(LATENCY.1)
             .enable_random_order()
             .build();
-        let managers = MANAGERS.map(str::to_owned).to_vec();
+        let (managers, config) = if witnessed { (&MANAGERS[..], Config::Usual) } else { (&MANAGERS[..2], Config::Off) };
+        *lock(&world.witness_config) = config;
         let site = Site {
             world: Arc::clone(&world),
             storage: Arc::clone(&storage),
@@ -111,7 +113,7 @@ impl Cluster<'_> {
         };
         clock::between(Some(Duration::ZERO));
         cluster.host_the_rest(seed, Inbox { drains: drained, late: arriving });
-        MANAGERS.iter().chain(&EXECUTORS).chain(cluster.gateways()).for_each(|host| cluster.begin(host));
+        managers.iter().chain(&EXECUTORS).chain(cluster.gateways()).for_each(|host| cluster.begin(host));
         cluster
     }
 
@@ -172,6 +174,15 @@ impl Cluster<'_> {
         self.running.insert(host.to_owned(), false);
     }
 
+    /// Kills the process on `host`, if one runs, and begins the next at once.
+    pub fn restart(&mut self, host: &str) {
+        if self.runs(host) {
+            self.trace.say(&format!("{host} restarts"));
+            self.crash(host);
+            self.begin(host);
+        }
+    }
+
     /// The machine called `host`, if it was ever begun.
     pub fn machine(&self, host: &str) -> Option<&Arc<Machine>> {
         self.machines.get(host)
@@ -193,6 +204,11 @@ impl Cluster<'_> {
             !MANAGERS.contains(&host.as_str()) && !GATEWAYS.contains(&host.as_str()) && self.runs(host)
         };
         self.machines.keys().filter(executor).cloned().collect()
+    }
+
+    /// The managers' hosts.
+    pub const fn managers(&self) -> &'static [&'static str] {
+        self.site.managers
     }
 
     /// The gateways' hosts; none in a seed without tunnels.

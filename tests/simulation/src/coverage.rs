@@ -161,6 +161,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
         ],
     ),
     ("Quotas", crate::quotas::REQUIRED),
+    ("Witnesses", crate::witnesses::REQUIRED),
     (
         "The oplogs",
         &[

@@ -2,6 +2,7 @@
 
 pub mod hosts;
 pub mod tunnels;
+pub mod witnesses;
 
 use crate::cluster::{Cluster, EXECUTORS, JOINER};
 use crate::invariants::Violation;

@@ -18,6 +18,7 @@ mod quotas;
 mod run;
 mod storage;
 mod trace;
+mod witnesses;
 mod world;
 
 use clap::{Parser, Subcommand};
@@ -48,7 +49,7 @@ enum Command {
         #[arg(long)]
         bug: Option<String>,
     },
-    /// Simulates many seeds.
+    /// Simulates many seeds, and a quarter as many with witnesses. From seed 1000000 on, all have witnesses.
     Many {
         count: u64,
         #[arg(long, default_value_t = 0)]
@@ -77,7 +78,7 @@ fn main() -> ExitCode {
         Command::Seed { seed, reached, bug } => show(seed, reached, bug.as_deref()),
         Command::One { seed, bug } => one(seed, bug.as_deref()),
         Command::Many { count, from, jobs, incomplete } => {
-            many::many(from..from + count, processors(jobs), !incomplete)
+            many::many(&many::seeds(from, count), processors(jobs), !incomplete)
         }
         Command::Bugs { seeds, jobs, only } => bugs::hunt(seeds, processors(jobs), &only),
     };

@@ -1,11 +1,11 @@
 //! Many seeds, each in a process of its own, as many at a time as there are processors.
 
-use crate::{bugs, coverage};
+use crate::{bugs, coverage, witnesses};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -78,21 +78,15 @@ fn parse(seed: u64, text: &str) -> Option<Report> {
 }
 
 /// Runs `seeds`, `jobs` at a time; `each` hears of each as it ends and says whether to go on.
-pub fn run_all(
-    seeds: std::ops::Range<u64>,
-    jobs: usize,
-    bug: Option<&str>,
-    mut each: impl FnMut(Option<Report>) -> bool,
-) {
-    let next = AtomicU64::new(seeds.start);
+pub fn run_all(seeds: &[u64], jobs: usize, bug: Option<&str>, mut each: impl FnMut(Option<Report>) -> bool) {
+    let next = AtomicUsize::new(0);
     let (reports, arriving) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             let (next, reports) = (&next, reports.clone());
             scope.spawn(move || {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::SeqCst);
-                    if seed >= seeds.end || reports.send(run_one(seed, bug)).is_err() {
+                while let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::SeqCst)) {
+                    if reports.send(run_one(seed, bug)).is_err() {
                         return;
                     }
                 }
@@ -106,10 +100,16 @@ pub fn run_all(
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             };
             if !each(heard) {
-                next.store(seeds.end, Ordering::SeqCst);
+                next.store(seeds.len(), Ordering::SeqCst);
             }
         }
     });
+}
+
+/// `count` seeds. If they have no witnesses, a quarter as many with witnesses follow.
+pub fn seeds(from: u64, count: u64) -> Vec<u64> {
+    let more = if witnesses::in_seed(from) { 0 } else { count / 4 };
+    (from..from + count).chain((from..from + more).map(|seed| witnesses::FIRST_SEED + seed)).collect()
 }
 
 /// The command that shows a seed.
@@ -118,8 +118,8 @@ pub fn command(seed: u64) -> String {
 }
 
 /// Runs `seeds`, shows how it goes, and says whether all was well.
-pub fn many(seeds: std::ops::Range<u64>, jobs: usize, complete: bool) -> bool {
-    let (began, count) = (Instant::now(), seeds.end.saturating_sub(seeds.start));
+pub fn many(seeds: &[u64], jobs: usize, complete: bool) -> bool {
+    let (began, count) = (Instant::now(), seeds.len() as u64);
     let (mut done, mut checks, mut lasted_ms, mut shown) = (0_u64, 0, 0, Instant::now());
     let mut failures: Vec<Report> = Vec::new();
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::invariants::Violation;
 use crate::trace::Trace;
 use crate::world::{World, lock};
-use crate::{entropy, healing, quotas};
+use crate::{entropy, healing, quotas, witnesses};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,22 +36,30 @@ fn live(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     chaos.rage(cluster)?;
     cluster.world.quota_phase.send_replace(quotas::Phase::Resting);
     chaos.heal(cluster);
-    healing::after_faults(cluster)?;
-    if !cluster.gateways().is_empty() {
-        healing::tunnels::restarts(cluster)?;
-    }
-    match seed % 5 {
-        0 | 1 if cluster.has_followers() => healing::hosts::unfit(cluster)?,
-        2 | 3 if cluster.has_followers() => healing::hosts::refusals(cluster)?,
-        0 => healing::slow_store(cluster)?,
-        1 => healing::join(cluster)?,
-        2 => healing::crash(cluster)?,
-        _ => healing::failover(cluster)?,
+    if witnesses::in_seed(seed) {
+        healing::witnesses::after_faults(seed, cluster)?;
+    } else {
+        heal_without_witnesses(seed, cluster)?;
     }
     if quotas::in_seed(seed) {
         quotas::nothing_is_stuck(cluster)?;
     }
     healing::callers(cluster)
+}
+
+fn heal_without_witnesses(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
+    healing::after_faults(cluster)?;
+    if !cluster.gateways().is_empty() {
+        healing::tunnels::restarts(cluster)?;
+    }
+    match seed % 5 {
+        0 | 1 if cluster.has_followers() => healing::hosts::unfit(cluster),
+        2 | 3 if cluster.has_followers() => healing::hosts::refusals(cluster),
+        0 => healing::slow_store(cluster),
+        1 => healing::join(cluster),
+        2 => healing::crash(cluster),
+        _ => healing::failover(cluster),
+    }
 }
 
 /// Simulates `seed`. In a process of its own, or what tokio counts per process makes a difference.

@@ -41,14 +41,20 @@ pub enum Event {
     TookOver { host: String },
     /// A write was applied; this is stored now.
     Committed { state: Arc<ClusterState> },
+    /// A replica has become the primary, and the former one still commits.
+    Promoted,
+    /// The former primary applied a write.
+    LostCommit { state: Arc<ClusterState> },
     /// A write met another revision than its writer believed in.
     Misjudged { host: String, why: String },
     /// The store was put back to an earlier state.
     Restored { state: Arc<ClusterState> },
     /// A set left a manager.
     Told { host: String, to: ExecutorId, set: ShardSet },
-    /// A grant left a manager, whose deadline for this executor is not after `until`.
+    /// A grant left a manager, which takes it and its extensions as ended at `until`.
     Granted { to: ExecutorId, until: Duration },
+    /// A grant arrived. Without extensions it is over at `until`.
+    GrantHeard { by: ExecutorId, until: Duration },
     /// A manager has read the restored state: from now on it binds.
     NewWorld,
     /// The leader's place in the election's queue was taken from it by force.
@@ -164,6 +170,8 @@ pub struct World {
     managers: Mutex<BTreeMap<ManagerId, String>>,
     leader: Mutex<Option<String>>,
     registrations: Mutex<BTreeMap<ExecutorId, Registration>>,
+    /// What the next manager is started with.
+    pub witness_config: Mutex<crate::witnesses::Config>,
     /// What the work that spends quotas does.
     pub quota_phase: tokio::sync::watch::Sender<crate::quotas::Phase>,
 }

@@ -1,13 +1,12 @@
 //! Faults of gateways and tunnels.
 
 use super::{Chaos, Undo, order};
-use crate::cluster::{Cluster, GATEWAYS, MANAGERS};
+use crate::cluster::{Cluster, GATEWAYS};
 use crate::net::host;
 use crate::process::gateway::MEMBERSHIP;
 use crate::world::lock;
 use rand::Rng;
 use rand::seq::IndexedRandom;
-use std::time::Duration;
 
 impl Chaos {
     /// One fault of an executor's tunnel or of the gateway that holds it. A copy of an old beat arrives too.
@@ -30,7 +29,7 @@ impl Chaos {
             2 | 3 => self.cut(cluster, &executor, &[&gateway], span),
             kind @ 4..7 => {
                 // While the gateway is reaped, the executor stays, moves, or has no tunnel at all.
-                self.cut(cluster, &gateway, &MANAGERS, span);
+                self.cut(cluster, &gateway, cluster.managers(), span);
                 match kind {
                     4 => {}
                     5 => self.cut(cluster, &executor, &[&gateway], span),
@@ -38,14 +37,6 @@ impl Chaos {
                 }
             }
             _ => {}
-        }
-    }
-
-    fn cut(&mut self, cluster: &mut Cluster<'_>, one: &str, others: &[&str], span: Duration) {
-        cluster.trace.say(&format!("{one} is cut off from {others:?} for {span:?}"));
-        for other in others {
-            cluster.sim.partition(one, *other);
-            self.later(cluster, span, Undo::Repair(one.to_owned(), (*other).to_owned()));
         }
     }
 }

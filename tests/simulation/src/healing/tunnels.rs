@@ -2,7 +2,7 @@
 
 use super::{epochs, state, violated};
 use crate::chaos::order;
-use crate::cluster::{Cluster, EXECUTORS, GATEWAYS, MANAGERS};
+use crate::cluster::{Cluster, EXECUTORS, GATEWAYS};
 use crate::invariants::Violation;
 use crate::process::gateway::MEMBERSHIP;
 use std::collections::BTreeMap;
@@ -53,9 +53,9 @@ fn outage(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     let executor = &EXECUTORS[..1];
     let links = |hosts: &'static [&'static str]| hosts.iter().flat_map(|host| GATEWAYS.map(|gateway| (*host, gateway)));
     cluster.trace.say(&format!("the gateways are cut off from the managers and from {executor:?}"));
-    links(&MANAGERS).chain(links(executor)).for_each(|(host, gateway)| cluster.sim.partition(host, gateway));
+    links(cluster.managers()).chain(links(executor)).for_each(|(host, gateway)| cluster.sim.partition(host, gateway));
     cluster.pass(MEMBERSHIP.liveness + MEMBERSHIP.heartbeat)?;
-    for hosts in [&MANAGERS, executor] {
+    for hosts in [cluster.managers(), executor] {
         cluster.trace.say(&format!("the gateways reach {hosts:?} again"));
         links(hosts).for_each(|(host, gateway)| cluster.sim.repair(host, gateway));
         cluster.pass(MEMBERSHIP.liveness)?;

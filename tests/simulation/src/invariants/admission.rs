@@ -21,7 +21,7 @@ impl Invariant for Admission {
     }
 
     fn look(&mut self, view: &View) -> Result<(), String> {
-        if view.two_worlds {
+        if view.two_worlds && !view.forked {
             return Ok(());
         }
         for shard in shards() {

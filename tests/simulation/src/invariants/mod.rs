@@ -13,6 +13,7 @@ mod quotas;
 mod refusals;
 mod registrations;
 mod stale_writers;
+mod stays_lapsed;
 mod stored_first;
 mod successors;
 mod tunnel_records;
@@ -31,8 +32,10 @@ pub struct View {
     pub state: Option<Arc<ClusterState>>,
     /// The host of the manager that took over last.
     pub leads: Option<String>,
-    /// The store was put back not long ago: executors of two worlds may both hold a lease (R40).
+    /// The store was put back or has forked not long ago: executors of two worlds may both hold a lease (R40).
     pub two_worlds: bool,
+    /// It has forked, so there may be two leaders. Admission and epochs must stay exclusive all the same (W9).
+    pub forked: bool,
 }
 
 /// A violated invariant.
@@ -75,6 +78,8 @@ pub struct Invariants {
     pub restored: bool,
     /// When one had.
     new_world: Option<Duration>,
+    /// The store has failed over, and leases of the former primary may still run.
+    pub forked: bool,
     /// How often they were looked at.
     pub checks: u64,
 }
@@ -86,6 +91,7 @@ impl Invariants {
     /// Every invariant, before anything has happened.
     pub fn new(world: Arc<World>, storage: &Arc<Storage>) -> Self {
         let all: Vec<Box<dyn Invariant>> = vec![
+            Box::new(stays_lapsed::StaysLapsed::new(Arc::clone(&world))),
             Box::new(admission::Admission),
             Box::new(epochs_separate::EpochsSeparate::default()),
             Box::new(epochs_rise::EpochsRise::default()),
@@ -103,13 +109,20 @@ impl Invariants {
             Box::new(refusals::Refusals::default()),
             Box::new(exactly_once::ExactlyOnce::new(storage.look_at_oplogs())),
         ];
-        Self { all, world, state: None, leads: None, restored: false, new_world: None, checks: 0 }
+        Self { all, world, state: None, leads: None, restored: false, new_world: None, forked: false, checks: 0 }
     }
 
     /// What is seen now.
     pub fn view(&self, now: Duration) -> View {
-        let two_worlds = self.restored || self.new_world.is_some_and(|began| now < began + TWO_WORLDS);
-        View { processes: self.world.processes(), state: self.state.clone(), leads: self.leads.clone(), two_worlds }
+        let forked = self.forked;
+        let two_worlds = forked || self.restored || self.new_world.is_some_and(|began| now < began + TWO_WORLDS);
+        View {
+            processes: self.world.processes(),
+            state: self.state.clone(),
+            leads: self.leads.clone(),
+            two_worlds,
+            forked,
+        }
     }
 
     /// Looks at everything.
@@ -133,6 +146,7 @@ impl Invariants {
     fn hear(&mut self, now: Duration, at: Duration, event: &Event) -> Result<(), Violation> {
         match event {
             Event::Committed { state } => self.state = Some(Arc::clone(state)),
+            Event::Promoted => self.forked = true,
             Event::TookOver { host } => self.leads = Some(host.clone()),
             Event::Restored { state } => (self.state, self.restored) = (Some(Arc::clone(state)), true),
             _ => {}

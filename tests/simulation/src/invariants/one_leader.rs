@@ -27,7 +27,7 @@ impl Invariant for OneLeader {
         match event {
             Event::Deposed => self.deposed = Some(at),
             Event::Told { host, to, set } => {
-                let excused = self.deposed.is_some_and(|deposed| at < deposed + ELECTION_TTL);
+                let excused = view.forked || self.deposed.is_some_and(|deposed| at < deposed + ELECTION_TTL);
                 if view.leads.as_ref() != Some(host) && !excused {
                     return Err(format!("{host} tells {to} something; {:?} leads", view.leads));
                 }

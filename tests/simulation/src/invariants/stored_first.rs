@@ -19,9 +19,9 @@ impl Invariant for StoredFirst {
         "S4"
     }
 
-    fn hear(&mut self, _: Duration, event: &Event, _: &View) -> Result<(), String> {
+    fn hear(&mut self, _: Duration, event: &Event, view: &View) -> Result<(), String> {
         match event {
-            Event::Committed { state } | Event::Restored { state } => {
+            Event::Committed { state } | Event::Restored { state } | Event::LostCommit { state } => {
                 self.history.entry(state.revision).or_default().push(Arc::clone(state));
             }
             Event::Told { host, to, set } => {
@@ -33,7 +33,10 @@ impl Invariant for StoredFirst {
                     let owned = state.shards().filter(|(_, row)| row.state == ShardState::Owned(*to));
                     owned.map(|(shard, row)| (shard, row.epoch)).collect()
                 };
-                if !states.iter().any(|state| stored(state) == told) {
+                // After a fork, the leader withholds what it cannot confirm.
+                let fits =
+                    |stored: Vec<_>| stored == told || (view.forked && told.iter().all(|it| stored.contains(it)));
+                if !states.iter().any(|state| fits(stored(state))) {
                     let stored: Vec<_> = states.iter().map(|state| stored(state)).collect();
                     let revision = set.revision;
                     return Err(format!(

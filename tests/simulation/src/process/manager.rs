@@ -5,15 +5,16 @@ use super::{Machine, Site, cluster, told};
 use crate::bugs::{self, Around};
 use crate::net::{self, address, dialer};
 use crate::storage::{Connection, SimElections};
-use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS};
+use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS, lock};
 use actix::{Actor, Addr};
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Settings,
-    Stage, StopElection,
+    Stage, StopElection, Witness,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::{ShardCount, Ttl, election, leader};
 use leasehold_rpc::server::ManagerServer;
+use leasehold_rpc::witness::WitnessClient;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +70,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             program: Default::default(),
             placement: Default::default(),
             membership: super::gateway::MEMBERSHIP,
-            witnesses: None,
+            witnesses: lock(&site.world.witness_config).settings(),
         },
         quotas: crate::quotas::configured(site),
         push_deadline: Duration::from_millis(500),
@@ -88,7 +89,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         clock: Arc::clone(&holder) as _,
         manager,
         with: ManagerContext {
-            witnesses: None,
+            witnesses: Some(Arc::new(WitnessClient::new(dialer()))),
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),
             metrics: ManagerMetrics::register(&mut registry),
@@ -97,5 +98,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         metrics: ElectionMetrics::register(&mut registry, holder),
     };
     let (election, standing, ended) = Election::new(parts);
-    (election.start(), ManagerFront::new(standing), ended)
+    let clock = Arc::new(machine.clock.sleepless());
+    let witness = Witness::start(address(&machine.host), clock, standing.clone(), &mut registry);
+    (election.start(), ManagerFront::new(standing).with_witness(witness), ended)
 }

@@ -4,6 +4,7 @@ pub mod callers;
 pub mod executor;
 pub mod gateway;
 mod host;
+mod late_witnesses;
 pub mod manager;
 mod observed;
 mod pace;
@@ -28,6 +29,8 @@ pub struct Orders {
     pub deaf: bool,
     /// What it answers to renewals is on its way for so long that nobody waits for it.
     pub unheard: bool,
+    /// Its requests to witnesses are held.
+    pub extends_late: bool,
     /// Its host says that it is unfit.
     pub unfit: bool,
     /// Its host ends no sweep.
@@ -77,7 +80,7 @@ pub struct Site {
     /// The stores.
     pub storage: Arc<Storage>,
     /// The managers' hosts.
-    pub managers: Vec<String>,
+    pub managers: &'static [&'static str],
     /// Whether the executors are reached through tunnels.
     pub tunnels: bool,
     /// Whether the executors are followers.

@@ -1,5 +1,6 @@
 //! The parties' interfaces with somebody listening in.
 
+use super::late_witnesses::LateWitnesses;
 use crate::clock::{self, MachineClock};
 use crate::process::Orders;
 use crate::world::{Event, LEASE, World, lock};
@@ -17,6 +18,7 @@ use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
+use leasehold_model::witness::Witnessing;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::Dialer;
@@ -24,6 +26,7 @@ use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::Updates;
+use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -54,10 +57,14 @@ impl<M> HeardManager<M> {
         match (&answer, self.ear) {
             (Ok(grant), Ear::Manager) => {
                 self.world.happen(Event::Told { host: self.host.clone(), to, set: grant.set.clone() });
-                let until = clock::now() + self.clock.lasts(grant.ttl.as_duration());
+                let longest =
+                    if let Witnessing::On(terms) = &grant.witnessing { terms.ride_through } else { grant.ttl };
+                let until = clock::now() + self.clock.lasts(longest.as_duration());
                 self.world.happen(Event::Granted { to, until });
             }
-            (Ok(_), Ear::Executor) => {}
+            (Ok(grant), Ear::Executor) => {
+                self.world.happen(Event::GrantHeard { by: to, until: clock::now() + grant.ttl.as_duration() });
+            }
             (Err(error), Ear::Executor) => {
                 self.world.reach(format!("executor hears {}", error.reason()));
                 if error.reason() == "SUPERSEDED" {
@@ -94,6 +101,10 @@ impl<M: Manager> Manager for HeardManager<M> {
             tokio::time::sleep(LEASE / 5).await;
         }
         answer
+    }
+
+    fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
+        Some(Arc::new(LateWitnesses { inner: self.inner.witnesses()?, orders: self.orders.clone() }))
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {

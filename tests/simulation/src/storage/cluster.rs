@@ -8,6 +8,7 @@ use leasehold_model::state::{ClusterState, Executor, Head};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::{Error, Transaction};
+use leasehold_persistence::election::MemoryElections;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -43,6 +44,17 @@ fn misread(storage: &Storage, state: ClusterState) -> ClusterState {
     ClusterState::from_rows(head, shards, executors).expect("whoever has a shard is there")
 }
 
+fn report_commit(storage: &Storage, host: &str, write: &Transaction) {
+    let stored = |server: Arc<MemoryElections>| Arc::new(server.data().peek().expect("something was just written"));
+    let Some(former) = storage.former_primary(host) else {
+        return storage.world.happen(Event::Committed { state: stored(storage.primary()) });
+    };
+    if !write.changes.moves.is_empty() {
+        storage.world.reach("store: a former primary moved a shard");
+    }
+    storage.world.happen(Event::LostCommit { state: stored(former) });
+}
+
 #[async_trait]
 impl StateStore for SimCluster {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
@@ -72,7 +84,7 @@ impl StateStore for SimCluster {
         let Connection { storage, host, .. } = self.connection.clone();
         let commit = async move {
             if bugs::is(Around::StaleLoad) {
-                *lock(&storage.previous) = storage.elections.data().peek();
+                *lock(&storage.previous) = storage.primary().data().peek();
             }
             let torn = storage.torn(&host, &write);
             let committed = match &torn {
@@ -81,10 +93,7 @@ impl StateStore for SimCluster {
                 Some(_) | None => inner.commit(&write).await,
             };
             match &committed {
-                Ok(()) => {
-                    let state = storage.elections.data().peek().expect("something was just written");
-                    storage.world.happen(Event::Committed { state: Arc::new(state) });
-                }
+                Ok(()) => report_commit(&storage, &host, &write),
                 Err(Error::Conflict { .. }) => {
                     let why = format!("expected revision {}", write.expected);
                     storage.world.happen(Event::Misjudged { host: host.clone(), why });

@@ -20,14 +20,17 @@ const DEAD: Duration = Duration::from_millis(1500);
 /// One manager process's way to the election.
 pub struct SimElections {
     connection: Connection,
-    inner: Arc<MemoryElections>,
 }
 
 impl SimElections {
     /// Over `connection`.
     pub fn new(connection: Connection) -> Self {
-        let inner = Arc::new(connection.storage.elections.another());
-        Self { connection, inner }
+        Self { connection }
+    }
+
+    fn primary(&self) -> Arc<MemoryElections> {
+        let Connection { storage, host, .. } = &self.connection;
+        storage.former_primary(host).unwrap_or_else(|| storage.primary())
     }
 
     async fn call<T: Send + 'static>(
@@ -41,28 +44,28 @@ impl SimElections {
 #[async_trait]
 impl Elections for SimElections {
     async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
-        let (inner, cluster) = (Arc::clone(&self.inner), cluster.clone());
+        let (inner, cluster) = (self.primary(), cluster.clone());
         self.call(async move { inner.check(&cluster, shard_count).await }).await
     }
 
     async fn join(&self, ttl: Ttl) -> Result<(CandidacyId, Ttl), Error> {
-        let inner = Arc::clone(&self.inner);
+        let inner = self.primary();
         self.call(async move { inner.join(ttl).await }).await
     }
 
     async fn enlist(&self, id: CandidacyId, address: &Address) -> Result<Kept<()>, Error> {
-        let (inner, address) = (Arc::clone(&self.inner), address.clone());
+        let (inner, address) = (self.primary(), address.clone());
         self.call(async move { inner.enlist(id, &address).await }).await
     }
 
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error> {
-        let inner = Arc::clone(&self.inner);
+        let inner = self.primary();
         self.call(async move { inner.keep_alive(id).await }).await
     }
 
     async fn observe(&self, known: Option<&Leading>) -> Result<Option<Leading>, Error> {
         loop {
-            let (inner, known) = (Arc::clone(&self.inner), known.cloned());
+            let (inner, known) = (self.primary(), known.cloned());
             let observed = self.call(async move {
                 match timeout(OBSERVED, inner.observe(known.as_ref())).await {
                     Ok(observed) => observed.map(Some),
@@ -79,11 +82,11 @@ impl Elections for SimElections {
     }
 
     fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
-        Arc::new(SimCluster::new(self.connection.clone(), self.inner.store(leading)))
+        Arc::new(SimCluster::new(self.connection.clone(), self.primary().store(leading)))
     }
 
     async fn leave(&self, id: CandidacyId) -> Result<(), Error> {
-        let inner = Arc::clone(&self.inner);
+        let inner = self.primary();
         self.call(async move { inner.leave(id).await }).await
     }
 }

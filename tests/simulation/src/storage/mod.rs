@@ -6,6 +6,7 @@ mod cluster;
 mod election;
 mod failover;
 mod oplogs;
+mod primaries;
 
 pub use election::SimElections;
 pub use failover::{entries, keys};
@@ -15,8 +16,8 @@ use crate::world::{Event, TICK, World, lock};
 use leasehold_model::state::ClusterState;
 use leasehold_persistence::cluster::Transaction;
 use leasehold_persistence::cluster::memory::Snapshot;
-use leasehold_persistence::election::MemoryElections;
 use leasehold_persistence::oplog::MemoryOplogStore;
+use primaries::Primaries;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
@@ -130,7 +131,7 @@ pub struct Storage {
     queue: Mutex<Option<mpsc::UnboundedReceiver<Job>>>,
     sky: Mutex<Sky>,
     world: Arc<World>,
-    elections: MemoryElections,
+    primaries: Mutex<Primaries>,
     oplogs: MemoryOplogStore,
     /// The oplogs' replica, while it lags.
     replica: Mutex<Option<MemoryOplogStore>>,
@@ -152,7 +153,7 @@ impl Storage {
             queue: Mutex::new(Some(queue)),
             sky: Mutex::new(sky),
             world,
-            elections: MemoryElections::new(),
+            primaries: Mutex::new(Primaries::on_timeline(1)),
             oplogs: MemoryOplogStore::new(),
             replica: Mutex::default(),
             failovers: AtomicU64::default(),
@@ -203,7 +204,7 @@ impl Storage {
         if doomed.as_deref() != Some(host) {
             return None;
         }
-        let stored = self.elections.data().peek()?;
+        let stored = self.primary().data().peek()?;
         let rows = write.changes.rows(|id| stored.executor(id)).count();
         if rows < 2 {
             return None;
@@ -225,22 +226,22 @@ impl Storage {
 
     /// A backup of the cluster's store.
     pub fn backup(&self) -> Snapshot {
-        self.elections.data().snapshot()
+        self.primary().data().snapshot()
     }
 
     /// Puts a backup back.
     pub fn restore(&self, backup: &Snapshot) {
-        self.elections.data().restore(backup);
-        if let Some(state) = self.elections.data().peek() {
+        self.primary().data().restore(backup);
+        if let Some(state) = self.primary().data().peek() {
             self.world.happen(Event::Restored { state: Arc::new(state) });
         }
     }
 
     /// Takes away the lease, or only the place, of whoever is first in the election's queue.
     pub fn depose(&self, whole: bool) {
-        let Some(first) = self.elections.places().first().map(|place| place.candidacy) else { return };
+        let Some(first) = self.primary().places().first().map(|place| place.candidacy) else { return };
         self.world.happen(Event::Deposed);
-        if whole { self.elections.revoke(first) } else { self.elections.delete_place(first) }
+        if whole { self.primary().revoke(first) } else { self.primary().delete_place(first) }
     }
 
     fn cut_of(&self, host: &str) -> Option<Cut> {
