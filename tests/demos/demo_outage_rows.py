@@ -170,11 +170,11 @@ def late_hosts(trial: Trial) -> None:
     """Three of four hosts start 15 s late. Each loads one shard at a time, so 40 s would do; a quarter more may."""
     first, *late = HOSTS[:4]
     trial.cluster.start_host(first, "--serial")
-    [started] = wait_for(f"{first} to start", lambda: trial.journal.all("started"))
     trial.callers.follow(set(sorted(trial.shards)[:: len(trial.shards) // CALLERS]))
     trial.wait(15)
     for host in late:
         trial.cluster.start_host(host, "--serial")
+    [started] = wait_for(f"{first} to start", lambda: trial.journal.all("started", host=first))
     trial.expect_recovery(trial.shards, started.at, 50)
 
 
