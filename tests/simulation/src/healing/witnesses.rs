@@ -132,6 +132,8 @@ fn late_extensions(cluster: &mut Cluster<'_>, leader: &str) -> Result<(), Violat
 
 /// W5: the next leader lists only itself. An executor that does not reach it rides through on the earlier list.
 fn changed_list(cluster: &mut Cluster<'_>, leader: &str) -> Result<(), Violation> {
+    // Shards may still be going home.
+    cluster.pass(SHORT_LEASE)?;
     let (next, other) = (standbys(leader)[0], standbys(leader)[1]);
     cluster.trace.say(&format!("{next} takes over as the only witness, and {VICTIM} does not reach it"));
     let listed = MANAGERS.iter().position(|host| *host == next).expect("it is a manager");
