@@ -188,15 +188,6 @@ impl HolderLease {
     pub fn is_live(&self, now: Tick) -> bool {
         now < self.deadline()
     }
-
-    /// When to renew next (R11), seen from `now`; `None` without expiry.
-    #[must_use]
-    pub fn renew_at(&self, now: Tick, jitter: Jitter) -> Option<Tick> {
-        match self {
-            Self::Until { deadline, .. } => Some(renew_at(now, *deadline, jitter)),
-            Self::WithoutExpiry => None,
-        }
-    }
 }
 
 /// R11: when to renew a lease that ends at `deadline`: once a third of the time left has passed, or up to a tenth of that
@@ -205,6 +196,14 @@ impl HolderLease {
 pub fn renew_at(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
     let third = deadline.since(now) / 3;
     now.plus(third - jitter.of(third / 10))
+}
+
+/// When to renew after a call that was out of turn: at any time up to [`renew_at`]. What caused that call may have hit a
+/// whole fleet at once, which would otherwise renew in bursts from then on.
+#[must_use]
+pub fn spread_renewal(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
+    let third = deadline.since(now) / 3;
+    now.plus(third - jitter.of(third))
 }
 
 /// R13: how long one attempt to renew may take: a sixth of the lease, and at least `floor`.

@@ -118,6 +118,10 @@ pub const FIGURES: &[Figure] = &[
     figure!("fleet_leases_lost", "leases", Bound::AtMost(0.0), fleet::leases_lost),
     figure!("first_renewal_vs_steady", "us", Bound::RatioAtMost(3.0), fleet::first_renewal),
     figure!("renewal_delay_by_status_ms", "ms", Bound::AtMost(10.0), fleet::status_delay),
+    figure!("storm_leases_lost", "leases", Bound::AtMost(0.0), fleet::storm),
+    figure!("witness_messages_while_granting", "messages", Bound::AtMost(0.0), crate::witnesses::messages),
+    figure!("witness_writes_while_granting", "writes", Bound::AtMost(0.0), crate::witnesses::writes),
+    figure!("ride_through_leases_lost", "leases", Bound::AtMost(0.0), crate::witnesses::leases_lost),
     figure!("change_cost_growth", "ms", Bound::RatioAtMost(2.0), changes::growth),
     figure!("restart_mb", "MB", Bound::AtMost(3.0), crowd::restart_mb),
 ];

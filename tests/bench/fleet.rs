@@ -1,4 +1,4 @@
-//! 50,000 light hosts and a real manager with the default lease. One run gives three figures.
+//! 50,000 light hosts and a real manager with the default lease.
 
 use crate::cores;
 use crate::figure::{Measured, Result};
@@ -29,6 +29,7 @@ const LEASE: Duration = Duration::from_secs(60);
 /// Every host renews once in a round.
 const ROUND: Duration = Duration::from_secs(20);
 const ROUNDS: usize = 5;
+const SLOW_SYNC: Duration = Duration::from_millis(500);
 const STATUS_PAUSE: Duration = Duration::from_secs(1);
 
 struct Figures {
@@ -58,6 +59,24 @@ pub async fn status_delay() -> Result<Measured> {
     Ok(figures().await?.status_delay_ms)
 }
 
+/// `storm_leases_lost`: all join at once, and return at once to a restarted manager, whose every sync is slow. A host that
+/// gives up fails the run.
+pub async fn storm() -> Result<Measured> {
+    let mut manager = ServedManager::start(SHARDS, &SETTINGS).await?;
+    manager.slow_down_disk(SLOW_SYNC).await?;
+    let (mut fleet, began) = (LightFleet::new(&manager.grpc, SHARDS)?, Instant::now());
+    fleet.join(HOSTS)?;
+    fleet.followed(1).await?;
+    eprintln!("  {:.1?}: joined; failed calls {:?}", began.elapsed(), fleet.tally.lock().failures);
+    manager.restart().await?;
+    fleet.followed(2).await?;
+    eprintln!("  {:.1?}: returned; failed calls {:?}", began.elapsed(), fleet.tally.lock().failures);
+    sleep(LEASE).await;
+    manager.show_warnings()?;
+    let lost = fleet.tally.lock().lost;
+    Ok(Measured { value: lost as f64, baseline: HOSTS as f64 })
+}
+
 async fn run() -> Result<Figures> {
     let mut manager = ServedManager::start(SHARDS, &SETTINGS).await?;
     let mut fleet = LightFleet::new(&manager.grpc, SHARDS)?;
@@ -82,7 +101,6 @@ async fn phases(manager: &mut ServedManager, fleet: &mut LightFleet) -> Result<F
     fleet.settled().await?;
     reached("settled", manager, fleet)?;
 
-    fleet.spread_renewals(ROUND).await;
     let (steady_us, status_delay_ms) = cores::apart(manager.process()?.id(), steady(manager, fleet)).await?;
     reached("steady", manager, fleet)?;
 

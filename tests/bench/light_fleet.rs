@@ -1,4 +1,4 @@
-//! Many [`LightHost`]s on one thread, which share their connections to a manager.
+//! Many [`LightHost`]s on one thread.
 
 use crate::figure::Result;
 use crate::light_host::{Controls, LightHost, SharedTally};
@@ -6,6 +6,7 @@ use leasehold::runtime::on_own_thread;
 use leasehold_model::Address;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::client::ManagerClient;
+use leasehold_rpc::manager::Manager;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 
 const CONNECTIONS: usize = 64;
 /// How long a fleet may take to settle.
@@ -26,19 +27,24 @@ pub struct LightFleet {
     /// Oldest first.
     hosts: VecDeque<(Arc<Controls>, JoinHandle<()>)>,
     started: usize,
-    clients: Vec<ManagerClient>,
+    clients: Vec<Arc<dyn Manager>>,
     runtime: Handle,
     _running: oneshot::Sender<()>,
 }
 
 impl LightFleet {
-    /// No hosts yet, for the manager of so many `shards` at `address`.
+    /// No hosts yet, for the manager of so many `shards` at `address`. They will share their connections.
     pub fn new(address: &Address, shards: u32) -> Result<Self> {
+        Self::over(shards, CONNECTIONS, || Arc::new(ManagerClient::new(Dialer::tcp().dial(address))))
+    }
+
+    /// No hosts yet. They will take turns at so many `clients`, each made by `dial`.
+    pub fn over(shards: u32, clients: usize, dial: impl Fn() -> Arc<dyn Manager>) -> Result<Self> {
         let (running, dropped) = oneshot::channel();
         let runtime = on_own_thread("hosts", async { dropped.await.unwrap_or(()) })?;
         let clients = {
             let _entered = runtime.enter();
-            (0..CONNECTIONS).map(|_| ManagerClient::new(Dialer::tcp().dial(address))).collect()
+            (0..clients).map(|_| dial()).collect()
         };
         let (tally, hosts) = (SharedTally::default(), VecDeque::new());
         Ok(Self { tally, shards, hosts, started: 0, clients, runtime, _running: running })
@@ -47,7 +53,7 @@ impl LightFleet {
     /// Starts so many hosts, as fast as their thread takes them up.
     pub fn join(&mut self, count: usize) -> Result<()> {
         for number in self.started..self.started + count {
-            let (controls, client) = (Arc::<Controls>::default(), self.clients[number % CONNECTIONS].clone());
+            let (controls, client) = (Arc::<Controls>::default(), self.clients[number % self.clients.len()].clone());
             let host = LightHost::new(number, client, Arc::clone(&controls), self.tally.clone())?;
             self.hosts.push_back((controls, self.runtime.spawn(host.run())));
         }
@@ -63,16 +69,6 @@ impl LightFleet {
             timeout(PATIENCE, task).await??;
         }
         Ok(())
-    }
-
-    /// Spreads the renewals evenly over their `period`. Hosts that joined in a burst renew in a burst, and then wait for the one
-    /// thread that they share.
-    pub async fn spread_renewals(&self, period: Duration) {
-        let began = tokio::time::Instant::now();
-        for (number, host) in self.each().enumerate() {
-            sleep_until(began + period.mul_f64(number as f64 / self.hosts.len() as f64)).await;
-            host.renew.notify_one();
-        }
     }
 
     /// Waits until every shard is held, and no host has two more than another.

@@ -4,6 +4,7 @@
 
 use crate::figure::Result;
 use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use leasehold_actors::clock::{Clock, HolderClock};
 use leasehold_actors::lease_key::fresh_follower;
@@ -17,14 +18,14 @@ use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Grant, Registration};
 use leasehold_model::quota::QuotaReport;
 use leasehold_model::{Address, ClusterName, ExecutorName, ManagerId, Tick};
-use leasehold_rpc::client::ManagerClient;
 use leasehold_rpc::manager::{Manager, Pushes};
+use leasehold_rpc::witness::Witnesses;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// What all hosts of a fleet have seen.
 #[derive(Default)]
@@ -58,13 +59,13 @@ pub struct Controls {
     pub managers: AtomicU32,
     /// Makes it hand its shards over and leave.
     pub leave: Notify,
-    /// Makes it renew at once.
-    pub renew: Notify,
 }
 
 pub struct LightHost {
     core: Holder,
-    manager: ManagerClient,
+    manager: Arc<dyn Manager>,
+    witnesses: Option<Arc<dyn Witnesses>>,
+    witness_calls: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     timers: BTreeMap<Purpose, Tick>,
     call: Option<BoxFuture<'static, Event>>,
     /// With the manager that it was opened to, and whether it has brought a set.
@@ -77,7 +78,7 @@ pub struct LightHost {
 
 impl LightHost {
     /// Host number `number`, with the library's default options.
-    pub fn new(number: usize, manager: ManagerClient, controls: Arc<Controls>, tally: SharedTally) -> Result<Self> {
+    pub fn new(number: usize, manager: Arc<dyn Manager>, controls: Arc<Controls>, tally: SharedTally) -> Result<Self> {
         let settings = Settings {
             handoff_grace: Duration::from_secs(10),
             call_deadline_floor: Duration::from_secs(1),
@@ -98,7 +99,20 @@ impl LightHost {
             program: Default::default(),
         };
         let (core, timers) = (Holder::new(settings, identity, fresh_follower()), BTreeMap::new());
-        Ok(Self { core, manager, timers, call: None, stream: None, streamed_by: None, controls, tally, ended: false })
+        let (witnesses, witness_calls) = (manager.witnesses(), FuturesUnordered::new());
+        Ok(Self {
+            core,
+            manager,
+            witnesses,
+            witness_calls,
+            timers,
+            call: None,
+            stream: None,
+            streamed_by: None,
+            controls,
+            tally,
+            ended: false,
+        })
     }
 
     /// Runs until it has left or given up.
@@ -113,7 +127,7 @@ impl LightHost {
                 Some(push) = OptionFuture::from(pushed) => self.pushed(push),
                 Some(purpose) = OptionFuture::from(due) => self.due(purpose),
                 () = self.controls.leave.notified() => Some(Event::Shutdown),
-                () = self.controls.renew.notified() => Some(Event::RenewNow),
+                Some(answer) = self.witness_calls.next() => answer,
             };
             event.into_iter().for_each(|event| self.step(event));
         }
@@ -133,14 +147,14 @@ impl LightHost {
             let granter = result.as_ref().ok().map(|grant| grant.set.manager);
             self.stream.take_if(|(_, manager, _)| Some(*manager) != granter);
             if let (None, Ok(Grant { set, ttl, .. })) = (&self.stream, result) {
-                let manager = self.manager.clone().deadline(ttl.as_duration() / 6);
-                self.stream = Some((follow(manager, self.core.life().clone()), set.manager, false));
+                let pushes = follow(Arc::clone(&self.manager), self.core.life().clone(), ttl.as_duration() / 2);
+                self.stream = Some((pushes, set.manager, false));
             }
         }
         event
     }
 
-    fn pushed(&mut self, push: Option<std::result::Result<Push, CallError>>) -> Option<Event> {
+    fn pushed(&mut self, push: Option<Answer<Push>>) -> Option<Event> {
         let (_, manager, worked) = self.stream.as_mut()?;
         match push {
             Some(Ok(push)) => {
@@ -167,11 +181,12 @@ impl LightHost {
     /// Returns what the effect brings about at once.
     fn perform(&mut self, effect: Effect) -> Option<Event> {
         match effect {
-            Effect::Call { attempt, request, within } => {
-                let manager = self.manager.clone().deadline(within);
-                self.call = Some(call(manager, attempt, request, self.tally.clone()).boxed());
+            Effect::Call { attempt, request, within } => self.call = Some(self.call(attempt, request, within).boxed()),
+            Effect::AskWitness { call, request, within } => {
+                let witnesses = self.witnesses.clone()?;
+                let answer = async move { timed(within, witnesses.extend(request)).await };
+                self.witness_calls.push(answer.map(|answer| Some(Event::Witnessed(call, answer.ok()?))).boxed());
             }
-            Effect::AskWitness { .. } | Effect::Extended(_) => unreachable!("no grant names witnesses"),
             Effect::CancelCall => self.call = None,
             Effect::Arm { purpose, at } => drop(self.timers.insert(purpose, at)),
             Effect::OpenShard(..) => drop(self.controls.held.fetch_add(1, Ordering::Relaxed)),
@@ -191,33 +206,50 @@ impl LightHost {
             | Effect::SizeFence(_)
             | Effect::ArmFence(_)
             | Effect::CloseFence
+            | Effect::Extended(_)
             | Effect::Lost { .. }
             | Effect::AnswerPush { .. } => {}
         }
         None
     }
+
+    fn call(&self, attempt: Attempt, request: Request, within: Duration) -> impl Future<Output = Event> + use<> {
+        let (manager, tally, asks_witnesses) =
+            (Arc::clone(&self.manager), self.tally.clone(), self.witnesses.is_some());
+        let progress = Progress { number: attempt.number, ..Progress::default() };
+        async move {
+            let granted = match request {
+                Request::Register(registration) => {
+                    let registration = Registration { progress: Some(progress), asks_witnesses, ..*registration };
+                    timed(within, manager.register(registration)).await
+                }
+                Request::Renew(mut renewal) => {
+                    (renewal.quotas, renewal.asks_witnesses) = (Some(QuotaReport::default()), asks_witnesses);
+                    renewal.progress =
+                        Some(Progress { totals: vec![attempt.number; renewal.claim.shards.len()], ..progress });
+                    let granted = timed(within, manager.renew(*renewal)).await;
+                    tally.lock().renewals.extend(granted.is_ok().then(|| HolderClock.now().since(attempt.noted)));
+                    granted
+                }
+                Request::Deregister(deregistration) => {
+                    return Event::Deregistered {
+                        attempt,
+                        result: timed(within, manager.deregister(deregistration)).await,
+                    };
+                }
+            };
+            Event::Answered { attempt, result: granted }
+        }
+    }
 }
 
-async fn call(manager: ManagerClient, attempt: Attempt, request: Request, tally: SharedTally) -> Event {
-    let progress = Progress { number: attempt.number, ..Progress::default() };
-    let granted = match request {
-        Request::Register(registration) => {
-            manager.register(Registration { progress: Some(progress), ..*registration }).await
-        }
-        Request::Renew(mut renewal) => {
-            renewal.quotas = Some(QuotaReport::default());
-            renewal.progress = Some(Progress { totals: vec![attempt.number; renewal.claim.shards.len()], ..progress });
-            let granted = manager.renew(*renewal).await;
-            tally.lock().renewals.extend(granted.is_ok().then(|| HolderClock.now().since(attempt.noted)));
-            granted
-        }
-        Request::Deregister(deregistration) => {
-            return Event::Deregistered { attempt, result: manager.deregister(deregistration).await };
-        }
-    };
-    Event::Answered { attempt, result: granted }
+type Answer<T> = std::result::Result<T, CallError>;
+
+async fn timed<T>(within: Duration, call: impl Future<Output = Answer<T>>) -> Answer<T> {
+    timeout(within, call).await.unwrap_or_else(|_| Err(CallError::Unknown(format!("no answer within {within:?}"))))
 }
 
-fn follow(manager: ManagerClient, Life { executor, lease_key, .. }: Life) -> Pushes {
-    async move { manager.follow_shards(Subscription { executor, lease_key }).await }.try_flatten_stream().boxed()
+fn follow(manager: Arc<dyn Manager>, Life { executor, lease_key, .. }: Life, within: Duration) -> Pushes {
+    let opened = async move { timed(within, manager.follow_shards(Subscription { executor, lease_key })).await };
+    opened.try_flatten_stream().boxed()
 }

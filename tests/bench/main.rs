@@ -35,6 +35,7 @@ mod state_cas;
 mod tls;
 mod tunnels;
 mod viewers;
+mod witnesses;
 
 use figure::{FIGURES, Figure, Measured, Outcome};
 use leasehold::cli::{Exit, Failure, abort_on_panic, finish};

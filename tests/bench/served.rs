@@ -5,6 +5,7 @@ use crate::figure::Result;
 use crate::processes::{Process, binary, free_address};
 use leasehold_model::Address;
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -20,13 +21,19 @@ pub struct ServedManager {
     pub http: Address,
     process: Option<Process>,
     settings: Vec<String>,
+    environment: Vec<(&'static str, PathBuf)>,
     folder: TempDir,
 }
 
 impl ServedManager {
     /// Starts it with so many shards and these `KEY=VALUE` settings. All others have their defaults.
     pub async fn start(shards: u32, settings: &[&str]) -> Result<Self> {
-        let (grpc, http, folder) = (free_address()?, free_address()?, folder()?);
+        Self::start_at(free_address()?, shards, settings).await
+    }
+
+    /// The same at this gRPC address.
+    pub async fn start_at(grpc: Address, shards: u32, settings: &[&str]) -> Result<Self> {
+        let (http, folder) = (free_address()?, folder()?);
         let mut all = vec![
             format!("store.url=sqlite:{}", folder.path().join("manager.db").display()),
             format!("listen.grpc={grpc}"),
@@ -34,7 +41,7 @@ impl ServedManager {
             format!("cluster.shard_count={shards}"),
         ];
         all.extend(settings.iter().map(ToString::to_string));
-        let mut manager = Self { grpc, http, process: None, settings: all, folder };
+        let mut manager = Self { grpc, http, process: None, settings: all, environment: Vec::new(), folder };
         manager.restart().await?;
         Ok(manager)
     }
@@ -44,6 +51,7 @@ impl ServedManager {
         self.process = None;
         let log = File::options().create(true).append(true).open(self.folder.path().join("log"))?;
         let mut command = Command::new(binary()?);
+        command.envs(self.environment.iter().cloned());
         command.arg("serve").args(self.settings.iter().flat_map(|setting| ["--set", setting]));
         self.process = Some(Process::start_logged(command.stdout(Stdio::null()), log)?);
         let until = Instant::now() + START_PATIENCE;
@@ -54,6 +62,23 @@ impl ServedManager {
             sleep(Duration::from_millis(10)).await;
         }
         Ok(())
+    }
+
+    /// Restarts it with the fault matrix's library, which makes each sync take so much longer. It needs x86-64.
+    pub async fn slow_down_disk(&mut self, delay: Duration) -> Result<()> {
+        let [library, control] = ["faults.so", "faults"].map(|name| self.folder.path().join(name));
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/faults/faults_preload.c");
+        let options =
+            ["-O2", "-shared", "-fPIC", "-fno-stack-protector", "-fcf-protection=none", "-pthread", source, "-o"];
+        if !Command::new("cc").args(options).arg(&library).status()?.success() {
+            return Err(format!("{source} does not compile").into());
+        }
+        // `struct control`: the machine's clocks, and `sync_delay_ns` as the eleventh of fifteen words.
+        let mut words = [0; 15];
+        words[10] = u64::try_from(delay.as_nanos())?;
+        fs::write(&control, words.map(u64::to_ne_bytes).as_flattened())?;
+        self.environment = vec![("LD_PRELOAD", library), ("LEASEHOLD_FAULTS", control)];
+        self.restart().await
     }
 
     /// The CPU time that the present process has used, in steps of 10 ms.

@@ -53,5 +53,6 @@ mod tunnels;
 mod upgrades;
 mod uplink;
 mod wire;
+mod witnesses;
 mod wrong_use;
 mod zombie;

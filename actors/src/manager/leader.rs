@@ -46,6 +46,9 @@ use tokio::time::timeout;
 /// How long the process at a registering address may take to say who it is (R35).
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
+/// The outcome of a request that was dropped unread, because its caller had given up while it was queued.
+const CALLER_LEFT: &str = "caller_left";
+
 /// Where the answer to a registration or a renewal goes.
 pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
 /// Where the answer to another request goes.
@@ -389,6 +392,9 @@ impl Actor for Leader {
 impl Handler<Register> for Leader {
     type Result = ();
     fn handle(&mut self, Register(registration, place, reply): Register, ctx: &mut Self::Context) {
+        if reply.is_closed() {
+            return self.metrics.registered(CALLER_LEFT);
+        }
         let request = self.request(ReplyTo::Register(place, reply));
         let key_hash = key_hash(&registration.lease_key);
         let at_ms = self.clock.wall_ms();
@@ -402,6 +408,10 @@ impl Handler<Renewals> for Leader {
         for (renewal, reply) in renewals.take() {
             if ctx.state().stopping() {
                 return;
+            }
+            if reply.is_closed() {
+                self.metrics.renewed(CALLER_LEFT);
+                continue;
             }
             let request = self.request(ReplyTo::Renew(reply));
             let key_hash = key_hash(&renewal.lease_key);

@@ -1,17 +1,18 @@
 //! Sheds registrations before the `Leader` sees them, once it does not keep up.
 //!
-//! A burst is admitted, because one commit stores many registrations. A queue that stays long is not made longer: its last
-//! callers would time out, and the work done for them would be wasted.
+//! A long queue is fine while it moves: one commit stores many registrations, and a slow disk needs large groups. Once its
+//! callers wait for long, it is not made longer. The last of them would time out, and the work done for them would be wasted.
 
 use leasehold_model::error::Refusal;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The queue is long while this many registrations wait.
-const LONG: u64 = 128;
-/// How long the queue may be long before new registrations are refused.
-const MAX_BURST: Duration = Duration::from_millis(250);
+/// Nobody is refused while fewer wait.
+const LONG: usize = 128;
+/// How long the oldest may have waited before new ones are refused: a fifth of an attempt's usual deadline.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// Counts the registrations that the leader has not answered. Clones share the count.
 #[derive(Debug, Clone, Default)]
@@ -19,27 +20,28 @@ pub(super) struct RegistrationQueue(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: u64,
-    long_since: Option<Instant>,
+    /// When each arrived, in that order.
+    waiting: BTreeMap<u64, Instant>,
+    next_number: u64,
 }
 
 /// One registration's place in the queue. The leader keeps it until it answers, even if the caller has left.
 #[derive(Debug)]
-pub struct Place(RegistrationQueue);
+pub struct Place(RegistrationQueue, u64);
 
 impl RegistrationQueue {
     /// Takes a place, or refuses with `OVERLOADED`, which carries a retry hint.
     pub fn enter(&self) -> Result<Place, Refusal> {
         let mut state = self.state();
-        if state.long_since.is_some_and(|since| since.elapsed() >= MAX_BURST) {
+        let is_slow = state.waiting.first_key_value().is_some_and(|(_, since)| since.elapsed() >= MAX_WAIT);
+        if is_slow && state.waiting.len() >= LONG {
             let resource = "registrations waiting".to_owned();
-            return Err(Refusal::Overloaded { resource, used: state.waiting, limit: LONG });
+            return Err(Refusal::Overloaded { resource, used: state.waiting.len() as u64, limit: LONG as u64 });
         }
-        state.waiting += 1;
-        if state.waiting == LONG {
-            state.long_since = Some(Instant::now());
-        }
-        Ok(Place(self.clone()))
+        let number = state.next_number;
+        state.next_number += 1;
+        state.waiting.insert(number, Instant::now());
+        Ok(Place(self.clone(), number))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -49,10 +51,6 @@ impl RegistrationQueue {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut state = self.0.state();
-        state.waiting -= 1;
-        if state.waiting < LONG {
-            state.long_since = None;
-        }
+        self.0.state().waiting.remove(&self.1);
     }
 }

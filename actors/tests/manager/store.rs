@@ -1,4 +1,5 @@
 use crate::world::{LEASE, Scripted, World, local, refused, settings};
+use futures::FutureExt;
 use leasehold_actors::manager::LeadershipEnd;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::Detail;
@@ -8,6 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+
+#[tokio::test(start_paused = true)]
+async fn no_work_is_done_for_callers_that_left_while_their_requests_were_queued() {
+    local(async {
+        let (w, member, newcomer) = (World::new(8).await, Scripted::new(1), Scripted::new(2));
+        w.join(&[&member]).await;
+        let (revision, seq) = (w.stored().revision, member.renew(&w.manager).await.unwrap().seq);
+        assert!(newcomer.register(&w.manager).now_or_never().is_none());
+        assert!(member.renew(&w.manager).now_or_never().is_none());
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!((w.stored().revision, member.renew(&w.manager).await.unwrap().seq), (revision, seq.next()));
+    })
+    .await;
+}
 
 /// Group commit: while one write is in flight, commands collect; the next write carries all of them.
 #[tokio::test(start_paused = true)]
@@ -388,17 +403,17 @@ async fn an_acknowledged_registration_survives_any_end_of_the_manager() {
     .await;
 }
 
-/// A store that takes 2 s per write, and a manager with 200 registrations whose callers left after 300 ms.
+/// A store that takes 4 s per write, and a manager with 200 registrations whose callers left after 2 s.
 async fn behind_with_registrations(first: &Scripted) -> World {
     let w = World::new(8).await;
     w.place(&Scripted::new(1));
     first.register(&w.manager).await.unwrap();
     w.store.inject_when(|call| match call.op {
-        Op::Commit => vec![Fault::DelayBefore(Duration::from_secs(2))],
+        Op::Commit => vec![Fault::DelayBefore(Duration::from_secs(4))],
         _ => Vec::new(),
     });
     let burst: Vec<_> = (2..=201).map(Scripted::new).collect();
-    let answers = burst.iter().map(|executor| timeout(Duration::from_millis(300), executor.register(&w.manager)));
+    let answers = burst.iter().map(|executor| timeout(Duration::from_secs(2), executor.register(&w.manager)));
     assert!(futures::future::join_all(answers).await.iter().all(Result::is_err), "a burst is not refused");
     w
 }

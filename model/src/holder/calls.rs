@@ -3,10 +3,11 @@
 use super::event::{Attempt, Effect, Exit, Identity, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
 use super::{Following, Holder, Phase};
+use crate::backoff;
 use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{GrantSeq, ManagerId, Revision};
-use crate::lease::{attempt_deadline, holder_deadline, retry_pause};
+use crate::lease::{FIRST_PAUSE, attempt_deadline, holder_deadline, renew_at, retry_pause, spread_renewal};
 use crate::program::is_wrong_service;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::account::Receipt;
@@ -19,6 +20,9 @@ const LEAST_GAP: Duration = Duration::from_millis(20);
 
 /// The longest deadline of an attempt to register, unless `call_deadline_floor` is longer.
 const LONGEST_REGISTRATION: Duration = Duration::from_secs(10);
+
+/// The longest pause between registrations that a busy manager sheds or does not answer.
+const LONGEST_BUSY_PAUSE: Duration = Duration::from_secs(15);
 
 /// What a refused registration or renewal means.
 enum Verdict {
@@ -71,7 +75,7 @@ impl Holder {
             return;
         }
         let attempt = self.attempt(now);
-        self.next_call = None;
+        self.in_turn &= self.next_call.take().is_some_and(|at| at <= now);
         self.again = false;
         self.asked = true;
         let request = match self.following {
@@ -150,7 +154,7 @@ impl Holder {
     }
 
     pub(super) fn call_later(&mut self, at: Tick, out: &mut Vec<Effect>) {
-        self.next_call = Some(at);
+        (self.next_call, self.in_turn) = (Some(at), false);
         out.push(Effect::Arm { purpose: Purpose::Call, at });
     }
 
@@ -210,7 +214,7 @@ impl Holder {
         // Admission of what is lost closes before the lease is made longer (R20).
         self.apply(set, out);
         if counts {
-            self.failures = 0;
+            (self.failures, self.was_shed) = (0, false);
             self.ttl = Some(ttl);
             self.take_terms(attempt.noted, grant, out);
             self.ever_granted = true;
@@ -220,9 +224,10 @@ impl Holder {
         if self.again {
             self.call(now, out);
         } else if self.call.is_none() && (counts || self.next_call.is_none()) {
-            let jitter = self.random.jitter();
-            let at = self.lease.renew_at(now, jitter).unwrap_or(Tick::NEVER);
+            let schedule = if self.in_turn { renew_at } else { spread_renewal };
+            let at = schedule(now, self.lease.deadline(), self.random.jitter());
             self.call_later(at.max(now.plus(LEAST_GAP)), out);
+            self.in_turn = true;
         }
     }
 
@@ -271,13 +276,19 @@ impl Holder {
         self.call_later(next, out);
     }
 
-    /// A registration that was shed waits for the manager's hint and the whole backoff: it has no lease to lose.
+    /// Once a manager has shed a registration, further ones back off for long, also if they go unanswered. There is no lease
+    /// to lose, and each attempt takes time from those that would succeed.
     fn pause_after(&mut self, now: Tick, error: &CallError) -> Duration {
-        if let (None, CallError::Refused(shed @ Refusal::Overloaded { .. })) = (self.following, error) {
-            let backoff = retry_pause(self.failures, Duration::ZERO, self.random.jitter());
-            return shed.retry_after().unwrap_or_default() + backoff;
-        }
-        self.pause(now)
+        let hint = match (self.following, error) {
+            (None, CallError::Refused(shed @ Refusal::Overloaded { .. })) => shed.retry_after().unwrap_or_default(),
+            (None, CallError::Unknown(_)) if self.was_shed => FIRST_PAUSE,
+            _ => return self.pause(now),
+        };
+        self.was_shed = true;
+        // Several attempts must fit before a first registration is given up.
+        let longest = if self.ever_granted { LONGEST_BUSY_PAUSE } else { self.patience_until.since(now) / 4 };
+        let pause = backoff::doubled(FIRST_PAUSE, self.failures.saturating_mul(2), longest.min(LONGEST_BUSY_PAUSE));
+        hint + pause - self.random.jitter().of(pause)
     }
 
     /// R13. Also never longer than one attempt, so that an executor without a lease does not sleep through a short one.

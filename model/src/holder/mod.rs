@@ -130,12 +130,16 @@ pub struct Holder {
     /// Something happened while a call was in flight that the manager should hear of at once.
     again: bool,
     next_call: Option<Tick>,
+    /// Whether the next call, or the one in flight, is a renewal at its usual time.
+    in_turn: bool,
     /// Whether this life ever asked to be registered.
     asked: bool,
     /// Whether any grant was ever heard: then patience no longer matters.
     ever_granted: bool,
     /// When patience for the first grant ends (R38).
     patience_until: Tick,
+    /// Whether a manager has shed a registration since the last grant.
+    was_shed: bool,
     /// When a leaving process stops waiting.
     leave_until: Tick,
     recovering: BTreeMap<WorkId, usize>,
@@ -175,9 +179,11 @@ impl Holder {
             last_failure: None,
             again: false,
             next_call: None,
+            in_turn: false,
             asked: false,
             ever_granted: false,
             patience_until: Tick::NEVER,
+            was_shed: false,
             leave_until: Tick::NEVER,
             recovering: BTreeMap::new(),
             works: 0,

@@ -61,8 +61,10 @@ fn it_renews_when_a_third_of_the_time_left_has_passed_or_a_little_earlier() {
     for seed in 0..200 {
         let mut bench = Bench::new(identity());
         bench.step(Event::Started { seed });
-        bench.wait(ms(1_000));
         bench.answer(Ok(grant(1, set(M1, 10, &[]))));
+        bench.fire(Purpose::Call);
+        bench.wait(ms(1_000));
+        bench.answer(Ok(grant(2, set(M1, 10, &[]))));
         let third = bench.holder.deadline().since(bench.now) / 3;
         let waits = bench.armed(Purpose::Call).since(bench.now);
         assert!(waits <= third && waits >= third * 9 / 10, "seed {seed}: {waits:?} of {third:?}");
@@ -195,10 +197,10 @@ fn a_grant_heard_late_takes_the_place_of_the_hurried_repeat() {
     bench.fire(Purpose::Call);
     let (first, ..) = bench.call.clone().unwrap();
     bench.answer(timeout());
-    assert!(bench.armed(Purpose::Call) < bench.now.plus(ms(5_000)), "a repeat is due soon");
+    let soon = bench.now.plus(ms(50));
+    assert!(bench.armed(Purpose::Call) <= soon, "a repeat is due");
     bench.step(Event::Answered { attempt: first, result: Ok(grant(2, set(M1, 10, &[(3, 7)]))) });
-    let third = bench.holder.deadline().since(bench.now) / 3;
-    assert!(bench.armed(Purpose::Call) >= bench.now.plus(third * 9 / 10), "a third of the lease, as after any grant");
+    assert!(bench.armed(Purpose::Call) > soon, "within a third of the lease, as after any call out of turn");
 }
 
 /// Case 16: whatever was said to a call that was given up on, only a grant still counts.
@@ -528,13 +530,13 @@ fn a_first_registration_may_take_a_sixth_of_the_patience_between_the_floor_and_t
 }
 
 #[test]
-fn shed_joiners_wait_for_the_hint_and_a_doubling_backoff_with_jitter() {
+fn shed_joiners_wait_for_the_hint_and_a_growing_backoff_with_jitter() {
     let pauses = |seed| {
-        let mut bench = joiner(60_000, seed);
-        [50, 100, 200, 400, 800, 1600, 3200, 5000, 5000].map(|step| {
+        let mut bench = joiner(600_000, seed);
+        [200, 800, 3200, 12_800, 15_000, 15_000].map(|step| {
             bench.refuse(overloaded());
             let pause = bench.armed(Purpose::Call).since(bench.now);
-            assert!((ms(200 + step / 2)..=ms(200 + step)).contains(&pause), "{pause:?} at a step of {step} ms");
+            assert!((ms(200)..=ms(200 + step)).contains(&pause), "{pause:?} at a step of {step} ms");
             bench.fire(Purpose::Call);
             pause
         })
