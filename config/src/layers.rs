@@ -249,8 +249,10 @@ fn hint(key: &str, binary: &str, keys: &[&'static Key]) -> String {
     let first = key.split('.').next().unwrap_or_default();
     let last = key.rsplit('.').next().unwrap_or_default();
     let alike = strsim::normalized_damerau_levenshtein;
+    // `lease` is a section, and a key of another one.
+    let is_section = nearest(keys, ALIKE_IN_PART, |known| alike(&key, known.section())).is_some();
     if let Some(known) = nearest(keys, ALIKE, |known| alike(&key, known.path))
-        .or_else(|| nearest(keys, ALIKE_IN_PART, |known| alike(last, known.name())))
+        .or_else(|| nearest(keys, ALIKE_IN_PART, |known| alike(last, known.name())).filter(|_| !is_section))
     {
         return format!("did you mean {}?", known.path);
     }

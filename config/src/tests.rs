@@ -59,8 +59,14 @@ fn sample_changes_nothing<T: Configuration + PartialEq + std::fmt::Debug>(file: 
     assert_eq!(loaded.config, load::<T>(&Sources::default()).unwrap().config);
     let uncommented: Vec<_> =
         sample.lines().map(|line| if line.contains(" = ") { line.trim_start_matches('#') } else { line }).collect();
-    // The examples are those of an executor that archives.
-    from_text::<T>(&uncommented.join("\n").replace("to = \"none\"", "to = \"list\"")).unwrap();
+    // The examples are those of an executor that archives, and of a manager with standbys.
+    let mut text = uncommented.join("\n").replace("to = \"none\"", "to = \"list\"");
+    if T::BINARY == ManagerConfig::BINARY {
+        text = text
+            .replace("url = \"sqlite:", "url = \"etcd:https://etcd:2379\" # ")
+            .replace("= \"closed\"", "= \"redirect\"");
+    }
+    from_text::<T>(&text).unwrap();
     let stored = fs::read_to_string(in_repository("config/samples").join(file)).unwrap();
     assert_eq!(stored, sample, "`make fix` rewrites the samples");
 }

@@ -14,7 +14,7 @@ key!(
     "witness.managers",
     Kind::Addresses,
     unset "no witnesses" e.g. "m1:7470,m2:7470,m3:7470",
-    "The leadership.address of 1, 3 or 5 managers. They extend leases while no leader grants. Needs standby_grpc = redirect."
+    "The leadership.address of 1, 3 or 5 managers. They extend leases while no leader grants. Standbys must redirect."
 );
 key!(
     LEASE,

@@ -46,6 +46,7 @@ async fn what_a_manager_is_asked_and_answers_crosses_the_network_whole() {
 async fn the_status_of_a_large_cluster_arrives_whole() {
     let fake = Fake::open();
     let executor = |number| ExecutorStatus {
+        objection: None,
         id: ExecutorId::from_u128(number),
         name: owner().name,
         address: owner().address,

@@ -107,6 +107,11 @@ fn a_lease_travels_as_a_signed_number_of_milliseconds_only() {
     let file = descriptors().file.into_iter().find(|file| file.name().ends_with("manager.proto")).unwrap();
     let grant = file.message_type.iter().find(|message| message.name() == "Grant").unwrap();
     let fields: Vec<_> = grant.field.iter().map(|field| format!("{} {}", field.name(), field_type(field))).collect();
-    let others = ["advice leasehold.v1.Advice", "quotas leasehold.v1.QuotaGrant"];
+    let others = [
+        "advice leasehold.v1.Advice",
+        "witnessing leasehold.v1.Witnessing",
+        "keep_only bool",
+        "quotas leasehold.v1.QuotaGrant",
+    ];
     assert_eq!(fields, [&["set leasehold.v1.ShardSet", "ttl_ms int64", "seq uint64"], others.as_slice()].concat());
 }

@@ -273,10 +273,10 @@ async fn a_quiet_shard_is_let_go_of_within_one_renewal() {
             _ => (Way::Pass, Way::Pass),
         });
         let b = world.executor("b", 2, 0);
-        // One renewal for each doubling of the window.
+        // One renewal for each doubling of the window. It may come early.
         for moved in [1, 3, 7, 8] {
             sleep(LEASE / 3 + Duration::from_millis(100)).await;
-            assert_eq!(world.owned(&b), moved);
+            assert!(world.owned(&b) >= moved, "{} of {moved}", world.owned(&b));
         }
         let gone: Vec<_> = (0..SHARDS).map(ShardId).filter(|shard| !a.admits(*shard)).collect();
         assert_eq!(gone.len(), 8);

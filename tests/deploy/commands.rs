@@ -14,6 +14,7 @@ fn uses(page: &str, program: &str) -> Vec<Vec<String>> {
         ['\'', '"'].iter().fold(rest, |rest, &quote| rest.split(quote).step_by(2).collect::<Vec<_>>().join("1"))
     });
     let words = |rest: String| {
+        let rest = rest.replace(" 2>", " >");
         rest.split(['#', ';', '|', '&', '>', '\\']).next().unwrap().split_whitespace().map(String::from).collect()
     };
     unquoted.map(words).collect()

@@ -8,7 +8,9 @@ use leasehold_harness::{Postgres, Proxy, Relay};
 #[test]
 fn a_manager_starts_and_keeps_its_ports_open_whatever_postgresql_does_and_then_leads() {
     let mut replicas = Replicas { store: Postgres::start(), place: Place::new() };
-    let (read_only, hanging) = (replicas.store.replica(), Proxy::before(replicas.store.port()));
+    let read_only = replicas.store.replica();
+    // Not before the server that is stopped: it would wait for a connection that says nothing.
+    let hanging = Proxy::before(read_only.port());
     let start = |replicas: &Replicas<Postgres>, port: u16, cause: &str| {
         let (url, name) = (format!("store.url={}", replicas.store.url_at(port)), format!("cluster.name=c{port}"));
         let manager = replicas.manager(&[REDIRECT, &["--set", &url, "--set", &name]].concat());

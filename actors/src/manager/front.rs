@@ -120,12 +120,15 @@ impl ManagerFront {
     async fn cluster_status(&self) -> Result<ClusterStatus, CallError> {
         let status = async { self.leadership()?.handle.status(Detail::Full).await }.await;
         let Some(roster) = &self.roster else { return status };
-        let is_granting = || self.witness.as_ref().is_none_or(|witness| witness.riding_through().is_none());
+        // The last leader that this process saw may be its own former leadership.
+        let is_granting = |leader: &Address| {
+            self.witness.as_ref().is_none_or(|own| own.address != *leader && own.riding_through().is_none())
+        };
         let mut status = match status {
             Ok(status) => status,
             // A leader that grants knows better than a probe from here.
-            Err(error @ CallError::Refused(Refusal::NotLeader { leader: Some(_) })) if is_granting() => {
-                return Err(error);
+            Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })) if is_granting(&leader) => {
+                return Err(Refusal::NotLeader { leader: Some(leader) }.into());
             }
             Err(error) => {
                 return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 pub struct Witness {
     /// `None` once the process stops.
     core: Arc<Mutex<Option<witness::Witness>>>,
+    pub(super) address: Address,
     clock: SharedClock,
     status: watch::Receiver<LeaderStatus>,
     extended: Counter,
@@ -41,8 +42,8 @@ impl Witness {
         let requests = Family::<[(&str, &str); 1], Counter>::default();
         let [extended, refused, polls] =
             ["extended", "refused", "poll"].map(|kind| requests.get_or_create(&[("kind", kind)]).clone());
-        let core = Arc::new(Mutex::new(Some(witness::Witness::start(address, clock.now()))));
-        let witness = Self { core, clock, status, extended, refused, polls };
+        let core = Arc::new(Mutex::new(Some(witness::Witness::start(address.clone(), clock.now()))));
+        let witness = Self { core, address, clock, status, extended, refused, polls };
         registry.register("leasehold_witness_requests", "Requests that this manager answered as a witness", requests);
         registry.register_collector(Box::new(witness.clone()));
         witness

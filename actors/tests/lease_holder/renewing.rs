@@ -185,7 +185,7 @@ async fn a_lease_of_a_day_is_held_from_the_first_hour_on() {
         assert_eq!(bench.admits(3), Ok(7));
         let inspection = bench.holder.send(Inspect).await.unwrap();
         assert!(inspection.lease_remaining_ms > 16 * 3_600 * 1_000);
-        assert_eq!(bench.manager.renewals().len(), 0);
+        assert!(bench.manager.renewals().len() <= 1, "only the first renewal may come early");
     })
     .await;
 }
@@ -381,10 +381,11 @@ async fn renewals_report_the_condition_without_asking_the_host() {
         bench.pulse.agents.store(5, Ordering::Relaxed);
         bench.pulse.running.store(2, Ordering::Relaxed);
         bench.pulse.oldest_began.store(bench.now().0, Ordering::Relaxed);
-        tokio::time::sleep(secs(20)).await;
-        let (at, renewal) = bench.manager.renewals().remove(0);
+        let began = bench.now();
+        tokio::time::sleep(secs(40)).await;
+        let (at, renewal) = bench.manager.renewals().pop().unwrap();
         assert_eq!((renewal.condition.agents, renewal.condition.running), (5, 2));
-        assert!(renewal.condition.oldest_running_ms > 16_000 && at > bench.now().minus(secs(4)));
+        assert!(Duration::from_millis(renewal.condition.oldest_running_ms).abs_diff(at.since(began)) < secs(1));
         let inspection = bench.holder.send(Inspect).await.unwrap();
         assert!(inspection.condition.oldest_running_ms >= 20_000);
     })

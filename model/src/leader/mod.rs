@@ -354,6 +354,7 @@ impl Leader {
         self.due = Tick::NEVER;
         // Also while nobody renews: a leadership that is over must not be noticed by chance.
         self.leases.confirm(now, out);
+        self.leases.review_hearing(now);
         self.look_around(now, out);
         self.quotas.review_all();
         self.planner.wake_all();

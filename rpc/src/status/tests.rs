@@ -178,7 +178,10 @@ fn details_that_are_missing_or_out_of_range_make_no_refusal() {
     for refusal in every_refusal() {
         let all: std::collections::HashMap<String, String> =
             details(&refusal).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        for name in all.keys().filter(|name| !["owner_id", "leader"].contains(&name.as_str())) {
+        // A parked shard's `why` is for older clients. Without `parked` it is an unassigned one.
+        let is_parked = matches!(refusal, Refusal::ShardParked { .. });
+        let optional = if is_parked { ["why", "parked"] } else { ["owner_id", "leader"] };
+        for name in all.keys().filter(|name| !optional.contains(&name.as_str())) {
             let mut fewer = all.clone();
             fewer.remove(name);
             assert_eq!(details::refusal(refusal.reason(), &fewer), None, "{refusal:?} without {name}");

@@ -30,7 +30,10 @@ impl Leader {
                 tracing::warn!(%name, why, "a move failed; further moves to this executor pause");
             }
             Finding::Bad(shard) => {
-                tracing::error!(%shard, "a bad shard: executors that load other shards refuse it; `shard-manager explain` gives their reasons");
+                tracing::error!(
+                    shard = shard.0,
+                    "a bad shard: executors that load other shards refuse it; `shard-manager explain` gives their reasons"
+                );
             }
             Finding::Suspects(shards) => {
                 tracing::warn!(
@@ -39,7 +42,11 @@ impl Leader {
                 );
             }
             Finding::Parked(shard, by) => {
-                tracing::error!(%shard, by, "a shard is parked; mend its data or the code, then run `shard-manager unpark`");
+                tracing::error!(
+                    shard = shard.0,
+                    by,
+                    "a shard is parked; mend its data or the code, then run `shard-manager unpark`"
+                );
             }
             Finding::Silent(name) => {
                 tracing::warn!(%name, "this executor did not answer before many shards were given away; it gets none until it renews");

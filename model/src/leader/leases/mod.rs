@@ -56,6 +56,8 @@ pub(super) struct Leases {
     unstored: Deadlines<ExecutorId>,
     /// `None` if no executor can have witnesses.
     polls: Option<Polls>,
+    /// When most executors last missed their grants.
+    mostly_unheard_at: Tick,
 }
 
 impl Leases {
@@ -66,6 +68,7 @@ impl Leases {
         let any_terms = terms.iter().chain(stored.iter().flat_map(|(_, lease)| &lease.terms)).next();
         let mut leases = Self {
             polls: any_terms.map(|terms| Polls::new(terms.lease, from)),
+            mostly_unheard_at: Tick::ZERO,
             plain: settings.lease,
             terms,
             executors: Table::default(),
@@ -147,10 +150,26 @@ impl Leases {
         }
     }
 
-    /// R46. Being refused would cost its shards to an executor that rides through, so that one has as long as a plain lease.
+    /// R46. A refusal would cost an executor that rides through its shards. So that one has as long as a plain lease, and the
+    /// time does not count in which most executors missed their grants.
     fn is_deaf(&self, now: Tick, lease: &Lease, ttl: Ttl) -> bool {
-        let patience = if lease.is_witnessed && !lease.reports_lapse { ttl.max(self.plain) } else { ttl };
-        lease.unheard_for(now) >= patience.as_duration()
+        if lease.is_witnessed && !lease.reports_lapse {
+            return lease.unheard_for(now).min(now.since(self.mostly_unheard_at)) >= ttl.max(self.plain).as_duration();
+        }
+        lease.unheard_for(now) >= ttl.as_duration()
+    }
+
+    /// Looks whether most of the executors that ask miss their grants. Then the leader is too slow, and nobody is deaf.
+    pub fn review_hearing(&mut self, now: Tick) {
+        if self.terms.is_none() {
+            return;
+        }
+        let asking =
+            || self.executors.values().filter(|it| it.asked_at.is_some_and(|at| now.since(at) < it.length() * 2));
+        let missing = asking().filter(|it| it.missed_a_grant() && it.unheard_for(now) > it.length());
+        if missing.count() * 2 > asking().count() {
+            self.mostly_unheard_at = now;
+        }
     }
 
     /// R6: never longer than what is stored.

@@ -173,3 +173,17 @@ fn r46_a_grant_that_was_lost_before_riding_through_costs_no_shard() {
         c.w.ask_to_renew(Renewal { progress: Some(Progress { lapsed: true, ..Progress::default() }), ..unheard });
     assert_eq!(c.w.refusal(request), &Refusal::Unheard, "one that has lapsed has nothing to lose");
 }
+
+#[test]
+fn r46_a_leader_whose_grants_reach_few_refuses_nobody_that_rides_through() {
+    for (hearing, is_refused) in [(vec![1, 2], true), (vec![1], false)] {
+        let mut c = Cluster { renewing: hearing.clone(), ..Cluster::new(witnessed("abc"), 3) };
+        for _ in 0..62 {
+            c.run(1);
+            for n in (1..=3).filter(|n| !hearing.contains(n)) {
+                c.w.ask_to_renew(Renewal { heard: GrantSeq(1), ..c.renewal(n) });
+            }
+        }
+        assert_eq!(c.w.noted(&Note::Unheard(executor(3))) > 0, is_refused);
+    }
+}

@@ -33,7 +33,10 @@ pub(crate) struct Address {
 /// Takes the password that stands before the host out of `base`, which has no parameters.
 fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
     let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
-    let Some((login, place)) = rest.rsplit_once('@') else { return Ok((base.to_owned(), None)) };
+    // After a whole login and a host, an @ belongs to the database's name.
+    let server = rest.split_once('/').filter(|(server, database)| server.contains('@') && !database.contains('/'));
+    let Some(at) = server.map_or(rest, |(server, _)| server).rfind('@') else { return Ok((base.to_owned(), None)) };
+    let (login, place) = (&rest[..at], &rest[at + 1..]);
     let Some((user, password)) = login.split_once(':') else { return Ok((base.to_owned(), None)) };
     if login.contains('/') {
         // Part of a password would be taken for the host or the database, which errors quote.
@@ -187,6 +190,11 @@ mod tests {
             let told = format!("{}: {}", crate::StoreUrl::Postgres(url.clone()), refused(&url));
             assert!(told.contains("percent-encode") && !told.contains("cret"), "{password}: {told}");
         }
+    }
+
+    #[test]
+    fn the_name_of_a_database_may_have_an_at_sign() {
+        assert_eq!(split_password("postgres://me:pw@db/a@b"), Ok(("postgres://me@db/a@b".to_owned(), Some("pw"))));
     }
 
     #[test]

@@ -35,7 +35,7 @@ async fn watch_host(server: Arc<Server>, index: usize) {
             Ok(None) => RECONNECT_AFTER_REFUSAL,
             Err(failed) => {
                 // `status` reports the host.
-                tracing::debug!(place = server.place, index, %failed, "a host could not be asked for its timeline");
+                tracing::debug!(place = server.place, index, error = %failed, "a host could not be asked for its timeline");
                 RETRY_AFTER
             }
         };

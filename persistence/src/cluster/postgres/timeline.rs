@@ -21,7 +21,7 @@ pub(crate) async fn read(connection: &mut PgConnection, limit: Duration) -> Resu
         match within(limit, ask).await {
             Ok(timeline) => return Ok(timeline.and_then(|it| it.try_into().ok())),
             Err(failed) if refused(&failed) && !is_transient(&failed) => {
-                tracing::debug!(%failed, query, "the server refuses a query for its timeline");
+                tracing::debug!(error = %failed, query, "the server refuses a query for its timeline");
             }
             Err(failed) => return Err(failed),
         }
