@@ -77,7 +77,7 @@ async fn balanced(world: &World, nodes: &[Rc<Node>], within: Duration) {
 async fn a_manager_and_an_executor_that_stood_still_together_end_up_balanced() {
     for settle in [Duration::ZERO, 3 * SECOND] {
         for later in [-120_i64, -45, -10, 0, 1, 10, 20, 29, 31, 45, 59, 61, 75, 120] {
-            cluster(Terms { settle, check_every: SECOND / 5, ..Terms::default() }, async |world| {
+            cluster(Terms { settle, ..Terms::default() }, async |world| {
                 let nodes: Vec<_> = (1..=3).map(|n| world.executor(&format!("e{n}"), n, 0)).collect();
                 world.settled().await;
                 let before = rows(&world);
