@@ -45,12 +45,17 @@ export class Call<S> implements OpenEntry<S> {
 }
 
 /** A request that holds an entry may enter that shard again during its hand-over (F1). */
-export function admit<S>({ host }: Member<S>, shard: number): Call<S> | undefined {
+export function admitting<S>({ host }: Member<S>, shard: number): Assignment<S> | undefined {
   const assignment = host.assignments.get(shard);
   const scope = currentScope();
   if (!assignment?.loaded || scope?.barred) return undefined;
   const isOpen = assignment.admits ? host.valid : scope?.holds(assignment) && assignment.check();
-  return isOpen ? new Call(assignment, assignment.loaded.state, scope) : undefined;
+  return isOpen ? assignment : undefined;
+}
+
+export function admit<S>(member: Member<S>, shard: number): Call<S> | undefined {
+  const assignment = admitting(member, shard);
+  return assignment?.loaded && new Call(assignment, assignment.loaded.state, currentScope());
 }
 
 /** Follows an `admit` that failed. */

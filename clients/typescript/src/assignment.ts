@@ -53,6 +53,8 @@ export class Assignment<S> {
   readonly past: Past;
   readonly ending = sharedController();
   readonly over = sharedController();
+  /** Aborts at half the grace of a hand-over, or at a loss. */
+  readonly stopTasks = sharedController();
   readonly calls = new Running();
   /** Fulfilled when the shard may be released. */
   readonly finished = new Deferred();
@@ -65,7 +67,6 @@ export class Assignment<S> {
   readonly #host: Host<S>;
   readonly #watchers = new Set<Watcher>();
   readonly #tasks = new Running();
-  readonly #stopTasks = sharedController();
   readonly #serving: Promise<void>;
   #timers: NodeJS.Timeout[] = [];
   /** The deadline for which the timers are set. */
@@ -171,7 +172,7 @@ export class Assignment<S> {
     unscoped(() => {
       this.over.abort(reason);
       for (const watcher of this.#watchers) watcher.onLeaseOver();
-      for (const controller of [this.ending, this.#stopTasks]) controller.abort(reason);
+      for (const controller of [this.ending, this.stopTasks]) controller.abort(reason);
       this.#host.changed(this.lease.shard);
       void this.#finish(why);
     });
@@ -179,13 +180,13 @@ export class Assignment<S> {
 
   spawn(task: (signal: AbortSignal) => unknown): void {
     if (!this.check()) return;
-    if (this.#stage === "onRevoked" || this.#stopTasks.signal.aborted) {
+    if (this.#stage === "onRevoked" || this.stopTasks.signal.aborted) {
       this.#log("warn", "a task was spawned too late in the hand-over, and does not run");
       return;
     }
     this.#tasks.count++;
     Promise.resolve()
-      .then(() => this.check() && task(this.#stopTasks.signal))
+      .then(() => this.check() && task(this.stopTasks.signal))
       .catch((error) => this.#taskFailed(error))
       .finally(() => this.#tasks.end());
   }
@@ -199,7 +200,7 @@ export class Assignment<S> {
 
   #abortTasks(): void {
     if (this.#tasks.count > 0) this.#log("warn", "a task outlasted half the grace; let it stop at lease.ending");
-    this.#stopTasks.abort();
+    this.stopTasks.abort();
   }
 
   /** Whether the service's code only stopped because one of this lease's signals told it to. */

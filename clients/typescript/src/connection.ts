@@ -5,18 +5,21 @@ import { LeaseholdError } from "./errors.js";
 import { Deferred } from "./waiting.js";
 import { decode, encode, type Incoming, MAX_LINE_BYTES } from "./wire.js";
 
+export const HELLO_WITHIN_MS = 10_000;
 const NEWLINE = 10;
 
-export class Connection {
+export class Connection<Line = Incoming> {
   readonly socket: Socket;
   /** Fulfilled when the connection has closed, with the first error. */
   readonly closed = new Deferred<Error | undefined>();
-  readonly #receive: (message: Incoming) => void;
+  readonly #receive: (message: Line) => void;
+  readonly #maxLineBytes: number;
   #partial: Buffer[] = [];
   #partialBytes = 0;
 
   /** If `receive` throws, the connection closes with that error. */
-  constructor(path: string, receive: (message: Incoming) => void) {
+  constructor(path: string, receive: (message: Line) => void, maxLineBytes = MAX_LINE_BYTES) {
+    this.#maxLineBytes = maxLineBytes;
     this.#receive = receive;
     this.socket = createConnection({ path });
     this.socket.on("error", (error) => this.closed.resolve(error));
@@ -32,7 +35,7 @@ export class Connection {
 
   /** Returns `false` if the line is dropped, because the holder has stopped reading. */
   write(message: object): boolean {
-    if (!this.socket.writable || this.socket.writableLength > MAX_LINE_BYTES) return false;
+    if (!this.socket.writable || this.socket.writableLength > this.#maxLineBytes) return false;
     this.socket.write(`${encode(message)}\n`);
     return true;
   }
@@ -43,9 +46,10 @@ export class Connection {
       const part = chunk.subarray(start, end < 0 ? undefined : end);
       this.#partial.push(part);
       this.#partialBytes += part.length;
-      if (this.#partialBytes > MAX_LINE_BYTES) throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
+      if (this.#partialBytes > this.#maxLineBytes)
+        throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
       if (end < 0) return;
-      const line = Buffer.concat(this.#partial).toString();
+      const line = (this.#partial.length === 1 ? part : Buffer.concat(this.#partial)).toString();
       [this.#partial, this.#partialBytes, start] = [[], 0, end + 1];
       this.#receive(decode(line));
     }

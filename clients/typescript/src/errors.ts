@@ -1,4 +1,4 @@
-/** The errors of this package, except `NotMine`. */
+/** The errors of this package, except `NotMine` and those of objects. */
 
 import { inspect } from "node:util";
 

@@ -46,7 +46,7 @@ export class Host<S> {
 
   constructor(member: Member<S>, setup: Setup<S>) {
     this.member = member;
-    this.handler = setup.handler;
+    this.handler = setup.handler ?? { onAssigned: () => undefined as S, onLost() {} };
     this.logger = setup.logger;
     this.clock = setup.clock;
   }

@@ -13,14 +13,15 @@ import { reserveAmongWorkers } from "./workers.js";
  * this process has a lease. Callbacks may run before that. The process then stays alive until it leaves.
  * @throws LeaseholdError
  */
-export async function join<State>(
+export async function join<State = undefined>(
   managers: string | readonly string[] | null,
   options: JoinOptions<State>,
 ): Promise<Shards<State>> {
   const wire = wireOptions(managers, options);
   const { handler, logger = console, address = "" } = options;
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
-  const member = new Member({ name, handler, logger, clock: bootClock });
+  const objects = options.store ? { ...options, wallClock: Date.now, idleClock: () => performance.now() } : undefined;
+  const member = new Member({ name, handler, logger, clock: bootClock, objects });
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {
     for (const giveUp of reserved) giveUp();

@@ -2,9 +2,10 @@
 
 import { randomUUID } from "node:crypto";
 import { ChildHolder } from "./child.js";
-import { Connection } from "./connection.js";
+import { Connection, HELLO_WITHIN_MS } from "./connection.js";
 import { describe, LeaseholdError } from "./errors.js";
 import type { Member } from "./member.js";
+import { ObjectsLink } from "./objects/link.js";
 import { inUserTerms, type JoinOptions } from "./options.js";
 import { MAX_SILENCE_MS, Silence } from "./silence.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
@@ -15,7 +16,6 @@ const FIRST_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 2000;
 /** How often the socket of a holder that is starting is tried. */
 const STARTING_PAUSE_MS = 10;
-const HELLO_WITHIN_MS = 10_000;
 /** How long a holder may take, beyond `joinTimeoutMs`, to say why it cannot join. */
 const JOIN_MARGIN_MS = 5000;
 /** How long leaving may take beyond the drain and the grace. */
@@ -32,6 +32,7 @@ export class Link<S> {
   readonly #wire: Record<string, unknown>;
   readonly #holder: ChildHolder | { socket: string };
   readonly #application = randomUUID();
+  readonly #objects: ObjectsLink | undefined;
   readonly #wakeUp = new Changes();
   #connection: Connection | undefined;
   /** Bounds joining, and later leaving. */
@@ -52,6 +53,7 @@ export class Link<S> {
     this.#options = options;
     this.#wire = wire;
     this.#holder = options.socket === undefined ? new ChildHolder() : { socket: options.socket };
+    this.#objects = member.objects && new ObjectsLink(member.objects, this.#holder.socket, this.#application);
   }
 
   /** Returns when the membership is over and nothing of it is left. */
@@ -103,6 +105,7 @@ export class Link<S> {
     this.#watch();
     if (message.ready) this.#pauseMs = FIRST_PAUSE_MS;
     this.#left = message.left ?? false;
+    if (message.shard_count && !this.#left) this.#objects?.open();
     if (this.#left && this.#member.leaving) this.#end();
     else if (this.#left) connection.socket.destroy();
   }
@@ -197,6 +200,7 @@ export class Link<S> {
     clearTimeout(this.#watchdog);
     this.#silence?.stop();
     void this.#member.end(error);
+    this.#objects?.close();
     this.#wakeUp.notify();
     const socket = this.#connection?.socket;
     if (error) socket?.destroy();

@@ -4,6 +4,7 @@ import type { Clock } from "./clock.js";
 import { LeaseholdError } from "./errors.js";
 import type { Handler, Logger } from "./handler.js";
 import { Host } from "./host.js";
+import { type ObjectsSetup, Runtime } from "./objects/runtime.js";
 import { Reservations } from "./quotas.js";
 import { Requests } from "./requests.js";
 import { unscoped } from "./scope.js";
@@ -21,9 +22,11 @@ export const NOT_JOINED = "none";
 
 export interface Setup<S> {
   readonly name: string;
-  readonly handler: Handler<S>;
+  readonly handler: Handler<S> | undefined;
   readonly logger: Logger;
   readonly clock: Clock;
+  /** Set if there is a store. */
+  readonly objects?: ObjectsSetup;
 }
 
 export class Member<S> {
@@ -32,6 +35,7 @@ export class Member<S> {
   readonly requests = new Requests();
   readonly reservations: Reservations;
   readonly shards: Shards<S>;
+  readonly objects: Runtime | undefined;
   /** Fulfilled when the holder is ready for the first time. */
   readonly joined = new Deferred();
   /** Fulfilled when the service asks to leave. */
@@ -57,6 +61,7 @@ export class Member<S> {
     this.host = new Host(this, setup);
     this.reservations = new Reservations(this.requests, () => this.host.valid);
     this.shards = new Shards(this);
+    this.objects = setup.objects && new Runtime(this, setup.objects);
   }
 
   /** Takes a line of the holder, other than an error that closes the connection. */

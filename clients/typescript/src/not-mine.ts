@@ -2,7 +2,7 @@
 
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { problem, rawResponse } from "./problem.js";
+import { problem, refuseUpgrade, respond } from "./problem.js";
 
 const RETRY_AFTER_MS = 50;
 /** @internal */
@@ -65,15 +65,12 @@ export class NotMine extends Error {
 
   /** Answers a request of `node:http` or Express. */
   respond(response: ServerResponse): void {
-    const { body } = this;
-    response.writeHead(this.status, { ...this.headers, "content-length": Buffer.byteLength(body) }).end(body);
+    respond(this, response);
   }
 
   /** Answers on the socket of an `upgrade` event, and closes it. */
   refuseUpgrade(socket: Duplex): void {
-    // A caller that has gone needs no answer.
-    socket.on("error", () => socket.destroy());
-    socket.end(rawResponse(this), () => socket.destroy());
+    refuseUpgrade(this, socket);
   }
 
   /** For servers that take a `fetch` handler. */

@@ -4,10 +4,18 @@ import { basename, extname } from "node:path";
 import { inspect } from "node:util";
 import { LeaseholdError } from "./errors.js";
 import type { Handler, Logger } from "./handler.js";
+import type { CacheOptions } from "./objects/api.js";
 
-/** Set `handler`, and at least `address` or `name`. docs/library.md describes each option. */
-export interface JoinOptions<State> {
-  handler: Handler<State>;
+/** Set at least `address` or `name`. docs/library.md describes each option. */
+export interface JoinOptions<State = undefined> extends CacheOptions {
+  /** What to do when a shard comes or goes. Objects need none. */
+  handler?: Handler<State>;
+  /** The database for objects: a PostgreSQL URL, or `sqlite:FILE` for the processes of one machine. */
+  store?: string;
+  /** Separates the objects of clusters that share a database. Default: the cluster's name. */
+  namespace?: string;
+  /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
+  storeTimeoutMs?: number;
   /** `host:port` for callers. */
   address?: string;
   /** Unique in the cluster and stable across restarts. Default: from the address. */
@@ -86,31 +94,53 @@ const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers",
   tlsCertFile: TEXT,
   tlsKeyFile: TEXT,
   tlsServerName: TEXT,
+  store: TEXT,
+  namespace: TEXT,
+  storeTimeoutMs: COUNT,
+  cacheObjects: COUNT,
+  cacheBytes: COUNT,
+  cacheIdleMs: COUNT,
 };
+const CACHE_OPTIONS = ["cacheObjects", "cacheBytes", "cacheIdleMs"] as const;
+/** The options that the holder does not get. */
+const LOCAL_OPTIONS = ["socket", "logger", ...CACHE_OPTIONS];
 
 const wireName = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID_OPTION", message);
 
 /** @internal Checks the types, and returns the options for `hello`. The holder checks the values. */
 export function wireOptions<S>(managers: unknown, options: JoinOptions<S>): Record<string, unknown> {
-  checkHandler(options?.handler);
+  if (typeof options !== "object" || !options) throw invalid("options: expected an object, such as { address }");
+  checkHandler(options.handler);
   if ("managers" in options) throw invalid("managers: pass them as the first argument of join");
-  const wire: Record<string, unknown> = { service: programName(), max_preparing: options.handler.onPrepare ? 8 : 0 };
+  const wire: Record<string, unknown> = { service: programName(), max_preparing: options.handler?.onPrepare ? 8 : 0 };
   for (const [name, value] of Object.entries({ ...options, managers: managers ?? undefined })) {
     if (name === "handler") continue;
     if (!Object.hasOwn(KINDS, name)) throw invalid(`${name}: there is no such option${suggestion(name)}`);
     if (value === undefined) continue;
-    const [expected, accepts] = KINDS[name as keyof typeof KINDS];
-    if (!accepts(value)) throw invalid(`${name}: ${inspect(value)} is not accepted; expected ${expected}`);
-    if (name !== "socket" && name !== "logger") wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
+    checkOption(name as keyof typeof KINDS, value);
+    if (!LOCAL_OPTIONS.includes(name)) wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
   }
   if (!wire.managers && !wire.via) throw invalid("managers: expected host:port, or the option via");
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   return wire;
 }
 
+function checkOption(name: keyof typeof KINDS, value: unknown): void {
+  const [expected, accepts] = KINDS[name];
+  if (accepts(value)) return;
+  // A store may hold a password.
+  throw invalid(`${name}: ${name === "store" ? "the value" : inspect(value)} is not accepted; expected ${expected}`);
+}
+
+/** @internal */
+export function checkCacheOptions(options: CacheOptions): void {
+  for (const name of CACHE_OPTIONS) if (options[name] !== undefined) checkOption(name, options[name]);
+}
+
 /** @internal */
 export function checkHandler(handler: unknown): void {
+  if (handler === undefined) return;
   const given = ["onRevoked", "onPrepare", "onPromoted", "load"].filter((name) => Object(handler)[name] !== undefined);
   for (const name of ["onAssigned", "onLost", ...given]) {
     if (!hasMethod(handler, name)) throw invalid(`handler.${name}: expected a function`);

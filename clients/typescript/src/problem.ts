@@ -1,6 +1,7 @@
 /** Error responses in the format of docs/errors.md. */
 
-import { STATUS_CODES } from "node:http";
+import { type ServerResponse, STATUS_CODES } from "node:http";
+import type { Duplex } from "node:stream";
 
 /** The start of a problem's `type`. It is an identifier, not a link. */
 const PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
@@ -21,6 +22,16 @@ export function outcomeUnknown(why: string): Problem {
   const unknown = problem(504, "OUTCOME_UNKNOWN", `the request may have run: ${why}`, { may_have_run: true });
   unknown.headers["leasehold-outcome"] = "unknown";
   return unknown;
+}
+
+export function respond({ status, headers, body }: Problem, response: ServerResponse): void {
+  response.writeHead(status, { ...headers, "content-length": Buffer.byteLength(body) }).end(body);
+}
+
+export function refuseUpgrade(refusal: Problem, socket: Duplex): void {
+  // A caller that has gone needs no answer.
+  socket.on("error", () => socket.destroy());
+  socket.end(rawResponse(refusal), () => socket.destroy());
 }
 
 /** The whole response, for a socket that is closed after it. */

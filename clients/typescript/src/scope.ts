@@ -1,26 +1,38 @@
 /** What one HTTP request has entered. The middleware opens a scope, and it follows the request's asynchronous work. */
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { Awaitable } from "./handler.js";
 import type { NotMine } from "./not-mine.js";
+import type { ObjectError } from "./objects/errors.js";
 
 /** How long the work of a refused request stays out. A timer or a pooled connection may keep its scope for ever. */
 const BARRED_MS = 30_000;
 
-const scopes = new AsyncLocalStorage<Scope | undefined>();
+interface Context {
+  readonly scope: Scope | undefined;
+  /** Set while the block of a turn runs. */
+  blockAssignment?: object;
+}
+
+/** Requests and turns share one storage, because each further one slows every promise down. */
+const contexts = new AsyncLocalStorage<Context | undefined>();
 
 export class Scope {
   /** Once it is true, the request cannot be refused. */
   entered = false;
   /** The last `NotMine` that was thrown at the request. */
   refusal: NotMine | undefined;
+  /** The last `ObjectError` of each code that was thrown at the request. */
+  failures: Map<unknown, ObjectError> | undefined;
   /** The shards of the keys that `newKey` made for the request. */
   readonly newKeyShards = new Set<number>();
   /** The number of open entries, by assignment. */
   readonly #entries = new Map<object, number>();
+  readonly #context: Context = { scope: this };
   #barredUntil: number | undefined;
 
   run<T>(work: () => T): T {
-    return scopes.run(this, work);
+    return contexts.run(this.#context, work);
   }
 
   holds(assignment: object): boolean {
@@ -49,10 +61,32 @@ export class Scope {
 }
 
 export function currentScope(): Scope | undefined {
-  return scopes.getStore();
+  return contexts.getStore()?.scope;
 }
 
-/** Callbacks and tasks belong to no request, even if one caused them. */
+/** Runs a turn's block. The work that it starts counts as inside the turn until the block ends (K9). */
+export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | Promise<T> {
+  const context: Context = { scope: currentScope(), blockAssignment: assignment };
+  const end = (): void => {
+    context.blockAssignment = undefined;
+  };
+  let running: Promise<T> | undefined;
+  try {
+    const value = contexts.run(context, block);
+    if (typeof (value as PromiseLike<T> | undefined)?.then === "function") running = Promise.resolve(value);
+    return running ?? (value as T);
+  } finally {
+    if (running === undefined) end();
+    else running.then(end, end);
+  }
+}
+
+/** The assignment of the turn inside whose block the caller runs. */
+export function blockAssignment(): object | undefined {
+  return contexts.getStore()?.blockAssignment;
+}
+
+/** Callbacks and tasks belong to no request or turn, even if one caused them. */
 export function unscoped<T>(work: () => T): T {
-  return scopes.getStore() ? scopes.run(undefined, work) : work();
+  return contexts.getStore() ? contexts.run(undefined, work) : work();
 }

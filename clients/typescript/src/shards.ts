@@ -1,12 +1,13 @@
 /** The service's handle to its shards. */
 
 import { admit, admitLater } from "./admission.js";
-import { describe } from "./errors.js";
+import { describe, LeaseholdError } from "./errors.js";
 import type { Awaitable, Lease } from "./handler.js";
 import { nativeXxh3 } from "./installed.js";
 import type { Member } from "./member.js";
 import { newKey } from "./new-key.js";
 import type { Owner } from "./not-mine.js";
+import type { KindOptions, Objects } from "./objects/api.js";
 import type { Quotas } from "./quotas.js";
 import { ownerIn } from "./routing.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
@@ -33,7 +34,7 @@ export interface EnterOptions {
 }
 
 /** The shards of this process, as `join` returns them. */
-export class Shards<State> implements AsyncDisposable {
+export class Shards<State = unknown> implements AsyncDisposable {
   readonly #member: Member<State>;
 
   /** @internal */
@@ -44,6 +45,16 @@ export class Shards<State> implements AsyncDisposable {
   /** @internal */
   static memberOf<S>(shards: Shards<S>): Member<S> {
     return shards.#member;
+  }
+
+  /**
+   * Declares a kind of object: durable state for each key. `kind` has 1 to 128 letters, digits, `.`, `_` or `-`.
+   * @throws LeaseholdError if `join` got no `store`, or the kind is declared already.
+   */
+  objects<T, Stored = unknown>(kind: string, options: KindOptions<T, Stored>): Objects<T> {
+    const { objects } = this.#member;
+    if (objects) return objects.declare(kind, options);
+    throw new LeaseholdError("INVALID_OPTION", 'store: objects need this option of join, such as "sqlite:objects.db"');
   }
 
   /**
@@ -126,11 +137,12 @@ export class Shards<State> implements AsyncDisposable {
   }
 
   /**
-   * The lease's metrics in the OpenMetrics text format.
+   * The metrics of the lease and of objects, in the OpenMetrics text format.
    * @throws LeaseholdError if the holder cannot be asked.
    */
   async metrics(): Promise<string> {
-    const text = await this.#member.requests.metrics();
+    const ofHolder = await this.#member.requests.metrics();
+    const text = this.#member.objects?.metrics.addTo(ofHolder) ?? ofHolder;
     // Only this process knows whether a flush ended.
     return text.replace(UNFLUSHED, (_, name) => `${name} ${this.#member.host.unflushed}`);
   }

@@ -1,4 +1,4 @@
-/** Test a handler without a manager or a binary. The test plays the holder; the rest is the production code. */
+/** Test a service without a manager, binary or database. The test plays the holder; the rest is the production code. */
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
@@ -7,9 +7,12 @@ import { bootClock } from "./clock.js";
 import { checkCount, type LeaseOver, type Outcome } from "./errors.js";
 import type { Handler, Lease, Logger } from "./handler.js";
 import { Member } from "./member.js";
-import { checkHandler } from "./options.js";
+import type { CacheOptions } from "./objects/api.js";
+import type { Runtime } from "./objects/runtime.js";
+import { checkCacheOptions, checkHandler } from "./options.js";
 import type { Shards } from "./shards.js";
 import { type TestQuota, TestQuotas } from "./test-quotas.js";
+import { TestStore } from "./test-store.js";
 import { Changes } from "./waiting.js";
 import type { Answer, Claim, Location, Outgoing } from "./wire.js";
 
@@ -23,7 +26,7 @@ leasehold_executor_unflushed_handovers_total 0
 # EOF
 `;
 
-export interface TestOptions {
+export interface TestOptions extends CacheOptions {
   /** Default: 10,000. */
   graceMs?: number;
   /** How long a step may take beyond the grace before it throws. Default: 60,000. */
@@ -34,12 +37,14 @@ export interface TestOptions {
 /**
  * A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
  * A step that makes no sense throws, such as revoking a shard that was never assigned.
+ * Objects are stored in memory, and survive moves.
  */
-export class TestShards<State> {
+export class TestShards<State = undefined> {
   /** The handle for the code under test. */
   readonly shards: Shards<State>;
   readonly #member: Member<State>;
   readonly #quotas: TestQuotas;
+  readonly #store: TestStore;
   readonly #graceMs: number;
   readonly #timeoutMs: number;
   readonly #claimed = new Changes();
@@ -54,13 +59,17 @@ export class TestShards<State> {
   #sleptMs = 0;
   #frozen = false;
 
-  constructor(handler: Handler<State>, shardCount = 16, options: TestOptions = {}) {
+  constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
     const { graceMs = 10_000, timeoutMs = 60_000, logger = console } = options;
     checkHandler(handler);
+    checkCacheOptions(options);
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
-    const member = new Member({ name: "test", handler, logger, clock: () => bootClock() + this.#sleptMs });
+    const now = (): number => this.#store.now;
+    const objects = { ...options, wallClock: now, idleClock: now };
+    const member = new Member({ name: "test", handler, logger, clock: () => bootClock() + this.#sleptMs, objects });
+    this.#store = new TestStore(member.objects as Runtime);
     this.#member = member;
     this.#graceMs = graceMs;
     this.#timeoutMs = timeoutMs;
@@ -98,6 +107,12 @@ export class TestShards<State> {
     if (assignment.loaded) return lease;
     await this.revoke(shard);
     throw lease.over.reason;
+  }
+
+  /** Assigns every shard that is not served here yet. */
+  async assignAll(): Promise<void> {
+    const held = new Set(this.shards.held().map(({ shard }) => shard));
+    for (let shard = 0; shard < this.shards.shardCount; shard++) if (!held.has(shard)) await this.assign(shard);
   }
 
   /** Moves `shard` away in order, and waits until it is released. Returns how its lease ended. */
@@ -161,6 +176,21 @@ export class TestShards<State> {
     this.#coming.clear();
     this.#answer();
     await Promise.all([...this.#leases.keys()].map((shard) => this.lose(shard)));
+  }
+
+  /**
+   * Moves the clock of objects, which otherwise stands still, and returns when the due alarms of the assigned shards have
+   * run. Alarms run only during this call, so `advance(0)` runs those that are due now. Leases are not affected.
+   */
+  async advance(ms: number): Promise<void> {
+    checkCount("ms", ms);
+    await this.#store.advance(ms, this.#graceMs + this.#timeoutMs);
+  }
+
+  /** Makes the next commit of an object end as `OutcomeUnknown`. `stored` says whether it lands. */
+  failNextCommit(options: { stored: boolean }): void {
+    if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
+    this.#store.failures.push(options.stored);
   }
 
   /** Defines or changes a quota. */

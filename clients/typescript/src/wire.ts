@@ -1,5 +1,6 @@
 /** The lines of docs/holder.md. Epochs may exceed 2^53, so they never pass through a `number`. */
 
+import { replaceLongIntegers } from "./long-integers.js";
 import { ShardNumbers } from "./shard-numbers.js";
 
 export const VERSION = 1;
@@ -85,11 +86,8 @@ export type Request =
 
 export type Outgoing = (Claim | Request) & { line: number };
 
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-
-export function decode(line: string): Incoming {
-  const quote = (token: string): string => (/^\d{16,}$/.test(token) ? `"${token}"` : token);
-  const message = JSON.parse(/\d{16}/.test(line) ? line.replace(STRING_OR_NUMBER, quote) : line);
+export function decode<Line = Incoming>(line: string): Line {
+  const message = JSON.parse(replaceLongIntegers(line, (digits) => `"${digits}"`));
   if (typeof message?.type !== "string") throw new SyntaxError("the line has no type");
   return message;
 }

@@ -1,40 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import type { IncomingMessage, Server } from "node:http";
-import { createRequire } from "node:module";
-import { json } from "node:stream/consumers";
 import { test } from "node:test";
-import express from "express";
-import Fastify from "fastify";
+import { FRAMEWORKS, POST } from "./frameworks.js";
 import { assertFailed, assertRefused, assertUnknown, FLUSHED, read, serving, turns } from "./serving.js";
 import { gate, until } from "./support.js";
 
-type Endpoint = (request: IncomingMessage | { raw: IncomingMessage }, body: unknown) => Promise<unknown>;
-type Mount = (server: Server, endpoint: Endpoint) => unknown;
-
-function onExpress(create: typeof express): Mount {
-  return (server, endpoint) => {
-    const app = create().set("env", "test").use(create.json());
-    app.post("/", (request, response, next) => {
-      endpoint(request, request.body).then((result) => response.json(result), next);
-    });
-    server.on("request", app);
-  };
-}
-
-const FRAMEWORKS: Record<string, Mount> = {
-  "node:http": (server, endpoint) =>
-    server.on("request", async (request, response) => {
-      response.end(JSON.stringify(await endpoint(request, await json(request))));
-    }),
-  "Express 4": onExpress(createRequire(import.meta.url)("express4")),
-  "Express 5": onExpress(express),
-  Fastify: (server, endpoint) =>
-    Fastify({ serverFactory: (handler) => server.on("request", handler) })
-      .post("/", (request) => endpoint(request, request.body))
-      .ready(),
-};
-const POST = { method: "POST", headers: { "content-type": "application/json" } };
 const UPLOAD = { ...POST, headers: { ...POST.headers, expect: "100-continue" } };
 
 for (const [name, mount] of Object.entries(FRAMEWORKS)) {

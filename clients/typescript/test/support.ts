@@ -64,16 +64,22 @@ export class ScriptedHolder {
   text = "";
   greeting: Line = { type: "hello", version: 1, holder: "first", grace_ms: LONG_MS };
   socket: Socket | undefined;
+  /** The second connection. The test answers its `hello` too. */
+  readonly objects: { socket?: Socket; lines: Line[] } = { lines: [] };
   answers = 0;
 
   async listen(t: TestContext): Promise<this> {
     const server = createServer((socket) => {
-      this.socket = socket;
       const lines = createInterface(socket).on("error", () => socket.destroy());
       lines.on("line", (text) => {
         this.text += text;
-        this.lines.push(JSON.parse(text));
-        if (this.lines.at(-1)?.type === "hello") this.send(this.greeting);
+        const line = JSON.parse(text);
+        if (line.channel) this.objects.socket = socket;
+        else if (line.type === "hello") {
+          this.socket = socket;
+          this.send(this.greeting);
+        }
+        (socket === this.objects.socket ? this.objects : this).lines.push(line);
       });
     });
     t.after(() => {
@@ -86,14 +92,14 @@ export class ScriptedHolder {
     return this;
   }
 
-  async join(options: Partial<JoinOptions<string>> & { handler: Handler<string> }): Promise<Shards<string>> {
+  async join(options: JoinOptions<string>): Promise<Shards<string>> {
     const joining = join("m:1", { name: "a", socket: this.path, ...options });
     await this.answer({});
     return joining;
   }
 
-  send(line: Line): void {
-    this.socket?.write(`${JSON.stringify(line).replace(/"(\d+)n"/g, "$1")}\n`);
+  send(line: Line, socket = this.socket): void {
+    socket?.write(`${JSON.stringify(line).replace(/"(\d+)n"/g, "$1")}\n`);
   }
 
   line(type: string, matches: (line: Line) => unknown = () => true): Promise<Line> {

@@ -7,6 +7,7 @@ import type { Watcher } from "../assignment.js";
 import { LeaseOver } from "../errors.js";
 import type { Logger } from "../handler.js";
 import { NotMine } from "../not-mine.js";
+import { ERROR_HEADER, ObjectError } from "../objects/errors.js";
 import { outcomeUnknown, type Problem, problem } from "../problem.js";
 import { noShard } from "../routing.js";
 import { currentScope, Scope } from "../scope.js";
@@ -14,7 +15,7 @@ import { InvalidKey } from "./keys.js";
 import type { RequestEntry } from "./middleware.js";
 
 export const MEMBER_HEADER = "leasehold-member";
-export const SHARD_HEADER = "leasehold-shard";
+const SHARD_HEADER = "leasehold-shard";
 /** How long a hand-over waits for a silent caller, unless a quarter of the grace is less. */
 const MAX_SILENCE_MS = 1000;
 const FAILED: Problem = { status: 500, headers: { "content-type": "text/plain" }, body: "Internal Server Error\n" };
@@ -98,10 +99,14 @@ export abstract class Exchange<S> implements Watcher {
     }
     if (error instanceof NotMine && !this.scope.entered) {
       this.scope.refusal = error;
-      this.answer(this.substitute(error.status, error.headers[SHARD_HEADER]) ?? error);
+      this.answer(this.substitute(error.status, (name) => error.headers[name]) ?? error);
       return;
     }
     this.checkLease();
+    if (error instanceof ObjectError) {
+      this.answer(this.#report(error));
+      return;
+    }
     const wasTold = error instanceof LeaseOver || (error instanceof Error && error.name === "AbortError");
     if (!(wasTold && this.isEnding)) this.log("error", `failed: ${inspect(error)}`);
     this.answer(FAILED);
@@ -134,8 +139,11 @@ export abstract class Exchange<S> implements Watcher {
     if (this.#call?.assignment.check() === false && !this.#released) this.onLeaseOver();
   }
 
-  /** What to send instead of an answer with this status and `Leasehold-Shard`. A refusal must be true (F1). */
-  protected substitute(status: number, shard: unknown): Problem | undefined {
+  /** What to send instead of an answer with this status and these headers. A refusal must be true (F1). */
+  protected substitute(status: number, header: (name: string) => unknown): Problem | undefined {
+    const failure = this.scope.failures?.get(header(ERROR_HEADER));
+    if (failure?.status === status) return this.#report(failure);
+    const shard = header(SHARD_HEADER);
     if (shard === undefined || (status !== 421 && status !== 503)) return undefined;
     const { entered, newKeyShards, refusal } = this.scope;
     if (entered) {
@@ -182,6 +190,13 @@ export abstract class Exchange<S> implements Watcher {
     // A query may hold secrets.
     const { method, url = "" } = this.request;
     this.receiver.logger[level](`leasehold: ${method} ${url.replace(/\?.*/, "")} ${message}`);
+  }
+
+  /** Logs what the response leaves out, and returns the response. */
+  #report(error: ObjectError): Problem {
+    if (error.status === 500) this.log("error", `failed: ${inspect(error)}`);
+    else if (error.status > 500) this.log("warn", `failed with ${error.code}: ${error.message}`);
+    return error.problem;
   }
 
   #settle(): void {

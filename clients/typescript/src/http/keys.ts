@@ -7,7 +7,7 @@ import { inspect } from "node:util";
 export type KeyFunction = (request: IncomingMessage) => string | null | undefined;
 
 /** @internal A key is missing or unreadable. Express and Fastify answer with an error's `status`. */
-export class InvalidKey extends Error {
+export class InvalidKey extends URIError {
   readonly status = 400;
 }
 
@@ -54,11 +54,11 @@ function checkName(name: unknown, form: RegExp, what: string): void {
 
 function decodeOne(field: string, [value, ...others]: string[]): string | undefined {
   if (value === undefined) return undefined;
-  if (value === "" || others.length > 0) throw new URIError(`${field}: expected one key that is not empty`);
+  if (value === "" || others.length > 0) throw new InvalidKey(`${field}: expected one key that is not empty`);
   try {
     // Node.js gives each byte of a head as one character.
     return decodeURIComponent(value.replace(/[\x80-\xff]/g, (byte) => `%${byte.charCodeAt(0).toString(16)}`));
   } catch (cause) {
-    throw new URIError(`${field}: expected a key in percent-encoded UTF-8`, { cause });
+    throw new InvalidKey(`${field}: expected a key in percent-encoded UTF-8`, { cause });
   }
 }

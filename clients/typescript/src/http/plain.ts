@@ -2,7 +2,7 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Problem } from "../problem.js";
-import { Exchange, MEMBER_HEADER, type Receiver, SHARD_HEADER } from "./exchange.js";
+import { Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
 import { callBack, intercept, type Method } from "./intercept.js";
 
 /** An upload has stalled after so many checks in a row without progress. A blocked event loop costs only one. */
@@ -102,7 +102,7 @@ export class PlainExchange<S> extends Exchange<S> {
   #check(status: number): void {
     this.checkLease();
     if (this.#output !== "unchecked") return;
-    const substitute = this.substitute(status, this.#response.getHeader(SHARD_HEADER));
+    const substitute = this.substitute(status, (name) => this.#response.getHeader(name));
     if (substitute) this.answer(substitute);
     else this.#output = "passing";
   }

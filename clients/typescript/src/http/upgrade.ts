@@ -4,7 +4,7 @@ import type { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
 import { type Problem, rawResponse } from "../problem.js";
-import { Exchange, MEMBER_HEADER, type Receiver, SHARD_HEADER } from "./exchange.js";
+import { Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
 import { callBack, intercept, type Method, observeListeners } from "./intercept.js";
 
 const INTERNAL_ERROR = 1011;
@@ -76,7 +76,7 @@ export class UpgradeExchange<S> extends Exchange<S> {
     }
     const head = this.#head.slice(0, Math.max(length, 0));
     const status = Number(head.split(" ", 2)[1]);
-    const substitute = this.substitute(status, field(SHARD_HEADER).exec(head)?.[1]);
+    const substitute = this.substitute(status, (name) => field(name).exec(head)?.[1]);
     if (substitute) {
       this.answer(substitute);
       return this.#output(method, args);

@@ -1,0 +1,113 @@
+/** One turn, read or alarm at work on an object. A hand-over waits for it, and cancels it when its time is over (K3). */
+
+import { currentScope, unscoped } from "../scope.js";
+import { ObjectError } from "./errors.js";
+import type { CachedObject, Row } from "./object.js";
+import type { Change } from "./wire.js";
+
+export class Access {
+  readonly object: CachedObject;
+  readonly scope = currentScope();
+  /** When it is cancelled. If its request holds the shard, `hand-over` means `half the grace`. */
+  until: "hand-over" | "half the grace" | "the lease's end" = "hand-over";
+  #cancelled: ObjectError | undefined;
+  #controller: AbortController | undefined;
+  #stopWaiting: ((error: ObjectError) => void) | undefined;
+  #onTurn: (() => void) | undefined;
+
+  /** `end` must follow. */
+  constructor(object: CachedObject) {
+    this.object = object;
+    object.pin();
+    object.shard.accesses.add(this);
+    object.shard.assignment.calls.count++;
+  }
+
+  /** It is made on first use, because that is slow. */
+  get signal(): AbortSignal {
+    this.object.shard.assignment.check();
+    this.#controller ??= new AbortController();
+    if (this.#cancelled) this.#controller.abort(this.#cancelled);
+    return this.#controller.signal;
+  }
+
+  cancelIfOver(): void {
+    // Checking the lease may end it, which calls this again.
+    if (this.#mayGoOn() || this.#cancelled) return;
+    const { lease, over } = this.object.shard.assignment;
+    const why = over.signal.aborted ? over.signal.reason.message : "the shard is being handed over";
+    this.#cancelled = new ObjectError("TURN_CANCELLED", `the turn was cancelled in ${lease}: ${why}`);
+    this.#stopWaiting?.(this.#cancelled);
+    unscoped(() => this.#controller?.abort(this.#cancelled));
+  }
+
+  /** Reads the clock, and throws `TURN_CANCELLED` if the time is over. */
+  check(): void {
+    this.cancelIfOver();
+    if (this.#cancelled) throw this.#cancelled;
+  }
+
+  /** Settles as `work` does, or throws as soon as this is cancelled. */
+  wait<T>(work: PromiseLike<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.#stopWaiting = reject;
+      work.then(resolve, reject);
+      this.check();
+    });
+  }
+
+  /** Waits for the object's turn, and for its row. */
+  takeTurn(): Row | Promise<Row> {
+    const { queue, shard } = this.object;
+    if (queue.push(this) === 1) return this.#row();
+    shard.runtime.metrics.waitingTurns++;
+    const turn = new Promise<void>((resolve) => {
+      this.#onTurn = resolve;
+    });
+    return this.wait(turn).then(() => this.#row());
+  }
+
+  /** Passes the turn on, or leaves the queue. */
+  leaveTurn(): void {
+    const { queue, shard } = this.object;
+    const place = queue.indexOf(this);
+    if (place < 0) return;
+    queue.splice(place, 1);
+    const [first] = queue;
+    if (!first) return;
+    shard.runtime.metrics.waitingTurns--;
+    if (place === 0) first.#onTurn?.();
+  }
+
+  /** Once it is sent, a commit is awaited whatever becomes of the shard. */
+  commit(change: Change, next: Row): Promise<void> {
+    const { store } = this.object.shard.runtime;
+    const send = (): Promise<void> => {
+      this.check();
+      this.object.shard.accesses.delete(this);
+      return this.object.commit(change, next);
+    };
+    return store.connected ? send() : this.wait(store.reconnection()).then(send);
+  }
+
+  end(): void {
+    const { object } = this;
+    this.leaveTurn();
+    object.shard.accesses.delete(this);
+    object.unpin();
+    object.shard.assignment.calls.end();
+  }
+
+  #row(): Row | Promise<Row> {
+    const { row, loading } = this.object;
+    return row && !loading ? row : this.wait(this.object.load());
+  }
+
+  #mayGoOn(): boolean {
+    const { assignment } = this.object.shard;
+    if (!assignment.check() || (this.until === "hand-over" && this.scope?.barred)) return false;
+    if (assignment.admits || this.until === "the lease's end") return true;
+    if (assignment.stopTasks.signal.aborted) return false;
+    return this.until === "half the grace" || Boolean(this.scope?.holds(assignment));
+  }
+}

@@ -1,0 +1,93 @@
+/** Runs the alarms that the holder reports as due (K7). */
+
+import { inspect } from "node:util";
+import type { Assignment } from "../assignment.js";
+import { NotMine } from "../not-mine.js";
+import { unscoped } from "../scope.js";
+import { Access } from "./access.js";
+import type { KindOptions } from "./api.js";
+import { hasCode } from "./errors.js";
+import type { Runtime } from "./runtime.js";
+import type { DueAlarm } from "./wire.js";
+
+/** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
+const SHARD_WITHIN_MS = 1000;
+
+type Callback = NonNullable<KindOptions<unknown>["onAlarm"]>;
+
+export class Alarms {
+  readonly #runtime: Runtime;
+  readonly #kinds = new Map<string, { callback: Callback; max: number }>();
+  /** A new connection repeats the alarms that still run. */
+  readonly #running = new Set<string>();
+
+  constructor(runtime: Runtime) {
+    this.#runtime = runtime;
+  }
+
+  subscribe(kind: string, callback: Callback, max = 256): void {
+    this.#kinds.set(kind, { callback, max });
+    this.#runtime.store.tell({ type: "alarms", kind, max });
+  }
+
+  onConnected(): void {
+    for (const [kind, { max }] of this.#kinds) this.#runtime.store.tell({ type: "alarms", kind, max });
+  }
+
+  onDue(due: DueAlarm): void {
+    const { kind, key, epoch } = due;
+    const id = `${kind} ${epoch} ${key}`;
+    if (this.#running.has(id)) return;
+    this.#running.add(id);
+    void unscoped(() => this.#attempt(due)).then((failed) => {
+      this.#running.delete(id);
+      this.#runtime.store.tell({ type: "alarm_done", kind, key, epoch, failed: failed || undefined });
+    });
+  }
+
+  /** Returns whether the alarm failed, and must be repeated after a pause. */
+  async #attempt(due: DueAlarm): Promise<boolean> {
+    const callback = this.#kinds.get(due.kind)?.callback;
+    const assignment = await this.#assignment(due);
+    if (!callback || !assignment?.admits) return false;
+    const access = new Access(this.#runtime.objectsOf(assignment).object(due.kind, due.key));
+    try {
+      await run(access, due, callback);
+      return false;
+    } catch (error) {
+      const stays = assignment.check() && assignment.admits;
+      if (stays || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {
+        const { logger } = this.#runtime.member.host;
+        logger.error(`leasehold: the alarm of ${due.kind} ${JSON.stringify(due.key)} failed: ${inspect(error)}`);
+      }
+      return stays;
+    } finally {
+      access.end();
+    }
+  }
+
+  async #assignment({ key, epoch }: DueAlarm): Promise<Assignment<unknown> | undefined> {
+    const { host, shards } = this.#runtime.member;
+    const shard = shards.shardOf(key);
+    const find = (): Assignment<unknown> | undefined => {
+      const assignment = host.assignments.get(shard);
+      return assignment?.loaded && assignment.lease.epoch === BigInt(epoch) ? assignment : undefined;
+    };
+    if (!find()) await host.nextChange(shard, SHARD_WITHIN_MS);
+    return find();
+  }
+}
+
+async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback): Promise<void> {
+  const { object } = access;
+  // The alarm may have been cleared since the holder read it, or the row repaired since it was cached.
+  if ((await access.takeTurn()).alarm !== alarm && (await access.wait(object.load())).alarm !== alarm) return;
+  access.check();
+  object.alarmAssigned = false;
+  access.leaveTurn();
+  access.until = "half the grace";
+  await access.wait(Promise.resolve(callback(key, access.signal)));
+  access.until = "the lease's end";
+  const row = await access.takeTurn();
+  if (row.alarm === alarm && !object.alarmAssigned) await access.commit({ alarm: null }, { ...row, alarm: null });
+}

@@ -1,0 +1,76 @@
+/** Durable state for each key, as the service sees it. docs/objects.md is the manual. */
+
+import type { Awaitable } from "../handler.js";
+
+/** Converts a state that is no JSON value, or checks and upgrades stored ones. */
+export interface Codec<T, Stored = unknown> {
+  /** Returns a JSON value or a `Uint8Array`. An unchanged state must encode the same each time. */
+  encode(state: T): Stored;
+  /** Gets a copy of what `encode` returned. If it throws, the key fails and its row stays as it is. */
+  decode(stored: Stored): T;
+}
+
+export interface KindOptions<T, Stored = unknown> {
+  /** Makes the state of a key that has no row. It is stored once a turn changes it or sets the alarm. */
+  initial: () => T;
+  /** Default: the state must be a JSON value. A property that is `undefined` is left out. */
+  codec?: Codec<T, Stored>;
+  /**
+   * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has set
+   * it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.
+   */
+  onAlarm?: (key: string, signal: AbortSignal) => unknown;
+  /** How many calls of `onAlarm` run at a time in this process, 1 to 4,096. Default: 256. */
+  maxAlarms?: number;
+}
+
+/** One object during one turn. Changing it after the block has no effect. */
+export interface Turn<T> {
+  readonly key: string;
+  /** This turn's copy. Change it, or replace it. */
+  state: T;
+  /** When `onAlarm` is due. `null` clears the alarm. */
+  alarm: Date | null;
+  /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
+  readonly signal: AbortSignal;
+  /** Removes the row and the alarm when the turn commits, whatever else the block changes. */
+  delete(): void;
+}
+
+export interface OpenOptions {
+  /**
+   * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not run.
+   * The value must be JSON; `undefined` becomes `null`, also for the first caller.
+   */
+  idempotencyKey?: string | null;
+}
+
+export interface WatchOptions {
+  /** Ends the iteration without an error, also while it waits for a commit. */
+  signal?: AbortSignal;
+}
+
+/** The objects of one kind. Each call may throw `NotMine` or an `ObjectError`. */
+export interface Objects<T> {
+  /**
+   * Runs `block` as the key's next turn, and returns its value once its changes are durable.
+   * If `block` throws, nothing changes. It must not call `open`.
+   */
+  open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R>;
+  /** A copy of the committed state. It waits for no turn. */
+  read(key: string): Promise<T>;
+  /** A copy of the state now and after each change, until the shard begins to leave. A slow reader skips states. */
+  watch(key: string, options?: WatchOptions): AsyncGenerator<T, void, undefined>;
+  /** The time by which alarms are due. The testkit moves it. */
+  now(): Date;
+}
+
+/** Bounds the objects in the memory of a process. Objects in use always stay. */
+export interface CacheOptions {
+  /** The most objects. Default: 100,000. */
+  cacheObjects?: number;
+  /** The most bytes of encoded state. Default: 256 MiB. */
+  cacheBytes?: number;
+  /** An object that is not used for this long leaves memory. Default: 300,000. */
+  cacheIdleMs?: number;
+}

@@ -1,0 +1,59 @@
+/** Counts the objects in memory, and evicts those that were used longest ago (K8). */
+
+import type { Clock } from "../clock.js";
+import { unscoped } from "../scope.js";
+import type { CacheOptions } from "./api.js";
+import type { CachedObject } from "./object.js";
+
+const SWEEP_EVERY_MS = 1000;
+
+export class Cache {
+  count = 0;
+  bytes = 0;
+  evictions = 0;
+  readonly #limits: Required<CacheOptions>;
+  readonly #clock: Clock;
+  /** The ends of the list of objects that are not in use. A `Set` gets slow when its first item is removed often. */
+  #oldest: CachedObject | undefined;
+  #newest: CachedObject | undefined;
+  #sweep: NodeJS.Timeout | undefined;
+
+  constructor(options: CacheOptions, clock: Clock) {
+    const { cacheObjects = 100_000, cacheBytes = 256 * 1024 * 1024, cacheIdleMs = 300_000 } = options;
+    this.#limits = { cacheObjects, cacheBytes, cacheIdleMs };
+    this.#clock = clock;
+  }
+
+  /** Keeps `object` from being evicted. */
+  unlist(object: CachedObject): void {
+    const { older, newer } = object;
+    if (older) older.newer = newer;
+    if (newer) newer.older = older;
+    if (this.#oldest === object) this.#oldest = newer;
+    if (this.#newest === object) this.#newest = older;
+    object.older = object.newer = undefined;
+  }
+
+  /** Makes `object` the last to be evicted. */
+  list(object: CachedObject): void {
+    object.usedAt = this.#clock();
+    object.older = this.#newest;
+    if (this.#newest) this.#newest.newer = object;
+    this.#newest = object;
+    this.#oldest ??= object;
+    this.#sweep ??= unscoped(() => setInterval(() => this.trim(), SWEEP_EVERY_MS).unref());
+    this.trim(object.usedAt);
+  }
+
+  trim(now = this.#clock()): void {
+    const { cacheObjects, cacheBytes, cacheIdleMs } = this.#limits;
+    while (this.#oldest) {
+      if (this.count <= cacheObjects && this.bytes <= cacheBytes && now - this.#oldest.usedAt < cacheIdleMs) return;
+      this.#oldest.remove();
+      this.evictions++;
+    }
+    if (this.count > 0) return;
+    clearInterval(this.#sweep);
+    this.#sweep = undefined;
+  }
+}

@@ -1,0 +1,175 @@
+/** The calls for the objects of one kind. */
+
+import { admitting, Call, refuse } from "../admission.js";
+import type { Assignment } from "../assignment.js";
+import type { Awaitable } from "../handler.js";
+import { whyNotMine } from "../routing.js";
+import { blockAssignment, currentScope, inBlock } from "../scope.js";
+import { Access } from "./access.js";
+import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
+import { checkKey, idempotencyKeyIn } from "./checks.js";
+import { Draft } from "./draft.js";
+import { decodeResult, Encoding, encodeResult } from "./encoding.js";
+import { hasCode, ObjectError, OutcomeUnknown } from "./errors.js";
+import type { TurnCounts } from "./metrics.js";
+import type { CachedObject, Row } from "./object.js";
+import type { Runtime } from "./runtime.js";
+import { watchStates } from "./watch.js";
+
+const MAX_WAITING_TURNS = 1024;
+
+export class Kind<T> implements Objects<T> {
+  readonly #runtime: Runtime;
+  readonly #name: string;
+  readonly #encoding: Encoding<T>;
+  readonly #turns: TurnCounts;
+
+  constructor(runtime: Runtime, name: string, options: KindOptions<T>) {
+    this.#runtime = runtime;
+    this.#name = name;
+    this.#encoding = new Encoding(options);
+    this.#turns = runtime.metrics.addKind(name);
+  }
+
+  async open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R> {
+    let access: Access | undefined;
+    let call: Call<unknown> | undefined;
+    try {
+      if (typeof block !== "function") throw new TypeError("block: expected a function");
+      const idempotencyKey = idempotencyKeyIn(options);
+      access = this.#admitTurn(key) ?? (await this.#refuse(key));
+      const { object, scope } = access;
+      const turn = access.takeTurn();
+      const row = turn instanceof Promise ? await turn : turn;
+      const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
+      access.check();
+      if (stored) return this.#repeat(access, stored) as R;
+      const draft = new Draft(access, this.#encoding, row);
+      // From here on the request has entered the shard, and cannot be refused (F1).
+      call = new Call(object.shard.assignment, undefined, scope);
+      access.until = "half the grace";
+      const running = inBlock(call.assignment, () => block(draft));
+      const value = running instanceof Promise ? await access.wait(running) : running;
+      return await this.#commit(access, draft, value, idempotencyKey);
+    } catch (error) {
+      this.#turns[call ? "failed" : "refused"]++;
+      if (call || currentScope()?.entered) throw noted(error);
+      return this.#fail(key, error);
+    } finally {
+      call?.release();
+      access?.end();
+    }
+  }
+
+  async read(key: string): Promise<T> {
+    try {
+      const object = this.#find(key) ?? (await this.#refuse(key));
+      const { assignment } = object.shard;
+      let { row } = object;
+      if (row) object.touch();
+      else row = await load(object);
+      assignment.addCost(1);
+      return object.decode(this.#encoding, row.state);
+    } catch (error) {
+      return this.#fail(key, error);
+    }
+  }
+
+  async *watch(key: string, options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+    const { signal } = options;
+    if (options instanceof AbortSignal || !(signal === undefined || signal instanceof AbortSignal)) {
+      throw new TypeError("options: expected { signal }, with an AbortSignal");
+    }
+    try {
+      yield* watchStates(this.#find(key) ?? (await this.#refuse(key)), this.#encoding, signal);
+    } catch (error) {
+      await this.#fail(key, error);
+    }
+  }
+
+  now(): Date {
+    return new Date(this.#runtime.wallClock());
+  }
+
+  /** Checks the key and the lease (K2). A running block may read its own shard during a hand-over. */
+  #find(key: string): CachedObject | undefined {
+    checkKey("key", key);
+    const { member } = this.#runtime;
+    const shard = member.shards.shardOf(key);
+    const assignment = admitting(member, shard) ?? ifHeldByBlock(member.host.assignments.get(shard));
+    return assignment && this.#runtime.objectsOf(assignment).object(this.#name, key);
+  }
+
+  #admitTurn(key: string): Access | undefined {
+    if (blockAssignment()) {
+      throw new ObjectError("NESTED_TURN", "open was called inside a turn; reach another key after the block");
+    }
+    const object = this.#find(key);
+    if (object && object.queue.length > MAX_WAITING_TURNS) {
+      throw new ObjectError("OVERLOADED", `${MAX_WAITING_TURNS} turns wait for this key already`);
+    }
+    return object && new Access(object);
+  }
+
+  /** The request has run before, so it counts as entered. */
+  #repeat({ object, scope }: Access, stored: string): unknown {
+    const result = decodeResult(stored);
+    new Call(object.shard.assignment, undefined, scope).release();
+    this.#turns.repeated++;
+    return result;
+  }
+
+  async #commit<R>(access: Access, draft: Draft<T>, value: R, idempotencyKey: string | undefined): Promise<R> {
+    const { object } = access;
+    const { change, next, alarmAssigned } = draft.finish();
+    if (idempotencyKey) {
+      change.idempotency_key = idempotencyKey;
+      change.result = encodeResult(value);
+    }
+    const changes = Object.keys(change).length > 0;
+    try {
+      if (changes) await access.commit(change, next);
+      else access.check();
+    } catch (error) {
+      if (error instanceof OutcomeUnknown) object.alarmAssigned ||= alarmAssigned;
+      throw error;
+    }
+    object.alarmAssigned ||= alarmAssigned;
+    this.#turns[changes ? "committed" : "unchanged"]++;
+    return change.result ? JSON.parse(change.result) : value;
+  }
+
+  /** Fails a call of which no block has run. If its shard has left, the caller may repeat it elsewhere. */
+  #fail(key: string, error: unknown): Promise<never> {
+    return hasCode(error, "TURN_CANCELLED") ? this.#refuse(key) : Promise.reject(noted(error));
+  }
+
+  async #refuse(key: string): Promise<never> {
+    const { member } = this.#runtime;
+    return refuse(await whyNotMine(member, member.shards.shardOf(key)));
+  }
+}
+
+function ifHeldByBlock(assignment: Assignment<unknown> | undefined): Assignment<unknown> | undefined {
+  return assignment && blockAssignment() === assignment && assignment.check() ? assignment : undefined;
+}
+
+async function load(object: CachedObject): Promise<Row> {
+  const access = new Access(object);
+  const { assignment } = object.shard;
+  if (ifHeldByBlock(assignment) || access.scope?.holds(assignment)) access.until = "the lease's end";
+  try {
+    const row = await access.wait(object.load());
+    access.check();
+    return row;
+  } finally {
+    access.end();
+  }
+}
+
+/** Lets the middleware send the error's own response, even if a framework catches the error. */
+function noted(error: unknown): unknown {
+  const scope = currentScope();
+  if (scope && error instanceof ObjectError) scope.failures = (scope.failures ?? new Map()).set(error.code, error);
+  return error;
+}

@@ -1,0 +1,43 @@
+/** The metrics of turns and of the cache. The holder has those of the database. */
+
+import type { Cache } from "./cache.js";
+
+export type TurnCounts = Record<"committed" | "unchanged" | "repeated" | "failed" | "refused", number>;
+
+export class Metrics {
+  waitingTurns = 0;
+  readonly #cache: Cache;
+  readonly #turns = new Map<string, TurnCounts>();
+
+  constructor(cache: Cache) {
+    this.#cache = cache;
+  }
+
+  addKind(kind: string): TurnCounts {
+    const counts = { committed: 0, unchanged: 0, repeated: 0, failed: 0, refused: 0 };
+    this.#turns.set(kind, counts);
+    return counts;
+  }
+
+  /** Adds them to the holder's text. */
+  addTo(text: string): string {
+    const { count, bytes, evictions } = this.#cache;
+    const turns = [...this.#turns].flatMap(([kind, counts]) =>
+      Object.entries(counts).map(([outcome, value]) => `_total{kind="${kind}",outcome="${outcome}"} ${value}`),
+    );
+    const families = [
+      family("turns", "counter", "Turns by kind and outcome", turns),
+      family("waiting_turns", "gauge", "Turns that wait for their key", [` ${this.waitingTurns}`]),
+      family("cached", "gauge", "Objects in memory", [` ${count}`]),
+      family("cached_bytes", "gauge", "The encoded size of the objects in memory", [` ${bytes}`]),
+      family("evictions", "counter", "Objects that left a full cache or were idle", [`_total ${evictions}`]),
+    ];
+    return `${text.replace(/# EOF\n?$/, "")}${families.join("")}# EOF\n`;
+  }
+}
+
+/** Each of `samples` is the rest of a line, after the family's name. */
+function family(suffix: string, type: string, help: string, samples: string[]): string {
+  const name = `leasehold_objects_${suffix}`;
+  return `# HELP ${name} ${help}.\n# TYPE ${name} ${type}\n${samples.map((rest) => `${name}${rest}\n`).join("")}`;
+}

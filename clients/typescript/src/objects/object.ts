@@ -1,0 +1,128 @@
+/** One object in memory: its committed row, and the loads and commits that change it. */
+
+import type { WireInteger } from "../wire.js";
+import type { Access } from "./access.js";
+import { type Encoded, type Encoding, stateIn } from "./encoding.js";
+import { hasCode, OutcomeUnknown } from "./errors.js";
+import type { ShardObjects } from "./shard.js";
+import type { Address, Change } from "./wire.js";
+
+/** An absent row has no state. */
+export interface Row {
+  readonly version: WireInteger;
+  readonly state: Encoded | undefined;
+  readonly alarm: number | null;
+}
+
+export class CachedObject {
+  readonly shard: ShardObjects;
+  readonly address: Address;
+  /** The first has the turn, and the others wait for it. */
+  readonly queue: Access[] = [];
+  /** Each is called when `row` changes. */
+  watchers: Set<() => void> | undefined;
+  /** Unset until it is loaded, and while the database may differ from it. */
+  row: Row | undefined;
+  loading: Promise<Row> | undefined;
+  /** Whether a turn has assigned to the alarm since `onAlarm` began. */
+  alarmAssigned = false;
+  // These three belong to the cache.
+  older: CachedObject | undefined;
+  newer: CachedObject | undefined;
+  usedAt = 0;
+  #users = 0;
+  #removed = false;
+
+  constructor(shard: ShardObjects, kind: string, key: string) {
+    this.shard = shard;
+    this.address = { kind, key, epoch: shard.assignment.offered };
+    shard.runtime.cache.count++;
+  }
+
+  /** Keeps the object in memory until `unpin`, or the end of its assignment. */
+  pin(): void {
+    if (this.#users++ === 0) this.shard.runtime.cache.unlist(this);
+  }
+
+  unpin(): void {
+    if (--this.#users > 0 || this.#removed) return;
+    if (this.row) this.shard.runtime.cache.list(this);
+    else this.remove();
+  }
+
+  /** Counts as a use. An object without a row leaves memory unless it is pinned. */
+  touch(): void {
+    this.pin();
+    this.unpin();
+  }
+
+  remove(): void {
+    const { cache } = this.shard.runtime;
+    this.#set(undefined);
+    this.#removed = true;
+    this.shard.forget(this);
+    cache.unlist(this);
+    cache.count--;
+  }
+
+  /** All callers share one load. The holder answers in order, so its answer cannot replace a later commit. */
+  load(): Promise<Row> {
+    if (this.loading !== undefined) return this.loading;
+    this.pin();
+    this.loading = this.#fetch().finally(() => {
+      this.loading = undefined;
+      this.unpin();
+    });
+    return this.loading;
+  }
+
+  /** A row that cannot be decoded does not stay in memory, so that a repair takes effect at once (K10). */
+  decode<T>(encoding: Encoding<T>, state: Encoded | undefined): T {
+    try {
+      return encoding.decode(state);
+    } catch (error) {
+      if (state && state === this.row?.state) {
+        this.#set(undefined);
+        this.touch();
+      }
+      throw error;
+    }
+  }
+
+  async storedResult(idempotencyKey: string): Promise<string | undefined> {
+    const { store } = this.shard.runtime;
+    if (!store.connected) await store.reconnection();
+    return (await store.ask({ type: "result", ...this.address, idempotency_key: idempotencyKey })).result ?? undefined;
+  }
+
+  /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
+  async commit(change: Change, next: Row): Promise<void> {
+    const { store, cache } = this.shard.runtime;
+    try {
+      const { version } = await store.ask({ type: "commit", ...this.address, version: next.version, ...change });
+      this.#set({ version, state: next.state, alarm: next.alarm });
+      cache.trim();
+    } catch (error) {
+      // The holder answers the next load only when this write has landed or cannot land (K5).
+      if (error instanceof OutcomeUnknown || hasCode(error, "VERSION_CONFLICT", "TURN_CANCELLED")) this.#set(undefined);
+      throw error;
+    }
+  }
+
+  async #fetch(): Promise<Row> {
+    const { store, cache } = this.shard.runtime;
+    if (!store.connected) await store.reconnection();
+    const answer = await store.ask({ type: "load", ...this.address });
+    const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null };
+    this.#set(row);
+    cache.trim();
+    return row;
+  }
+
+  #set(row: Row | undefined): void {
+    if (this.#removed) return;
+    this.shard.runtime.cache.bytes += (row?.state?.size ?? 0) - (this.row?.state?.size ?? 0);
+    this.row = row;
+    if (this.watchers) for (const wake of this.watchers) wake();
+  }
+}
