@@ -1,6 +1,6 @@
 /**
  * Likes of posts: read from memory, written to PostgreSQL. A shard is loaded while its owner still serves it, so a move
- * costs callers only the time to catch up.
+ * costs callers only the time to catch up. It shows how to use tables of your own; objects need none of this code.
  *
  * Usage: `likes MANAGERS ADDRESS DATABASE_URL`. Then `PUT /likes/post-7/alice`, `GET /likes/post-7` and `GET /settled`.
  * `LIKES_LOAD_MS=2000` makes loading a shard as slow as that of a large one.
@@ -34,11 +34,19 @@ const READ = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND posi
 
 class Posts {
   readonly fans = new Map<string, Set<string>>();
+  /** The likes of each post whose write got no answer. It may have landed, or may land later. */
+  readonly unknown = new Map<string, Set<string>>();
   /** How far the log has been read. `pg` returns a `bigint` column as a string. */
   position = "0";
 
   add(post: string, fan: string): void {
     this.fans.set(post, (this.fans.get(post) ?? new Set<string>()).add(fan));
+    this.markKnown(post, fan);
+  }
+
+  markKnown(post: string, fan: string): void {
+    this.unknown.get(post)?.delete(fan);
+    if (this.unknown.get(post)?.size === 0) this.unknown.delete(post);
   }
 }
 
@@ -48,7 +56,12 @@ if (!managers || !address || !database || rest.length > 0 || !(loadMs >= 0)) {
   console.error("usage: [LIKES_LOAD_MS=MILLISECONDS] likes MANAGERS ADDRESS DATABASE_URL");
   process.exit(1);
 }
-const pool = new pg.Pool({ connectionString: database, connectionTimeoutMillis: 30_000, idleTimeoutMillis: 600_000 });
+const pool = new pg.Pool({
+  connectionString: database,
+  connectionTimeoutMillis: 30_000,
+  query_timeout: 30_000,
+  idleTimeoutMillis: 600_000,
+});
 pool.on("error", (error) => console.error(`an idle connection to the database broke: ${error.message}`));
 
 /** Runs a statement with the lease's shard, epoch and writer as $1, $2 and $3. It changes no row if it is fenced. */
@@ -57,6 +70,26 @@ async function fenced(sql: string, lease: Lease, ...values: string[]): Promise<v
   if (rowCount !== 0) return;
   const { rows } = await pool.query("SELECT epoch FROM like_shard WHERE shard = $1", [lease.shard]);
   throw new Fenced(rows[0].epoch);
+}
+
+async function like(lease: Lease, posts: Posts, post: string, fan: string): Promise<void> {
+  try {
+    await lease.write(() => fenced(ADD, lease, post, fan));
+    posts.add(post, fan);
+  } catch (error) {
+    // Classes 22 and 23 refuse the values, so no attempt can store them.
+    if (error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? "")) posts.markKnown(post, fan);
+    else posts.unknown.set(post, (posts.unknown.get(post) ?? new Set<string>()).add(fan));
+    throw error;
+  }
+}
+
+/**
+ * Writes unknown likes again. Reading the log would not do, because the first write may still land. Once the second is
+ * stored, that changes nothing: liking twice is harmless. After a move, the fence refuses it.
+ */
+async function resolveUnknown(lease: Lease, posts: Posts, post: string): Promise<void> {
+  for (const fan of [...(posts.unknown.get(post) ?? [])]) await like(lease, posts, post, fan);
 }
 
 async function catchUp(shard: number, posts: Posts): Promise<Posts> {
@@ -104,12 +137,13 @@ async function answer(request: IncomingMessage, response: ServerResponse): Promi
   if (route !== "likes" || !post || more.length > 0) return response.writeHead(404).end();
   const { state, lease } = middleware.entry(request);
   if (method === "PUT" && fan) {
-    // Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
-    await lease.write(() => fenced(ADD, lease, post, fan));
-    state.add(post, fan);
+    // Resolving the whole shard first keeps unknown likes from piling up during an outage.
+    for (const other of [...state.unknown.keys()]) await resolveUnknown(lease, state, other);
+    await like(lease, state, post, fan);
     return response.end(`stored in ${lease}\n`);
   }
   if (method !== "GET" || fan !== undefined) return response.writeHead(405).end();
+  await resolveUnknown(lease, state, post);
   const fans = [...(state.fans.get(post) ?? [])].sort();
   return response.setHeader("content-type", "application/json").end(JSON.stringify(fans));
 }
