@@ -178,7 +178,7 @@ async def a_forked_child_refuses_calls_and_does_not_keep_the_socket():
     async with joined() as (holder, shards):
         holder.say(own={"3": 7})
         await until(shards.held)
-        descriptor = shards._connector._socket.fileno()
+        [descriptor] = (connection.fileno() for connection in shards._connector._sockets)
         child = os.fork()
         if child == 0:
             good = False

@@ -1,22 +1,34 @@
 """Own shards in an asyncio service.
 
+    async with leasehold.join("m1:7470", address="10.0.0.7:8080", store="postgres://app@db/shop") as shards:
+        carts = shards.objects("cart", initial=dict)
+        async with carts.open("tenant-42") as cart:  # or raises NotMine
+            cart.state["tea"] = 2  # stored when the block ends
+
+With a handler, you keep the state in your own storage:
+
     async with leasehold.join("m1:7470", address="10.0.0.7:8080", handler=Carts()) as shards:
         async with shards.enter("tenant-42") as cart:  # or raises NotMine
             await cart.state.add(item, cart.epoch)
 
-`leasehold.asgi` has middleware for web services, and `leasehold.testkit` tests a handler without a cluster.
+`leasehold.asgi` has middleware for web services, and `leasehold.testkit` tests a service without a cluster.
 """
 
+from ._codec import Codec
 from ._entry import Entry
 from ._errors import Fenced, InvalidOption, LeaseholdError, LeaseOver, Lost, Over, QuotaError
 from ._handler import Handler
 from ._lease import Lease
 from ._not_mine import NotMine, Owner
+from ._object_errors import ObjectError, OutcomeUnknown
+from ._objects import Objects
 from ._options import Options
 from ._quotas import Quotas, Reservation
 from ._shards import Shards, join
+from ._turn import Turn
 
 __all__ = [
+    "Codec",
     "Entry",
     "Fenced",
     "Handler",
@@ -26,12 +38,16 @@ __all__ = [
     "LeaseholdError",
     "Lost",
     "NotMine",
+    "ObjectError",
+    "Objects",
     "Options",
+    "OutcomeUnknown",
     "Over",
     "Owner",
     "QuotaError",
     "Quotas",
     "Reservation",
     "Shards",
+    "Turn",
     "join",
 ]

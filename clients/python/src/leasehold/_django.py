@@ -1,9 +1,9 @@
-"""Django turns every exception into a 500, and does not raise it again. Its signal tells which are refusals."""
+"""Django turns every exception into a 500, and does not raise it again. Its signal tells which are ours."""
 
 import logging
 import sys
 
-from ._not_mine import refusal_in
+from ._object_errors import ObjectError, answerable_in
 from ._request import current
 
 
@@ -16,10 +16,13 @@ def watch_exceptions() -> None:
 
 def _note_exception(**_: object) -> None:
     if request := current.get():
-        request.uncaught = refusal_in(sys.exception())
+        request.uncaught = answerable_in(sys.exception())
 
 
 def _is_failure(record: logging.LogRecord) -> bool:
-    """Keeps refusals out of Django's error log, which mails the administrators."""
+    """Keeps what is not answered with 500 out of Django's error log, which mails the administrators."""
     request = current.get()
-    return request is None or request.entered or not (record.exc_info and refusal_in(record.exc_info[1]))
+    error = answerable_in(record.exc_info[1]) if record.exc_info else None
+    if request is None or error is None:
+        return True
+    return error.status == 500 if isinstance(error, ObjectError) else request.entered

@@ -20,7 +20,7 @@ class LeaseholdError(Exception):
 
 
 class InvalidOption(LeaseholdError, ValueError):
-    """An option of `join` is wrong. The message names it."""
+    """An option of `join` or `objects` is wrong. The message names it."""
 
     def __init__(self, message: str) -> None:
         super().__init__("INVALID_OPTION", message)

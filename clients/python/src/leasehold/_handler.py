@@ -57,14 +57,26 @@ class Handler(ABC, Generic[S]):
         return 0
 
 
+class NoHandler(Handler[None]):
+    """The handler of a service that keeps nothing for a shard as a whole."""
+
+    async def on_assigned(self, lease: Lease) -> None:
+        return None
+
+    async def on_lost(self, lease: Lease, why: Lost) -> None:
+        return None
+
+
 def callback(handler: object, name: str) -> Callable[..., Any] | None:
     """The handler's own method `name`, or `None` if it has only the default. It need not inherit from `Handler`."""
     found = getattr(handler, name, None)
     return None if getattr(found, "__func__", None) is getattr(Handler, name) else found
 
 
-def check_handler(handler: object) -> None:
-    """Raises `InvalidOption` unless `handler` has the required callbacks."""
+def checked_handler(handler: Handler[Any] | None) -> Handler[Any]:
+    """Raises `InvalidOption` unless `handler` has the required callbacks, or is `None`."""
+    if handler is None:
+        return NoHandler()
     if isinstance(handler, type):
         raise InvalidOption(f"handler must be an instance: write {handler.__name__}()")
     for name in ("on_assigned", "on_lost"):
@@ -72,6 +84,7 @@ def check_handler(handler: object) -> None:
             raise InvalidOption(f"handler has no method {name}")
     if inspect.iscoroutinefunction(callback(handler, "load")):
         raise InvalidOption("handler.load must be a plain def")
+    return handler
 
 
 async def call(function: Callable[..., Any], *arguments: object) -> Any:

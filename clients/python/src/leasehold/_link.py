@@ -14,8 +14,10 @@ from ._channel import Message, encode
 from ._clock import now
 from ._errors import InvalidOption, LeaseholdError
 from ._member import Member
-from ._options import in_our_names
+from ._options import PACKAGE_OPTIONS, in_our_names
 from ._process import HolderProcess
+from ._store import Store
+from ._store_link import keep_connected
 
 log = logging.getLogger("leasehold")
 
@@ -41,17 +43,18 @@ os.register_at_fork(after_in_child=_after_fork)
 class Link:
     """Keeps one member connected to a holder: its own child, or the sidecar at the option `socket`."""
 
-    def __init__(self, member: Member, options: dict[str, Any]) -> None:
-        self._member = member
-        self._options = {name: value for name, value in options.items() if name != "socket"}
+    def __init__(self, member: Member, store: Store, options: dict[str, Any]) -> None:
+        self._member, self._store = member, store
+        self._options = {name: value for name, value in options.items() if name not in PACKAGE_OPTIONS}
         self._process = None if "socket" in options else HolderProcess()
         self._path: str = self._process.socket if self._process else options["socket"]
         self._application = uuid.uuid4().hex
         self._join_by = now() + options.get("join_timeout_ms", 60_000) / 1000
-        self._socket: socket.socket | None = None
+        self._sockets: set[socket.socket] = set()
         self._pause = MIN_PAUSE_S
         self._logged = ""
         self._watching: asyncio.Task[None] | None = None
+        self._store_link: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Returns or raises `LeaseholdError` when no connection is of use any more."""
@@ -88,11 +91,11 @@ class Link:
 
     def after_fork(self) -> None:
         self._member.after_fork()
-        self._process = None
-        if self._socket is not None and self._socket.fileno() >= 0:
+        self._process = self._store.channel.write = None
+        for number in {connection.fileno() for connection in self._sockets} - {-1}:
             # Closing would free the number, and the inherited transport might then write to another file.
             with open(os.devnull, "rb") as nothing:
-                os.dup2(nothing.fileno(), self._socket.fileno(), inheritable=False)
+                os.dup2(nothing.fileno(), number, inheritable=False)
 
     def _judge(self, error: Exception) -> None:
         """Raises unless another attempt may help."""
@@ -123,6 +126,18 @@ class Link:
             finally:
                 self._member.channel.disconnect()
                 writer.transport.abort()
+                await self._stop_store_link()
+
+    def _start_store_link(self, hello: Message) -> None:
+        """The second connection begins when the holder has joined, and ends with the first."""
+        if self._store_link is None and "store" in self._options:
+            self._store_link = asyncio.create_task(keep_connected(self._store, self._path, hello, self._new_socket))
+
+    async def _stop_store_link(self) -> None:
+        task, self._store_link = self._store_link, None
+        if task is not None:
+            task.cancel()
+            await asyncio.wait([task])
 
     def _start_holder(self) -> None:
         process = self._process
@@ -138,9 +153,13 @@ class Link:
 
     @contextmanager
     def _new_socket(self) -> Iterator[socket.socket]:
-        with socket.socket(socket.AF_UNIX) as self._socket:
-            self._socket.setblocking(False)
-            yield self._socket
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.setblocking(False)
+            self._sockets.add(connection)
+            try:
+                yield connection
+            finally:
+                self._sockets.remove(connection)
 
     async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         def write(message: Message) -> None:
@@ -150,11 +169,11 @@ class Link:
                 writer.write(encode(message))
 
         member = self._member
-        hello = {"type": "hello", "version": VERSION, "application": self._application, "pid": os.getpid()}
+        hello = {"type": "hello", "version": VERSION, "application": self._application}
         if member.shard_count:
             # A key's shard never changes, so a later holder must not join a cluster with another count.
             self._options["shard_count"] = member.shard_count
-        write(hello | {"options": self._options})
+        write(hello | {"pid": os.getpid(), "options": self._options})
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             while (message := await _read(reader))["type"] != "hello":
                 pass
@@ -173,6 +192,8 @@ class Link:
                     return
                 if message.get("left"):
                     member.end(None)
+                elif message.get("shard_count"):
+                    self._start_store_link(hello)
 
 
 async def _read(reader: asyncio.StreamReader) -> Message:

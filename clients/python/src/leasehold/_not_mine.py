@@ -75,14 +75,6 @@ def problem_body(status: int, reason: str, detail: str, more: Mapping[str, objec
     return json.dumps(problem, separators=(",", ":"), sort_keys=True).encode() + b"\n"
 
 
-def refusal_in(error: BaseException | None) -> NotMine | None:
-    """`error` if it is a refusal, or the first of a group that holds only refusals."""
-    if isinstance(error, BaseExceptionGroup):
-        found = [refusal_in(inner) for inner in error.exceptions]
-        return found[0] if all(found) else None
-    return error if isinstance(error, NotMine) else None
-
-
 def no_shard(why: str) -> NotMine:
     """The refusal that names no shard. The gateway tries any member again."""
     return NotMine(NO_SHARD, "SHARDING_NOT_READY", why)

@@ -16,6 +16,8 @@ FilePath = str | os.PathLike[str]
 
 DEFAULT_MAX_PREPARING = 8
 MAX_SECONDS = 10**9
+# The holder is not told of these.
+PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
 
 
 class Options(TypedDict, total=False):
@@ -45,6 +47,18 @@ class Options(TypedDict, total=False):
     tls_cert_file: FilePath | None
     tls_key_file: FilePath | None
     tls_server_name: str | None
+    store: str | None
+    """The database of objects: a PostgreSQL URL, or `sqlite:FILE` for the processes of one machine."""
+    namespace: str | None
+    """Separates the objects of clusters that share a database. By default it is the cluster's name."""
+    store_timeout: float | None
+    """How long a load or a commit may take: 0.1 to 3,600, by default 10."""
+    cache_objects: int | None
+    """The most objects in memory, by default 100,000. Objects in use always stay."""
+    cache_bytes: int | None
+    """The most encoded state in memory, by default 256 MiB."""
+    cache_idle: float | None
+    """An object that is not used for this long leaves memory, by default 300."""
 
 
 _TYPES: dict[str, object] = {"managers": Addresses | None, **get_type_hints(Options)}
@@ -70,6 +84,8 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
 
 
 def _convert(name: str, value: object) -> object:
+    if name == "store":
+        return _store_address(value)
     kind = _TYPES[name]
     try:
         if name in _DURATIONS:
@@ -90,6 +106,15 @@ def _convert(name: str, value: object) -> object:
     if not isinstance(value, str):
         raise InvalidOption(f"{name} must be a string, not {value!r}")
     return value
+
+
+def _store_address(value: object) -> str:
+    if not isinstance(value, str):
+        # The value may hold a password.
+        raise InvalidOption(f"store must be a string, not {type(value).__name__}")
+    # A sidecar has another working directory.
+    relative = re.fullmatch(r"sqlite:([^/:].*)", value)
+    return f"sqlite:{os.path.abspath(relative[1])}" if relative else value
 
 
 def milliseconds(name: str, seconds: object) -> int:

@@ -11,6 +11,8 @@ from ._channel import Message, failure
 from ._clock import now
 from ._errors import Lost
 from ._member import Member
+from ._pretend_store import PretendStore
+from ._store import Store
 
 # Long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
@@ -29,9 +31,11 @@ class PretendHolder:
     """Its public methods apply their change to the member before they return."""
 
     _member: Member
+    _store: Store
 
     def __init__(self, shard_count: int, grace: float) -> None:
         self._shard_count, self._grace = shard_count, grace
+        self.database = PretendStore()
         self._epochs: dict[int, int] = {}
         self._quotas: dict[str, PretendQuota] = {}
         self._granted: dict[int, Message] = {}
@@ -51,10 +55,10 @@ class PretendHolder:
         self._said: Message = {}
         self._waiting: dict[int, Message] = {}
 
-    def attach(self, member: Member, shards: Iterable[int] = ()) -> Self:
+    def attach(self, member: Member, store: Store, shards: Iterable[int] = ()) -> Self:
         """Begins a membership, which is ready once `shards` are loaded or refused. Epochs and quotas carry over."""
         self._begin_membership()
-        self._member = member
+        self._member, self._store = member, store
         for shard in shards:
             self._starting = True
             self._offer(shard)
@@ -62,10 +66,12 @@ class PretendHolder:
 
     async def run(self) -> None:
         self._member.connected({"holder": "test", "grace_ms": self._grace * 1000}, self._read)
+        self.database.connect(self._store)
         await asyncio.Future()
 
     async def close(self) -> None:
         self._member.channel.disconnect()
+        self._store.channel.disconnect()
 
     def lists(self, shard: int) -> bool:
         return shard in self._own or shard in self._leaving
@@ -123,6 +129,7 @@ class PretendHolder:
             case "claim":
                 self._claim, self._claimed_at = message, sent_at
                 self._take_claim(message)
+                self.database.send_alarms()
             case "locate":
                 self._reply(line, self._location(message["shard"]))
             case "reserve":

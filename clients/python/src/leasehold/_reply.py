@@ -5,7 +5,8 @@ import sys
 from collections.abc import Iterable
 
 from ._lifespan import Event, Scope, Send
-from ._not_mine import NO_SHARD, NotMine, no_shard, refusal_in
+from ._not_mine import NO_SHARD, NotMine, no_shard
+from ._object_errors import ObjectError, answerable_in
 from ._request import Request
 
 log = logging.getLogger("leasehold")
@@ -59,10 +60,10 @@ class Reply:
             if await self._correct_refusal(int(named) if named.isdigit() else NO_SHARD, None):
                 return
         elif status == 500:
-            if request.uncaught is not None and not request.entered:
-                await self.refuse(request.uncaught)
+            if request.uncaught is not None and (isinstance(request.uncaught, ObjectError) or not request.entered):
+                await self.answer_error(request.uncaught)
                 return
-            if request.saw_refusal or refusal_in(sys.exception()):
+            if request.saw_refusal or request.saw_object_error or answerable_in(sys.exception()):
                 # Starlette sends its error page first, and then raises the cause.
                 self._held.append(head)
                 return
@@ -74,10 +75,16 @@ class Reply:
         for event in held:
             await self._write(event)
 
-    async def refuse(self, refusal: NotMine) -> None:
-        """Answers with a refusal that the application has raised."""
-        if self.begun or not await self._correct_refusal(refusal.shard, refusal):
-            await self.answer(refusal.status, refusal.headers, refusal.body)
+    async def answer_error(self, error: NotMine | ObjectError) -> None:
+        """Answers with an error that the application has raised."""
+        if isinstance(error, NotMine):
+            if not self.begun and await self._correct_refusal(error.shard, error):
+                return
+        elif error.status == 500:
+            log.error("%s fails with %s", self, error.code, exc_info=error)
+        elif error.status not in (400, 429):
+            log.warning("%s fails with %s: %s", self, error.code, error)
+        await self.answer(error.status, error.headers, error.body)
 
     async def _correct_refusal(self, shard: int, cause: NotMine | None) -> bool:
         """Sends another answer if a refusal of `shard` would mislead the gateway. Returns whether it did."""

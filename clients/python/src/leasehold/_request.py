@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from ._clock import now
 from ._not_mine import NotMine
+from ._object_errors import ObjectError
 
 if TYPE_CHECKING:
     from ._assignment import Assignment
     from ._member import Member
+
+E = TypeVar("E", bound=BaseException)
 
 # How long the leftover tasks of a refused request may enter nothing. It has an end, because a task that lives as long
 # as the process may have been started by that request.
@@ -25,10 +28,10 @@ class Request:
         self.entered = False
         self.held: list[Assignment] = []
         self.new_key_shards: set[int] = set()
-        self.saw_refusal = False
+        self.saw_refusal = self.saw_object_error = False
         self.barred_until = 0.0
-        # A refusal that the application did not catch, and that its framework turned into a 500.
-        self.uncaught: NotMine | None = None
+        # An error of ours that the application did not catch, and that its framework turned into a 500.
+        self.uncaught: NotMine | ObjectError | None = None
 
     def try_refuse(self, shard: int) -> bool:
         """F1: returns whether a refusal of `shard` may promise that nothing ran. If so, later entries are barred."""
@@ -52,8 +55,9 @@ def outside_request() -> Context:
     return context
 
 
-def noted(refusal: NotMine) -> NotMine:
-    """Tells the current request that `refusal` is about to be raised in it."""
+def noted(error: E) -> E:
+    """Tells the current request that `error` is about to be raised in it."""
     if request := current.get():
-        request.saw_refusal = True
-    return refusal
+        request.saw_refusal |= isinstance(error, NotMine)
+        request.saw_object_error |= isinstance(error, ObjectError)
+    return error

@@ -7,27 +7,32 @@ import logging
 import re
 import secrets
 from collections.abc import Callable
-from typing import Any, Generic, Protocol, Self, TypeVar, Unpack
+from typing import Any, Generic, Protocol, Self, TypeVar, Unpack, overload
 
 from xxhash import xxh3_64_intdigest
 
 from ._clock import now
+from ._codec import Codec
 from ._entry import Entry
-from ._errors import LeaseholdError, reason_text
-from ._handler import Handler, check_handler
+from ._errors import InvalidOption, LeaseholdError, reason_text
+from ._handler import Handler, checked_handler
+from ._kind import Kind
 from ._lease import Lease
 from ._link import Link
 from ._locating import Locator, owner_in
 from ._member import Member
 from ._not_mine import Owner, no_shard
+from ._objects import Objects
 from ._options import Addresses, Options, for_holder
 from ._quotas import Quotas
 from ._request import current, noted
 from ._signals import catching_stop
+from ._store import Store
 
 log = logging.getLogger("leasehold")
 
 S = TypeVar("S")
+T = TypeVar("T")
 
 # What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
 JOIN_MARGIN_S = 10.0
@@ -44,28 +49,66 @@ class Connector(Protocol):
     async def close(self) -> None: ...
 
 
-def join(managers: Addresses | None = None, *, handler: Handler[S], **options: Unpack[Options]) -> Shards[S]:
+@overload
+def join(managers: Addresses | None = None, *, handler: Handler[S], **options: Unpack[Options]) -> Shards[S]: ...
+@overload
+def join(managers: Addresses | None = None, *, handler: None = None, **options: Unpack[Options]) -> Shards[None]: ...
+def join(
+    managers: Addresses | None = None, *, handler: Handler[Any] | None = None, **options: Unpack[Options]
+) -> Shards[Any]:
     """Checks the options, and returns shards that join the cluster in an `async with`, and leave it at its end.
 
     `managers` are `host:port`, in a list or separated by commas. Give `address`, where callers reach this process, or
-    `name`. Raises `InvalidOption`. The `async with` raises `LeaseholdError` if the process cannot join.
+    `name`. Give `store` for `objects`, a `handler` to hear when shards come and go, or both.
+
+    Raises `InvalidOption`. The `async with` raises `LeaseholdError` if the process cannot join.
     After its end the same shards can join again, as a new member.
     """
-    check_handler(handler)
+    handler = checked_handler(handler)
     checked = for_holder({"managers": managers, **options}, handler)
-    return Shards(handler, checked, lambda member: Link(member, checked))
+    return Shards(handler, checked, lambda member, store: Link(member, store, checked))
 
 
 class Shards(Generic[S]):
     """The shards of this process. `join` makes it. Await it only on the event loop on which it joined."""
 
-    def __init__(self, handler: Handler[S], options: dict[str, Any], connect: Callable[[Member], Connector]) -> None:
+    def __init__(
+        self, handler: Handler[S], options: dict[str, Any], connect: Callable[[Member, Store], Connector]
+    ) -> None:
         self.handler = handler
         self._options, self._connect = options, connect
         self._member = Member(self, handler)
         self._locator = Locator(self._member, options.get("name") or options["address"])
+        self._kinds: dict[str, Kind] = {}
+        self._store = Store(self._locator, options, self._kinds)
         self._in_use = False
         self._leave_timer: asyncio.TimerHandle | None = None
+
+    def objects(
+        self,
+        kind: str,
+        *,
+        initial: Callable[[], T],
+        codec: Codec[T] | None = None,
+        on_alarm: Callable[[str], object] | None = None,
+        max_alarms: int = 256,
+    ) -> Objects[T]:
+        """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
+
+        `kind` names the rows: 1 to 128 letters, digits, `.`, `_` or `-`. `initial()` is the state of a key without a
+        row. A JSON value, bytes, a dataclass or a Pydantic model needs no `codec`; `initial` is called now to find out.
+
+        `on_alarm(key)` is called at least once for a due alarm, outside a turn, and again after a pause if it raises.
+        A plain `def` runs in a thread. At most `max_alarms`, 1 to 4,096, run at a time in this process.
+        """
+        if "store" not in self._options:
+            raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
+        declared = Kind(kind, initial, codec, on_alarm, max_alarms)
+        if self._kinds.setdefault(kind, declared) is not declared:
+            raise InvalidOption(f"kind {kind} is declared already; keep what the first call returned")
+        if self._store.channel.write is not None:
+            self._member.on_loop(self._store.alarms.subscribe, declared)
+        return Objects(self, declared)
 
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
         """Admits one call for `key`, in an `async with`, or raises `NotMine`. A shard that is served here costs no I/O.
@@ -143,13 +186,14 @@ class Shards(Generic[S]):
         return self._member.quotas
 
     async def metrics(self) -> str:
-        """The lease's metrics in the OpenMetrics text format. Raises `LeaseholdError` if the holder cannot be asked."""
+        """Metrics of the lease and the objects, as OpenMetrics text. Raises `LeaseholdError` without a holder."""
         self._check_usable()
         answer = await self._member.channel.ask({"type": "metrics"})[1]
         if answer["type"] == "error":
             raise LeaseholdError(answer["code"], answer["message"])
         # Only this process knows whether a flush has ended.
-        return UNFLUSHED.sub(rf"\g<1>{self._member.unflushed}", answer["text"])
+        text = UNFLUSHED.sub(rf"\g<1>{self._member.unflushed}", answer["text"])
+        return self._store.metrics() + text if self._kinds else text
 
     async def leave(self) -> None:
         """Hands every shard over and leaves the cluster. Each is served until its turn comes, so keep your server open.
@@ -200,8 +244,9 @@ class Shards(Generic[S]):
             quotas, self._member = self.quotas, Member(self, self.handler)
             self._locator.member = quotas._member = self._member
             self._member.quotas = quotas
+            self._store = Store(self._locator, self._options, self._kinds)
         member = self._member
-        self._connector = self._connect(member)
+        self._connector = self._connect(member, self._store)
         self._in_use = True
         member.start()
         self._running = asyncio.create_task(self._run())

@@ -7,7 +7,8 @@ from urllib.parse import quote, unquote
 from . import _django
 from ._entered import EnteredRequest
 from ._lifespan import App, Lifespan, Receive, Scope, Send
-from ._not_mine import PROBLEM_HEADERS, NotMine, no_shard, problem_body, refusal_in
+from ._not_mine import PROBLEM_HEADERS, NotMine, no_shard, problem_body
+from ._object_errors import answerable_in
 from ._reply import MEMBER_HEADER, Reply
 from ._request import Request, current
 from ._shards import Shards
@@ -75,7 +76,8 @@ class ShardMiddleware:
 
     It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code.
     On SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop.
-    `NotMine` becomes its HTTP response, or a 500 if the request has entered a shard before.
+    `NotMine` becomes its HTTP response, or a 500 if the request has entered a shard before. An `ObjectError` becomes
+    its response too.
 
     If `key` returns a key for a request, its shard is entered with `patience` until the application returns, and the
     entry is `request.state.entry`. At a hand-over or a loss, such a WebSocket is closed with code 1012, and the event
@@ -109,11 +111,11 @@ class ShardMiddleware:
                     raise no_shard("this process serves no shard now")
                 await self._serve(scope, receive, reply, patience)
         except Exception as error:
-            refusal = refusal_in(error)
-            if refusal is None or reply.begun and not reply.is_websocket:
+            ours = answerable_in(error)
+            if ours is None or reply.begun and not reply.is_websocket:
                 await reply.flush()
                 raise
-            await reply.refuse(refusal)
+            await reply.answer_error(ours)
         finally:
             current.reset(token)
             if not is_nested:

@@ -7,17 +7,19 @@ async with TestShards(Carts(), 16) as test:
         ...
     assert (await test.revoke(shard)).handed_over
 
-`without_manager` does the same for a whole application.
+`without_manager` does the same for a whole application. Objects are kept in memory, across moves.
 """
 
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Generic, Self, TypeVar
+from datetime import timedelta
+from typing import Any, Generic, Self, TypeVar, overload
 
 from ._assignment import Assignment, Stage
 from ._errors import LeaseholdError, LeaseOver, Lost, Over
-from ._handler import Handler, check_handler
+from ._handler import Handler, checked_handler
+from ._kind import MILLISECOND
 from ._lease import Lease
 from ._member import Member
 from ._pretend import PretendHolder, PretendQuota
@@ -36,12 +38,22 @@ class TestShards(Generic[S]):
 
     __test__ = False  # Not a test class for pytest.
 
-    def __init__(self, handler: Handler[S], shard_count: int = 16, *, grace: float = 10, timeout: float = 30) -> None:
-        check_handler(handler)
+    @overload
+    def __init__(
+        self, handler: Handler[S], shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+    ) -> None: ...
+    @overload
+    def __init__(
+        self: "TestShards[None]", handler: None = None, shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+    ) -> None: ...
+    def __init__(
+        self, handler: Handler[Any] | None = None, shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+    ) -> None:
+        handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
         self._holder = PretendHolder(shard_count, grace)
-        self.shards: Shards[S] = Shards(handler, {"name": "test"}, self._holder.attach)
+        self.shards: Shards[S] = Shards(handler, {"name": "test", "store": "memory"}, self._holder.attach)
         """The shards to give to the code under test."""
         self._timeout = timeout
 
@@ -137,6 +149,23 @@ class TestShards(Generic[S]):
         """
         self._holder.define_quota(name, PretendQuota(limit, slots, reject))
 
+    async def advance(self, by: timedelta | float = 0) -> None:
+        """Moves `Objects.now()` on in one step, and returns when the due alarms of the assigned shards have run.
+
+        A number is in seconds. Stored results and the pauses of failed alarms also go by this clock; leases do not.
+        """
+        step = by if isinstance(by, timedelta) else timedelta(seconds=by)
+        if step < timedelta(0):
+            raise ValueError(f"by must not be negative, but is {by!r}")
+        database = self._holder.database
+        database.unix_ms += step // MILLISECOND
+        database.send_alarms()
+        await self._until(database.alarms_are_done, "running the due alarms")
+
+    def fail_next_commit(self, *, stored: bool) -> None:
+        """Makes the next commit of any object raise `OutcomeUnknown`. `stored` says whether it lands all the same."""
+        self._holder.database.unknown_commits.append(stored)
+
     def load_of(self, shard: int) -> int:
         """The calls and costs counted in the last assignment of `shard`."""
         return self._assignment(shard).calls
@@ -189,7 +218,7 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
     test = TestShards(shards.handler, count, grace=shards._options.get("grace_ms", 10_000) / 1000)
     test.shards, connect = shards, shards._connect
-    shards._connect = lambda member: test._holder.attach(member, range(count))
+    shards._connect = lambda member, store: test._holder.attach(member, store, range(count))
     try:
         yield test
     finally:

@@ -1,0 +1,113 @@
+"""K7: calls `on_alarm` for the alarms that the holder finds due, and clears them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from ._access import Access, Change, ShardLeft
+from ._assignment import Assignment, Stage
+from ._channel import Message
+from ._errors import LeaseholdError
+from ._handler import call
+from ._kind import Kind
+from ._request import outside_request
+from ._turn import last_turn
+
+if TYPE_CHECKING:
+    from ._store import Store
+
+log = logging.getLogger("leasehold")
+
+# How long an alarm waits for its shard, which comes on the other connection and may have to load.
+SHARD_PATIENCE_S = 1.0
+
+
+class Alarms:
+    """The holder bounds how many run at a time, and sends again what was not cleared."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._running: dict[tuple[Kind, str, int], asyncio.Task[None]] = {}
+
+    def subscribe(self, kind: Kind) -> None:
+        if kind.on_alarm is not None:
+            self._store.channel.tell({"type": "alarms", "kind": kind.name, "max": kind.max_alarms})
+
+    def receive(self, line: Message) -> None:
+        which = (self._store.kinds[line["kind"]], line["key"], line["epoch"])
+        if which not in self._running:
+            context = outside_request()
+            context.run(last_turn.set, None)
+            self._running[which] = asyncio.create_task(self._answer(*which, line["alarm"]), context=context)
+
+    async def _answer(self, kind: Kind, key: str, epoch: int, due: int) -> None:
+        done: Message = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch}
+        try:
+            assignment = await self._serving(key, epoch)
+            if assignment is not None and await self._fails(assignment, kind, key, due):
+                done["failed"] = True
+        finally:
+            del self._running[kind, key, epoch]
+            self._store.channel.tell(done)
+
+    async def _serving(self, key: str, epoch: int) -> Assignment | None:
+        member = self._store.member
+        shard = member.shards.shard_of(key)
+
+        def loaded() -> Assignment | None:
+            found = member.assignments.get(shard)
+            return found if found and found.epoch == epoch and found.stage is not Stage.LOADING else None
+
+        if not loaded():
+            await member.changes.until(lambda: loaded() or member.ended, SHARD_PATIENCE_S)
+        assignment = loaded()
+        return assignment if assignment and assignment.alive() and not assignment.ending else None
+
+    async def _fails(self, assignment: Assignment, kind: Kind, key: str, due: int) -> bool:
+        """Runs the alarm, while a hand-over waits. Returns whether the holder must pause before the next try."""
+        assignment.running.append(None)
+        try:
+            with closing(Access(self._store, assignment, kind, key, stays=False)) as access:
+                await assignment.guard(_run(access, due))
+        except ShardLeft:
+            return False
+        except (Exception, asyncio.CancelledError) as error:
+            if not assignment.ending or not _is_interruption(error):
+                log.exception("the alarm of %s %r failed, and will run again", kind.name, key)
+            return not assignment.ending
+        finally:
+            assignment.end_call()
+        return False
+
+
+def _is_interruption(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_interruption, error.exceptions))
+    return isinstance(error, asyncio.CancelledError | LeaseholdError)
+
+
+async def _run(access: Access, due: int) -> None:
+    cached = access.cached
+    await access.take_turn()
+    if cached.alarm != due:
+        await access.load()  # Either the line is stale, or somebody has repaired the row.
+    if cached.alarm != due:
+        return
+    access.check()
+    access.leave_queue()
+    sets_before = cached.alarm_sets
+    assert cached.kind.on_alarm is not None
+    access.task = asyncio.current_task()
+    try:
+        await call(cached.kind.on_alarm, cached.key)
+    finally:
+        access.task = None
+    if access.cancelled:
+        return  # The callback swallowed its cancellation, so its work may be unfinished.
+    access.stays = True
+    await access.take_turn()
+    if cached.alarm == due and cached.alarm_sets == sets_before:
+        await access.commit(Change(sets_alarm=True))

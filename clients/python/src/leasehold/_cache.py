@@ -1,0 +1,174 @@
+"""K8: the objects in memory, and when they leave it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from ._assignment import Assignment
+from ._clock import now
+from ._json import size_of
+from ._kind import Encoded, Kind
+
+if TYPE_CHECKING:
+    from ._access import Access
+
+# Idle objects leave together, at most this often.
+SWEEP_S = 0.1
+
+
+class Cached:
+    """One object under one assignment. While it is `loaded`, `data`, `version` and `alarm` are those of its row."""
+
+    __slots__ = (
+        "alarm",
+        "alarm_sets",
+        "data",
+        "encoded_here",
+        "key",
+        "kind",
+        "listeners",
+        "loaded",
+        "loading",
+        "pins",
+        "shard",
+        "size",
+        "turns",
+        "used_at",
+        "version",
+    )
+
+    def __init__(self, shard: CachedShard, kind: Kind, key: str) -> None:
+        self.shard, self.kind, self.key = shard, kind, key
+        self.loaded = self.loading = self.encoded_here = False
+        # `None` if there is no row.
+        self.data: Encoded | None = None
+        self.alarm: int | None = None
+        self.version = self.size = self.pins = 0
+        # How many turns have assigned to the alarm, or may have.
+        self.alarm_sets = 0
+        self.used_at = 0.0
+        # The first has the turn, and the others wait for it.
+        self.turns: list[Access] = []
+        # Those who wait for the next load or commit, in order of arrival.
+        self.listeners: dict[Access, None] = {}
+
+    def __str__(self) -> str:
+        return f"{self.kind.name} {self.key!r}"
+
+
+class CachedShard:
+    """The objects of one assignment. It tells their users of a hand-over, of half its grace, and of the end."""
+
+    def __init__(self, cache: Cache, assignment: Assignment) -> None:
+        self._cache, self.assignment = cache, assignment
+        self.objects: set[Cached] = set()
+        self.accesses: dict[Access, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        assignment.watchers.add(self._review)
+        self._review()
+
+    def turns_are_over(self) -> bool:
+        """Whether the lease has ended, or half the grace of a hand-over."""
+        return not self.assignment.alive() or self.assignment.ending and now() >= self._half_grace()
+
+    def _half_grace(self) -> float:
+        return (self.assignment.ending_since + self.assignment.grace_end) / 2
+
+    def _review(self) -> None:
+        assignment = self.assignment
+        if not assignment.ending:
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        left = 0 if assignment.ended else self._half_grace() - now()
+        if left > 0:
+            self._timer = assignment.member.loop.call_later(left, self._review)
+        for access in self.accesses:
+            access.wake()
+            if left <= 0:
+                access.cancel()
+        if assignment.ended:
+            assignment.watchers.discard(self._review)
+            self._cache.drop_shard(self)
+
+
+class Cache:
+    """An object that is pinned stays. The others leave when they are idle or the cache is full, the oldest first."""
+
+    def __init__(self, max_objects: int, max_bytes: int, max_idle: float) -> None:
+        self._max_objects, self._max_bytes, self._max_idle = max_objects, max_bytes, max_idle
+        self.objects: dict[tuple[Kind, str], Cached] = {}
+        self.bytes = self.evictions = 0
+        self._shards: dict[Assignment, CachedShard] = {}
+        self._unpinned: OrderedDict[Cached, None] = OrderedDict()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def pin(self, assignment: Assignment, kind: Kind, key: str) -> Cached:
+        """Finds or adds an object of an assignment that has not ended."""
+        cached = self.objects.get((kind, key))
+        if cached is None:
+            if assignment not in self._shards:
+                self._shards[assignment] = CachedShard(self, assignment)
+            cached = self.objects[kind, key] = Cached(self._shards[assignment], kind, key)
+            cached.shard.objects.add(cached)
+        elif not cached.pins:
+            del self._unpinned[cached]
+        cached.pins += 1
+        return cached
+
+    def unpin(self, cached: Cached) -> None:
+        cached.pins -= 1
+        if cached.pins or cached.shard.assignment.ended:
+            return
+        if not cached.loaded:
+            self._drop(cached)
+            return
+        cached.used_at, self._unpinned[cached] = now(), None
+        self._make_room()
+        if self._timer is None:
+            self._sweep()
+
+    def touch(self, cached: Cached, time: float) -> None:
+        if not cached.pins:
+            cached.used_at = time
+            self._unpinned.move_to_end(cached)
+
+    def set_data(self, cached: Cached, data: Encoded | None) -> None:
+        if not cached.shard.assignment.ended:
+            size = size_of(data)
+            self.bytes += size - cached.size
+            cached.data, cached.size = data, size
+            self._make_room()
+
+    def drop_shard(self, shard: CachedShard) -> None:
+        del self._shards[shard.assignment]
+        for cached in list(shard.objects):
+            self._drop(cached)
+        if not self._shards and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _make_room(self) -> None:
+        while (len(self.objects) > self._max_objects or self.bytes > self._max_bytes) and self._unpinned:
+            self._evict(next(iter(self._unpinned)))
+
+    def _sweep(self) -> None:
+        self._timer = None
+        while self._unpinned:
+            oldest = next(iter(self._unpinned))
+            if (left := oldest.used_at + self._max_idle - now()) > 0:
+                self._timer = asyncio.get_running_loop().call_later(max(left, SWEEP_S), self._sweep)
+                return
+            self._evict(oldest)
+
+    def _evict(self, cached: Cached) -> None:
+        self.evictions += 1
+        self._drop(cached)
+
+    def _drop(self, cached: Cached) -> None:
+        del self.objects[cached.kind, cached.key]
+        self._unpinned.pop(cached, None)
+        cached.shard.objects.remove(cached)
+        self.bytes -= cached.size

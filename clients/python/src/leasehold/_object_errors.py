@@ -1,0 +1,67 @@
+"""Why a turn or a read failed, and the HTTP response that says so."""
+
+from ._errors import LeaseholdError
+from ._not_mine import PROBLEM_HEADERS, NotMine, problem_body
+
+RETRY_AFTER_MS = 200
+# The status and the detail of each response. An error's own message may quote the database's address, or a state.
+RESPONSES = {
+    "OVERLOADED": (429, "too many calls wait for this key or for the database"),
+    "STORE_UNAVAILABLE": (503, "the database is unavailable"),
+    "TURN_CANCELLED": (504, "the request outlasted the grace of a hand-over, or the lease"),
+    "OUTCOME_UNKNOWN": (504, "the change may or may not have been stored"),
+    "VERSION_CONFLICT": (409, "somebody else has changed the object's row"),
+}
+OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
+
+
+class ObjectError(LeaseholdError):
+    """A turn or a read failed. The turn stored nothing, unless this is an `OutcomeUnknown`.
+
+    `code` is `OVERLOADED`, `STORE_UNAVAILABLE`, `TURN_CANCELLED`, `OUTCOME_UNKNOWN`, `VERSION_CONFLICT`,
+    `INVALID_FIELD`, `INVALID_STATE` or `NESTED_TURN`. docs/objects.md explains them.
+    """
+
+    def _response(self) -> tuple[int, str]:
+        return (400, self.message) if self.code == "INVALID_FIELD" else RESPONSES.get(self.code, OTHER_RESPONSE)
+
+    @property
+    def status(self) -> int:
+        """The HTTP status."""
+        return self._response()[0]
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of the HTTP response."""
+        if self.status == 504:
+            return PROBLEM_HEADERS | {"leasehold-outcome": "unknown"}
+        return PROBLEM_HEADERS | ({"retry-after": "1"} if self.status in (429, 503) else {})
+
+    @property
+    def body(self) -> bytes:
+        """The body of the HTTP response, as `application/problem+json`."""
+        status, detail = self._response()
+        if status == 504:
+            # A cancelled block stored nothing, but it may have had other effects.
+            return problem_body(status, "OUTCOME_UNKNOWN", detail, {"may_have_run": True})
+        retry = {"retry_after_ms": RETRY_AFTER_MS} if status in (429, 503) else {}
+        return problem_body(status, self.code, detail, retry)
+
+
+class OutcomeUnknown(ObjectError):
+    """A commit was sent, and may or may not be stored. Retry under the same idempotency key."""
+
+
+def object_error(code: str, message: str) -> ObjectError:
+    """An error of the class that `code` calls for."""
+    return (OutcomeUnknown if code == "OUTCOME_UNKNOWN" else ObjectError)(code, message)
+
+
+def answerable_in(error: BaseException | None) -> NotMine | ObjectError | None:
+    """`error` if it has an HTTP response. Of a group that holds only such errors, the one that promises least."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error if isinstance(error, NotMine | ObjectError) else None
+    found = [it for it in map(answerable_in, error.exceptions) if it is not None]
+    if len(found) < len(error.exceptions):
+        return None
+    return max(found, key=lambda it: it.status if isinstance(it, ObjectError) else 0)

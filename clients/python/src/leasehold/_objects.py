@@ -1,0 +1,131 @@
+"""The service's handle to the objects of one kind."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, closing
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ._access import Access, ShardLeft
+from ._cache import Cached
+from ._clock import now
+from ._kind import Kind, time_at
+from ._object_errors import ObjectError
+from ._request import noted
+from ._turn import Turn, TurnContext
+
+if TYPE_CHECKING:
+    from ._shards import Shards
+
+log = logging.getLogger("leasehold")
+
+T = TypeVar("T")
+
+# A watcher's pause after a load that failed with one of these codes.
+RELOAD_PAUSE_S = 0.2
+TEMPORARY = ("STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
+
+
+class Objects(Generic[T]):
+    """The objects of one kind, each with a state `T`. `Shards.objects` makes it. Use it on the shards' event loop.
+
+    A key has 1 to 1,024 bytes of UTF-8, without NUL. Calls raise `NotMine` if its shard is not served here, and
+    `ObjectError` for the other failures.
+    """
+
+    def __init__(self, shards: Shards[Any], kind: Kind) -> None:
+        self._shards, self._kind = shards, kind
+
+    def open(self, key: str, *, idempotency_key: str | None = None) -> AbstractAsyncContextManager[Turn[T], None]:
+        """A turn, for `async with`. The turns of a key run one at a time, in order of arrival, and cannot be nested.
+
+        Leaving the block commits, and returns when the change is durable. If the block raises, nothing is stored.
+        It is cancelled at half the grace of a hand-over, and at a loss.
+
+        With an `idempotency_key` of 1 to 256 bytes, the turn's `result` is kept for a day. Another turn under that
+        key is `repeated`.
+        """
+        return TurnContext(self._shards._store, self._kind, key, idempotency_key)
+
+    async def read(self, key: str) -> T:
+        """A copy of the committed state, or the initial one if there is no row. It waits for no turn."""
+        store = self._shards._store
+        try:
+            cached = store.cache.objects.get((self._kind, key)) if isinstance(key, str) else None
+            if cached is not None and cached.loaded and not cached.shard.assignment.ending:
+                time = now()
+                if time < store.member.deadline and store.member.is_loop_thread():
+                    store.cache.touch(cached, time)
+                    return self._serve(cached)
+            with closing(self._access(key)) as access:
+                if not access.cached.loaded:
+                    await access.load()
+                return self._serve(access.cached)
+        except ShardLeft:
+            raise await store.refusal(key) from None
+        except ObjectError as error:
+            noted(error)
+            raise
+
+    async def watch(self, key: str) -> AsyncGenerator[T, None]:
+        """Yields a copy of the state now and after each commit. A slow reader skips states.
+
+        It ends when the shard begins to leave. After its first state, it waits for a database that is away.
+        """
+        seen = None
+        try:
+            with closing(self._access(key)) as access:
+                cached = access.cached
+                if not cached.loaded:
+                    await access.load()
+                while True:
+                    if not cached.loaded:
+                        await _reload(access)
+                    elif seen == (cached.version, cached.data):
+                        await access.listen()
+                    else:
+                        seen, access.stays = (cached.version, cached.data), False
+                        yield self._kind.decode(key, cached.data)
+                        access.check()
+        except ShardLeft:
+            if seen is None:
+                raise await self._shards._store.refusal(key) from None
+        except ObjectError as error:
+            noted(error)
+            raise
+
+    def now(self) -> datetime:
+        """The time that alarms go by, in UTC. In the testkit, only `advance` moves it."""
+        return time_at(self._shards._store.unix_ms())
+
+    def _access(self, key: str) -> Access:
+        store = self._shards._store
+        assignment, is_held = store.admit(key)
+        return Access(store, assignment, self._kind, key, is_held)
+
+    def _serve(self, cached: Cached) -> T:
+        assignment = cached.shard.assignment
+        assignment.calls += 1
+        assignment.member.called.add(assignment.shard)
+        state: T = self._kind.decode(cached.key, cached.data)
+        return state
+
+    def __repr__(self) -> str:
+        return f"<Objects of kind {self._kind.name}>"
+
+
+async def _reload(watcher: Access) -> None:
+    """Loads the object, or pauses if that may work later."""
+    try:
+        await watcher.load()
+    except ObjectError as error:
+        if error.code not in TEMPORARY:
+            raise
+        log.debug("a watcher waits for the database: %s", error)
+        pause = watcher.assignment.member.loop.call_later(RELOAD_PAUSE_S, watcher.wake)
+        try:
+            await watcher.wait()
+        finally:
+            pause.cancel()
