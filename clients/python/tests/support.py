@@ -55,18 +55,23 @@ class Recorder(leasehold.Handler):
 class ScriptedHolder:
     """Greets, and answers the first claim with `ready` and `left` on request. The test says the rest."""
 
-    def __init__(self, socket):
-        self.socket, self.name = socket, "first"
+    def __init__(self, socket, objects=None):
+        """`objects` is another scripted holder, which takes the second connections."""
+        self.socket, self.objects, self.name = socket, objects, "first"
         self.greetings = []
-        self.lines, self.writers = [], []
+        self.lines, self.writers, self.connections = [], [], []
         self.answers = 0
         self.lets_go = False
 
     async def serve(self, reader, writer):
-        self.writers.append(writer)
+        self.connections.append(writer)
         try:
             async for line in reader:
-                self.read(json.loads(line))
+                message = json.loads(line)
+                if message["type"] == "hello":
+                    side = self.objects if "channel" in message else self
+                    side.writers.append(writer)
+                side.read(message)
         except ConnectionError:
             pass  # The client aborts its connections.
         finally:
@@ -113,10 +118,10 @@ class ScriptedHolder:
 @asynccontextmanager
 async def scripted():
     with tempfile.TemporaryDirectory() as folder:
-        holder = ScriptedHolder(f"{folder}/holder.sock")
+        holder = ScriptedHolder(f"{folder}/holder.sock", objects=ScriptedHolder(None))
         async with await asyncio.start_unix_server(holder.serve, holder.socket):
             yield holder
-            await until(lambda: all(writer.is_closing() for writer in holder.writers))
+            await until(lambda: all(writer.is_closing() for writer in holder.connections))
 
 
 def join(holder, handler=None, **options):

@@ -51,8 +51,14 @@ async def events(request):
     return StreamingHttpResponse(chunks(), content_type="text/event-stream")
 
 
+async def turning(request):
+    async with settings.CARTS.open(request.GET["cart"]) as cart:
+        cart.state = float(request.GET["state"])
+    return HttpResponse()
+
+
 urlpatterns = [path(f"{view.__name__}/<numbers>", view) for view in (blocking, awaiting)]
-urlpatterns += [path(view.__name__, view) for view in (failing, hanging, events)]
+urlpatterns += [path(view.__name__, view) for view in (failing, hanging, events, turning)]
 settings.configure(
     ROOT_URLCONF=__name__,
     ALLOWED_HOSTS=["127.0.0.1"],
@@ -79,6 +85,19 @@ async def a_refusal_in_a_view_is_sent_and_is_not_logged_as_an_error(view, caplog
         assert_failure(await client.post(f"/{view}/01"))
         assert_failure(await client.post("/failing"))
         assert "NotMine" in caplog.text and "disk full" in caplog.text
+
+
+async def an_objects_error_in_a_view_gets_its_response_and_only_a_500_is_logged_as_an_error(caplog):
+    async with project() as (test, client):
+        settings.CARTS = test.shards.objects("cart", initial=float)
+        here, elsewhere = (f"/turning?cart={key_on(test.shards, shard)}&state=" for shard in (0, 1))
+        test.fail_next_commit(stored=True)
+        assert_unknown(await client.post(f"{here}1"))
+        assert (await client.post(f"{elsewhere}1")).headers["leasehold-shard"] == "1"
+        assert (await client.post("/turning?cart=")).status_code == 400
+        assert "ERROR" not in caplog.text
+        assert (await client.post(f"{here}nan")).json()["detail"].startswith("the object's state is")
+        assert "JSON has no nan" in caplog.text
 
 
 async def a_loss_cancels_the_view_though_it_has_its_own_task():

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ._assignment import Assignment
 from ._clock import now
 from ._json import size_of
 from ._kind import Encoded, Kind
+from ._object_errors import ObjectError
 
 if TYPE_CHECKING:
     from ._access import Access
@@ -35,13 +36,14 @@ class Cached:
         "shard",
         "size",
         "turns",
+        "undecodable",
         "used_at",
         "version",
     )
 
     def __init__(self, shard: CachedShard, kind: Kind, key: str) -> None:
         self.shard, self.kind, self.key = shard, kind, key
-        self.loaded = self.loading = self.encoded_here = False
+        self.loaded = self.loading = self.encoded_here = self.undecodable = False
         # `None` if there is no row.
         self.data: Encoded | None = None
         self.alarm: int | None = None
@@ -53,6 +55,14 @@ class Cached:
         self.turns: list[Access] = []
         # Those who wait for the next load or commit, in order of arrival.
         self.listeners: dict[Access, None] = {}
+
+    def decode(self) -> Any:
+        """A copy of the state."""
+        try:
+            return self.kind.decode(self.key, self.data)
+        except ObjectError:
+            self.undecodable = True
+            raise
 
     def __str__(self) -> str:
         return f"{self.kind.name} {self.key!r}"
@@ -122,7 +132,8 @@ class Cache:
         cached.pins -= 1
         if cached.pins or cached.shard.assignment.ended:
             return
-        if not cached.loaded:
+        # A row that cannot be decoded is loaded for each use, so that a repair takes effect.
+        if not cached.loaded or cached.undecodable:
             self._drop(cached)
             return
         cached.used_at, self._unpinned[cached] = now(), None

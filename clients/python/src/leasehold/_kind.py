@@ -93,20 +93,21 @@ class Kind:
         if alarm is None:
             return None
         if not isinstance(alarm, datetime) or alarm.utcoffset() is None or not UNIX_EPOCH <= alarm <= LAST_ALARM:
-            raise self._invalid(key, f"alarm must be a datetime with a zone, from 1970 to 9999, not {alarm!r:.128}")
+            raise self._invalid(key, "alarm", f" must be a datetime with a zone, from 1970 to 9999, not {alarm!r:.128}")
         return (alarm - UNIX_EPOCH) // MILLISECOND
 
     def _check_size(self, key: str, field: str, data: Encoded, limit: int) -> None:
         if (size := size_of(data)) > limit:
-            raise self._invalid(key, f"{field} has {size} bytes; the limit is {limit}")
+            raise self._invalid(key, field, f" has {size} bytes; the limit is {limit}")
 
     def _failed(self, key: str, field: str, verb: str, error: Exception) -> ObjectError:
         if isinstance(error, BadValue):
-            return self._invalid(key, f"{field}{error.path} cannot be {verb}: {error}")
-        return self._invalid(key, f"{field} cannot be {verb}: {type(error).__name__}: {error}")
+            return self._invalid(key, field, f"{error.path} cannot be {verb}: {error}")
+        return self._invalid(key, field, f" cannot be {verb}: {type(error).__name__}: {error}")
 
-    def _invalid(self, key: str, why: str) -> ObjectError:
-        return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {why}")
+    def _invalid(self, key: str, field: str, rest: str) -> ObjectError:
+        detail = f"the object's {field} is too large or invalid; see the service's log"
+        return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {field}{rest}", detail)
 
 
 def _find_codec(initial: Callable[[], object]) -> Codec[Any] | None:
@@ -122,9 +123,12 @@ def _find_codec(initial: Callable[[], object]) -> Codec[Any] | None:
 
 def check_key(field: str, key: object, limit: int) -> None:
     if not isinstance(key, str):
-        raise ObjectError("INVALID_FIELD", f"{field} must be a string, not {type(key).__name__}")
-    if "\0" in key or not key.isascii() and SURROGATE.search(key) or not 1 <= size_of(key) <= limit:
-        raise ObjectError("INVALID_FIELD", f"{field} must be 1 to {limit} bytes of UTF-8, without NUL")
+        why = f"{field} must be a string, not {type(key).__name__}"
+    elif "\0" in key or not key.isascii() and SURROGATE.search(key) or not 1 <= size_of(key) <= limit:
+        why = f"{field} must be 1 to {limit} bytes of UTF-8, without NUL"
+    else:
+        return
+    raise ObjectError("INVALID_FIELD", why, detail=why)
 
 
 def time_at(unix_ms: int) -> datetime:

@@ -11,6 +11,8 @@ RESPONSES = {
     "TURN_CANCELLED": (504, "the request outlasted the grace of a hand-over, or the lease"),
     "OUTCOME_UNKNOWN": (504, "the change may or may not have been stored"),
     "VERSION_CONFLICT": (409, "somebody else has changed the object's row"),
+    "INVALID_FIELD": (400, "the database cannot hold this key"),
+    "NESTED_TURN": (500, "a turn was opened inside another"),
 }
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
 
@@ -22,13 +24,16 @@ class ObjectError(LeaseholdError):
     `INVALID_FIELD`, `INVALID_STATE` or `NESTED_TURN`. docs/objects.md explains them.
     """
 
-    def _response(self) -> tuple[int, str]:
-        return (400, self.message) if self.code == "INVALID_FIELD" else RESPONSES.get(self.code, OTHER_RESPONSE)
+    def __init__(self, code: str, message: str, detail: str | None = None) -> None:
+        """`message` is for the log. `detail` is for the HTTP response, which otherwise explains only the code."""
+        super().__init__(code, message)
+        self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
+        self._detail = detail or general
 
     @property
     def status(self) -> int:
         """The HTTP status."""
-        return self._response()[0]
+        return self._status
 
     @property
     def headers(self) -> dict[str, str]:
@@ -40,7 +45,7 @@ class ObjectError(LeaseholdError):
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        status, detail = self._response()
+        status, detail = self._status, self._detail
         if status == 504:
             # A cancelled block stored nothing, but it may have had other effects.
             return problem_body(status, "OUTCOME_UNKNOWN", detail, {"may_have_run": True})

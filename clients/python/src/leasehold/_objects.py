@@ -54,7 +54,7 @@ class Objects(Generic[T]):
         store = self._shards._store
         try:
             cached = store.cache.objects.get((self._kind, key)) if isinstance(key, str) else None
-            if cached is not None and cached.loaded and not cached.shard.assignment.ending:
+            if cached is not None and cached.loaded and not cached.undecodable and not cached.shard.assignment.ending:
                 time = now()
                 if time < store.member.deadline and store.member.is_loop_thread():
                     store.cache.touch(cached, time)
@@ -87,7 +87,7 @@ class Objects(Generic[T]):
                         await access.listen()
                     else:
                         seen, access.stays = (cached.version, cached.data), False
-                        yield self._kind.decode(key, cached.data)
+                        yield cached.decode()
                         access.check()
         except ShardLeft:
             if seen is None:
@@ -109,7 +109,7 @@ class Objects(Generic[T]):
         assignment = cached.shard.assignment
         assignment.calls += 1
         assignment.member.called.add(assignment.shard)
-        state: T = self._kind.decode(cached.key, cached.data)
+        state: T = cached.decode()
         return state
 
     def __repr__(self) -> str:

@@ -113,7 +113,7 @@ class TurnContext(Generic[T]):
 
     def _decode(self) -> None:
         kind, key, cached = self._kind, self._key, self._access.cached
-        turn = self._turn = Turn(kind.decode(key, cached.data), None if cached.alarm is None else time_at(cached.alarm))
+        turn = self._turn = Turn(cached.decode(), None if cached.alarm is None else time_at(cached.alarm))
         if self._first_result is not None:
             turn.repeated, turn.result = True, kind.decode_result(key, self._first_result)
         elif cached.data is not None and cached.encoded_here and kind.codec is None:
