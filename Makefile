@@ -130,6 +130,19 @@ test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packa
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)
 
+.PHONY: test-objects demo-bank
+POSTGRES = postgresql-15:/usr/lib/postgresql/15/bin/initdb
+verify: test-objects
+test-objects: $(if $(BIN),,protoc) ## one suite drives objects in Python, Node.js and Rust, on PostgreSQL and SQLite; SHORT=1 is part of `make test`
+	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(CARGO) build --locked --bins --example objects-app --example likes)
+	target/python/bin/python -B -m pytest -q tests/objects $(if $(SHORT),-m short)
+
+demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects through kills, freezes and lost commits; SHORT=1 takes 40 s
+	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(CARGO) build --locked --bins --example bank)
+	target/python/bin/python -B tests/demos/demo_bank.py $(if $(SHORT),--short)
+
 .PHONY: test-apps test-retries
 test-retries: tools ## `may_have_run: false` is never wrong, for any kind of call under random faults; part of `make test`
 	$(CARGO) nextest run --locked --workspace --lib may_have_run_false_is_never_wrong
@@ -312,8 +325,8 @@ test-node: ## the unit tests of the TypeScript package; part of `make test`
 	@scripts/node-env.sh
 	$(NODE_TEST) --test-timeout=120000 clients/typescript/build/test/*.test.js
 
-test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles
-	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs
+test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles, the examples of objects
+	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs clients/typescript/e2e/objects.test.mjs
 
 npm: ## pack the TypeScript package with both binaries into target/dist
 	scripts/npm-pack.sh

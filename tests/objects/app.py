@@ -1,0 +1,177 @@
+"""The application that the conformance suite of objects drives. app.mjs and app.rs are its twins.
+
+Its one argument is JSON. Times are seconds, perhaps with a fraction.
+  always    managers, name, store, grace
+  optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust)
+
+It listens on a free port of 127.0.0.1, and joins with that address as the service `objects`, without a handler. If it
+cannot, it prints the error and exits with 1. Its middleware has no key. The tests end it with SIGKILL.
+
+It prints each event as one line, such as `event begun a`:
+  joined ADDRESS   it has joined, and serves
+  begun TAG        the block of a turn with a `tag` has made its changes
+  alarm KEY        `on_alarm` was called
+
+Kind `counter` is `{"n": 0, "text": ""}` at first. A row whose `n` is no integer cannot be decoded. Its `on_alarm`
+prints its event, waits while the file `hold-KEY` exists, fails if `fail-KEY` exists, and then adds 1 to `n` in a turn.
+Files are in the working folder, and a wait looks every 10 ms. Kind `blob` is bytes, empty at first, and has no alarms.
+
+Each POST has a JSON body with `key`. `NotMine` and the errors of objects get the responses that the package gives them.
+  POST /turn     One turn of a counter. It answers its result, `{"n": N, "alarm": MS or null, "padding": "…"}`, with `n`
+                 and the alarm as they are after the changes. `once` is the idempotency key. The other fields are optional
+                 too, and are the steps of the block, in this order:
+                   add: N          adds to `n`
+                   text: S         sets `text` to S, `repeat` times (default 1)
+                   alarm: MS       sets the alarm, in Unix milliseconds; 0 clears it
+                   delete: true    deletes the object; the result then does not matter
+                   tag: TAG        prints its event, and waits while the file `hold-TAG` exists. Where a block can ignore
+                                   its cancellation, it does, and goes on waiting.
+                   nested: KEY     adds 1 to that counter in a turn, and passes the error on
+                   fail: true      fails with an error of its own, which is answered with 418
+                   padding: N      the result's `padding` is N times "x" (default 0)
+  POST /read     A counter's state. Where `read` returns something that can be changed, it then changes that.
+  POST /watch    A stream with `n` and a newline for each state of a counter. After each it waits while `hold-watch-KEY`
+                 exists. The stream ends when the watch does.
+  POST /blob     Appends `bytes`, a list of numbers, to a blob in a turn. It answers the whole blob as such a list.
+  GET /held      `[[SHARD, EPOCH], …]`, from `shards.held()`
+  GET /metrics   `shards.metrics()`
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import leasehold
+import uvicorn
+from leasehold.asgi import ShardMiddleware
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.routing import Route
+
+POLL = 0.01
+UNIX_EPOCH, MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
+
+
+class PlannedFailure(Exception):
+    pass
+
+
+def log(event: str, value: str) -> None:
+    os.write(1, f"event {event} {value}\n".encode())
+
+
+async def released(name: str) -> None:
+    while os.access(f"hold-{name}", os.F_OK):
+        await asyncio.sleep(POLL)
+
+
+def decode(state: Any) -> Any:
+    if not isinstance(state["n"], int):
+        raise TypeError("n is no integer")
+    return state
+
+
+async def on_alarm(key: str) -> None:
+    log("alarm", key)
+    await released(key)
+    if os.access(f"fail-{key}", os.F_OK):
+        raise PlannedFailure
+    async with counters.open(key) as counter:
+        counter.state["n"] += 1
+
+
+async def block(counter: Any, steps: dict[str, Any]) -> dict[str, Any]:
+    counter.state["n"] += steps.get("add", 0)
+    if "text" in steps:
+        counter.state["text"] = steps["text"] * steps.get("repeat", 1)
+    if "alarm" in steps:
+        counter.alarm = UNIX_EPOCH + steps["alarm"] * MILLISECOND if steps["alarm"] else None
+    if steps.get("delete"):
+        counter.delete()
+    if "tag" in steps:
+        log("begun", steps["tag"])
+        with contextlib.suppress(asyncio.CancelledError):
+            await released(steps["tag"])
+        await released(steps["tag"])
+    if "nested" in steps:
+        async with counters.open(steps["nested"]) as other:
+            other.state["n"] += 1
+    if steps.get("fail"):
+        raise PlannedFailure
+    alarm = counter.alarm and (counter.alarm - UNIX_EPOCH) // MILLISECOND
+    return {"n": counter.state["n"], "alarm": alarm, "padding": "x" * steps.get("padding", 0)}
+
+
+async def turn(request: Request) -> Response:
+    steps = await request.json()
+    try:
+        async with counters.open(steps["key"], idempotency_key=steps.get("once")) as counter:
+            if not counter.repeated:
+                counter.result = await block(counter, steps)
+    except PlannedFailure:
+        return Response(status_code=418)
+    return JSONResponse(counter.result)
+
+
+async def read(request: Request) -> Response:
+    state = await counters.read((await request.json())["key"])
+    response = JSONResponse(state)
+    state["n"] = -1
+    return response
+
+
+async def watch(request: Request) -> Response:
+    async def lines(key: str) -> AsyncIterator[str]:
+        async for state in counters.watch(key):
+            yield f"{state['n']}\n"
+            await released(f"watch-{key}")
+
+    return StreamingResponse(lines((await request.json())["key"]))
+
+
+async def blob(request: Request) -> Response:
+    body = await request.json()
+    async with blobs.open(body["key"]) as blob:
+        blob.state += bytes(body["bytes"])
+    return JSONResponse(list(blob.state))
+
+
+async def held(_: Request) -> Response:
+    return JSONResponse([(lease.shard, lease.epoch) for lease in shards.held()])
+
+
+async def metrics(_: Request) -> Response:
+    return Response(await shards.metrics())
+
+
+async def main() -> None:
+    routes = [Route(f"/{it.__name__}", it, methods=["GET", "POST"]) for it in (turn, read, watch, blob, held, metrics)]
+    app = Starlette(routes=routes)
+    app.add_middleware(ShardMiddleware, shards=shards)
+    async with shards:
+        log("joined", address)
+        await uvicorn.Server(uvicorn.Config(app, log_level="warning")).serve([listener])
+
+
+options = json.loads(sys.argv[1])
+alarm_options = {"max_alarms": options.pop("max_alarms")} if "max_alarms" in options else {}
+listener = socket.create_server(("127.0.0.1", 0))
+listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+address = f"127.0.0.1:{listener.getsockname()[1]}"
+shards = leasehold.join(options.pop("managers"), address=address, service="objects", **options)
+counters = shards.objects(
+    "counter",
+    initial=lambda: {"n": 0, "text": ""},
+    codec=leasehold.Codec(encode=dict, decode=decode),
+    on_alarm=on_alarm,
+    **alarm_options,
+)
+blobs = shards.objects("blob", initial=bytes, codec=leasehold.Codec(encode=bytes, decode=bytes))
+asyncio.run(main())

@@ -1,0 +1,156 @@
+"""A relay before a test's PostgreSQL that delays a chosen statement, withholds it, or loses its answer."""
+
+import contextlib
+import select
+import socket
+import socketserver
+import threading
+from dataclasses import dataclass, field
+from typing import Literal
+
+from world import PATIENCE, wait_for
+
+POLL = 0.05
+PARSE, BIND, SYNC, READY, ERROR = b"P", b"B", b"S", b"Z", b"E"
+
+Mode = Literal["delay", "withhold", "lose answer"]
+
+
+def receive(source: socket.socket, count: int) -> bytes:
+    data = bytearray()
+    while len(data) < count:
+        if not (part := source.recv(count - len(data))):
+            raise ConnectionResetError
+        data += part
+    return bytes(data)
+
+
+def read_message(source: socket.socket, header_bytes: int = 5) -> bytes:
+    header = receive(source, header_bytes)
+    return header + receive(source, int.from_bytes(header[-4:]) - 4)
+
+
+def read_through(source: socket.socket, last_type: bytes) -> list[bytes]:
+    messages = [read_message(source)]
+    while not messages[-1].startswith(last_type):
+        messages.append(read_message(source))
+    return messages
+
+
+@dataclass
+class Fault:
+    """Hits the next statement that has `marker` in its parameters.
+
+    `delay` passes it on once `resume` is set. The other modes close its connection. With `outage`, the database is
+    away from that moment.
+    """
+
+    mode: Mode
+    marker: str
+    outage: bool = False
+    hit: threading.Event = field(default_factory=threading.Event)
+    resume: threading.Event = field(default_factory=threading.Event)
+    # What another session needs to run the statement: the startup message, then the rest.
+    recording: tuple[bytes, ...] = ()
+
+    def wait(self) -> None:
+        assert self.hit.wait(PATIENCE), f"no statement had {self.marker}"
+
+
+class Session(socketserver.BaseRequestHandler):
+    server: "PostgresRelay"
+
+    def handle(self) -> None:
+        if self.server.away:
+            return
+        self.server.sessions.add(self)
+        # Either side may be killed at any time.
+        with contextlib.suppress(ConnectionError), self.server.connect() as self.database:
+            for end in (self.request, self.database):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+            self.startup = read_message(self.request, header_bytes=4)
+            self.prepared: dict[bytes, bytes] = {}
+            self.database.sendall(self.startup)
+            while not self.server.away:
+                readable = select.select([self.request, self.database], [], [], POLL)[0]
+                if self.database in readable:
+                    self.request.sendall(read_message(self.database))
+                elif readable:
+                    self.forward(read_message(self.request))
+
+    def finish(self) -> None:
+        self.server.sessions.discard(self)
+
+    def forward(self, message: bytes) -> None:
+        if message.startswith(PARSE):
+            self.prepared[message[5:].split(b"\0", 1)[0]] = message
+        if message.startswith(BIND) and (fault := self.server.take_fault(message)):
+            self.disturb(fault, message + b"".join(read_through(self.request, SYNC)))
+        else:
+            self.database.sendall(message)
+
+    def disturb(self, fault: Fault, statement: bytes) -> None:
+        fault.recording = (self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
+        if fault.mode == "lose answer":
+            self.database.sendall(statement)
+            read_through(self.database, READY)
+        if fault.outage:
+            self.server.away = True
+            wait_for("the other sessions to close", lambda: self.server.sessions == {self})
+        fault.hit.set()
+        if fault.mode != "delay":
+            raise ConnectionAbortedError
+        fault.resume.wait(PATIENCE)
+        self.database.sendall(statement)
+
+
+class PostgresRelay(socketserver.ThreadingTCPServer):
+    """While `away`, it closes every connection. Clients must not ask for TLS."""
+
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, database_port: int) -> None:
+        super().__init__(("127.0.0.1", 0), Session)
+        self.database_port, self.port = database_port, self.server_address[1]
+        self.away = False
+        self.sessions: set[Session] = set()
+        self.fault: Fault | None = None
+        self.lock = threading.Lock()
+        threading.Thread(target=self.serve_forever, args=(POLL,), daemon=True).start()
+
+    def connect(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self.database_port), PATIENCE)
+
+    def plan(self, mode: Mode, marker: str, *, outage: bool = False) -> Fault:
+        self.fault = fault = Fault(mode, marker, outage)
+        return fault
+
+    def take_fault(self, message: bytes) -> Fault | None:
+        with self.lock:
+            if (fault := self.fault) and fault.marker.encode() in message:
+                self.fault = None
+                return fault
+        return None
+
+    def deliver(self, fault: Fault) -> list[bytes]:
+        """Runs a withheld statement, and returns the database's errors.
+
+        It uses a new session, as a pooler may. So ending the sender's session does not stop it.
+        """
+        fault.wait()
+        answers = []
+        with self.connect() as database:
+            for part in fault.recording:
+                database.sendall(part)
+                answers += read_through(database, READY)
+        return [it for it in answers if it.startswith(ERROR)]
+
+    def go_away(self) -> None:
+        self.away = True
+        wait_for("the sessions to close", lambda: not self.sessions)
+
+    def close(self) -> None:
+        self.away = True
+        self.shutdown()
+        self.server_close()
