@@ -1,8 +1,12 @@
-"""Does what docs/python.md tells a new user to do, outside the checkout and without Rust. `make test-wheel` runs it."""
+"""Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
+
+`make test-wheel` runs it. Only the addresses differ from what is printed there.
+"""
 
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -11,7 +15,9 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections import Counter
 from contextlib import ExitStack, contextmanager
+from itertools import takewhile
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[3]
@@ -45,7 +51,7 @@ def new_users_environment(folder):
 @contextmanager
 def running(command, log, environment):
     with log.open("w") as output:
-        process = subprocess.Popen(command.split(), cwd=log.parent, env=environment, stdout=output, stderr=output)
+        process = subprocess.Popen(shlex.split(command), cwd=log.parent, env=environment, stdout=output, stderr=output)
     try:
         yield process
     except BaseException:
@@ -64,46 +70,70 @@ def free_port():
         return listener.getsockname()[1]
 
 
-def answering_ports(gateway):
-    """Visits every key once. Any error fails the check: the gateway must wait out each move."""
-    requests = (urllib.request.Request(f"http://{gateway}/{key}", headers={"Leasehold-Key": key}) for key in KEYS)
-    return {json.load(http.open(request, timeout=PATIENCE_S))["port"] for request in requests}
+def first_example(page):
+    """The first program of a page, its first commands, and its first call of curl."""
+    text = (CHECKOUT / page).read_text()
+    program, commands = (re.search(f"```{kind}\n(.*?)```", text, re.DOTALL)[1] for kind in ("python", "sh"))
+    return program, [line.split("#")[0].strip() for line in commands.splitlines()], re.search("curl [^`#]*", text)[0]
 
 
-def main(folder, processes):
-    manual = (CHECKOUT / "docs/python.md").read_text()
-    example, commands = (re.search(f"```{kind}\n(.*?)```", manual, re.DOTALL)[1] for kind in ("python", "sh"))
-    *install, dev, copy, _, curl = (line.split("#")[0].strip() for line in commands.splitlines())
-    environment = new_users_environment(folder)
+def shell(command, folder, environment):
+    return subprocess.check_output(["sh", "-ec", command], cwd=folder, env=environment, timeout=600)
 
-    def shell(command):
-        return subprocess.check_output(["sh", "-ec", command], cwd=folder, env=environment, timeout=600)
 
-    (folder / "visits.py").write_text(example)
-    shell("\n".join(install).replace("CHECKOUT", f"'{CHECKOUT}'"))
+def answering_ports(gateway, counts):
+    """Visits every key once. Any error fails the check: the gateway must wait out each move, and no count may slip."""
+    ports = set()
+    for key in KEYS:
+        request = urllib.request.Request(f"http://{gateway}/{key}", headers={"Leasehold-Key": key})
+        answer = json.load(http.open(request, timeout=PATIENCE_S))
+        counts[key] += 1
+        assert answer["visits"] == counts[key], f"visit {counts[key]} of {key} was answered with {answer}"
+        ports.add(answer["port"])
+    return ports
+
+
+def check(page, folder, environment, processes):
+    program, commands, curl = first_example(page)
+    dev, copy = (next(it for it in commands if word in it) for word in ("shard-manager", "visits.py"))
     processes.enter_context(running(dev, folder / "dev.log", environment))
     banner = r"(?s)manager +gRPC (\S+),.*gateway .*?HTTP http://(\S+)\n"
     manager, gateway = wait_for("dev", lambda: re.search(banner, (folder / "dev.log").read_text())).groups()
-    copies = {}
+    (folder / "visits.py").write_text(program.replace("127.0.0.1:7470", manager))
+    copies, counts = {}, Counter()
     for _ in range(2):
         port = free_port()
         command, log = copy.replace("127.0.0.1:7470", manager).replace("8081", str(port)), folder / f"{port}.log"
         copies[port] = processes.enter_context(running(command, log, environment))
         wait_for("a copy to start", lambda log=log: "Uvicorn running" in log.read_text())
-    wait_for("both copies to answer", lambda: answering_ports(gateway) == copies.keys())
+    wait_for("both copies to answer", lambda: answering_ports(gateway, counts) == copies.keys())
 
-    killed = json.loads(shell(curl.replace("127.0.0.1:7491", gateway) + " --silent --show-error --noproxy '*'"))["port"]
+    curl = curl.replace("127.0.0.1:7491", gateway) + " --silent --show-error --noproxy '*'"
+    killed = json.loads(shell(curl, folder, environment))["port"]
     began = time.monotonic()
     copies.pop(killed).send_signal(signal.SIGKILL)
-    assert answering_ports(gateway) == copies.keys()
-    print(f"{time.monotonic() - began:.2f} s after kill -9, the other copy had answered all {len(KEYS)} keys")
+    [(port, survivor)] = copies.items()
+    assert json.loads(shell(curl, folder, environment)) == {"visits": 2, "port": port}
+    assert answering_ports(gateway, counts) == {port}
+    print(f"{page}: {time.monotonic() - began:.2f} s after kill -9, the other copy had all {len(KEYS)} counts")
 
-    [survivor] = copies.values()
     survivor.terminate()
     assert survivor.wait(PATIENCE_S) == 0, f"the copy ended with {survivor.returncode} after SIGTERM"
-    print("after SIGTERM it ended with 0")
+    print(f"{page}: after SIGTERM it ended with 0")
+
+
+def main(folder):
+    environment = new_users_environment(folder)
+    install = takewhile(lambda it: "shard-manager" not in it, first_example("docs/python.md")[1])
+    shell("\n".join(install).replace("CHECKOUT", f"'{CHECKOUT}'"), folder, environment)
+    with ExitStack() as processes:
+        check("docs/python.md", folder, environment, processes)
+    (folder / "readme").mkdir()
+    activated = environment | {"PATH": f"{folder}/venv/bin:{environment['PATH']}"}
+    with ExitStack() as processes:
+        check("README.md", folder / "readme", activated, processes)
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as scratch, ExitStack() as stack:
-        main(Path(scratch), stack)
+    with tempfile.TemporaryDirectory() as scratch:
+        main(Path(scratch))
