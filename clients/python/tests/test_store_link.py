@@ -52,6 +52,13 @@ async def only_a_member_with_a_store_opens_a_second_connection():
         assert options["namespace"] == "shop" and "cache" not in str(list(options))
 
 
+async def a_refused_request_for_alarms_is_logged(caplog):
+    async with connected() as (_, second, _):
+        line = (await second.request("alarms"))["line"]
+        second.send({"type": "error", "to": line, "code": "INVALID_FIELD", "message": "too many kinds"})
+        await until(lambda: "too many kinds" in caplog.text)
+
+
 async def many_lines_share_one_write_and_answers_may_be_large_and_in_any_order():
     async with connected() as (_, second, counters):
         channel, writes = counters._shards._store.channel, []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,6 +13,8 @@ from dataclasses import dataclass
 from ._assignment import Assignment
 from ._channel import Message, failure
 from ._clock import now
+
+log = logging.getLogger("leasehold")
 
 # What the holder gets beyond store_timeout to report its own error.
 ANSWER_MARGIN_S = 2.0
@@ -66,6 +69,8 @@ class StoreChannel:
     def answer(self, message: Message) -> None:
         if pending := self._sent.pop(message["to"], None):
             self._finish(pending, message)
+        elif message["type"] == "error":
+            log.warning("the holder refused a line that nobody waits for: %s", message["message"])
 
     def connect(self, write: Callable[[bytes], None]) -> None:
         self.write = write
