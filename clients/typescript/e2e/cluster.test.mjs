@@ -6,9 +6,8 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { buildSync } from "esbuild";
 import { MAX_SILENCE_MS } from "#internal/silence";
-import { freePort, Processes } from "./processes.mjs";
+import { BIN, freePort, Processes } from "./processes.mjs";
 
-const BIN = resolve(process.env.BIN || join(process.env.CARGO_TARGET_DIR ?? "target", "debug"));
 const PACKAGE = resolve("clients/typescript");
 const SHARDS = 8;
 const count = (child, word) => child.log.split("\n").filter((line) => line === word).length;

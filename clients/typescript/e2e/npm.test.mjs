@@ -15,21 +15,21 @@ function withoutRust() {
   return { ...rest, PATH: PATH.split(":").filter(isClean).join(":") };
 }
 
-// Visits every key through the gateway, and returns the ports that answered.
-async function visitAll(gateway) {
+// Visits every key through the gateway, expects each count to be `round`, and returns the ports that answered.
+async function visitAll(gateway, round) {
   const ports = new Set();
   for (const key of KEYS) {
     const headers = { "Leasehold-Key": encodeURIComponent(key) };
     const response = await fetch(gateway, { headers, signal: AbortSignal.timeout(60_000) });
     const text = await response.text();
-    const [, answered, port] = text.match(/^visit \d+ of (.*), at port (\d+)\n$/) ?? [];
-    assert.deepEqual([response.status, answered], [200, key], text);
+    const [, count, answered, port] = text.match(/^visit (\d+) of (.*), at port (\d+)\n$/) ?? [];
+    assert.deepEqual([response.status, answered, Number(count)], [200, key, round], text);
     ports.add(Number(port));
   }
   return ports;
 }
 
-test("the manual's service runs from the tarball, and one copy answers every key after a kill of the other", async (t) => {
+test("the manual's service runs from the tarball, and every count survives a kill of one copy", async (t) => {
   const project = new Processes(t, withoutRust());
   project.run("npm", "init", "-y");
   project.run("npm", "install", "--no-audit", "--no-fund", tarball);
@@ -39,11 +39,16 @@ test("the manual's service runs from the tarball, and one copy answers every key
   const { child: dev, managers, gateway } = await project.dev("npx", ["--no", "shard-manager", "dev", "--bare"]);
   const ports = [await freePort(), await freePort()];
   const [first, second] = ports.map((port) => project.start("node", ["visits.mjs", managers, port]));
-  await project.until("both copies to answer", async () => (await visitAll(gateway)).size === 2);
+  let round = 0;
+  await project.until("both copies to answer", async () => (await visitAll(gateway, ++round)).size === 2);
 
   first.kill("SIGKILL");
   await project.until("the first copy's holder to end", () => first.closed);
-  assert.deepEqual([...(await visitAll(gateway))], [ports[1]]);
+  assert.deepEqual([...(await visitAll(gateway, ++round))], [ports[1]]);
+
+  for (const headers of [{}, { "Leasehold-Key": "%ff" }]) {
+    assert.equal((await fetch(`http://127.0.0.1:${ports[1]}`, { headers })).status, 400);
+  }
 
   second.kill("SIGTERM");
   await project.until("the second copy and its holder to end", () => second.closed);
