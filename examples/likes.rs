@@ -9,7 +9,7 @@ use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routi
 use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal, Shards};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
-use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
+use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex, time::timeout};
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS like_cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
@@ -21,13 +21,17 @@ const COUNT: &str = "INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (on
     WHERE old.shard_count = $1";
 const ACQUIRE: &str =
     "INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
-    WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
-/// The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would not
+    WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING position";
+/// The shard's row is the fence, and it takes writes only in the order of their positions. A sequence or a timestamp would not
 /// do: a lower number could commit later, and catching up would skip it.
-const ADD: &str = "WITH next AS (UPDATE like_shard SET position = position + 1
-        WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
-    INSERT INTO like_log SELECT $1, position, $2, $3, $4, $5 FROM next";
+const ADD: &str = "WITH next AS (UPDATE like_shard SET position = $4
+        WHERE shard = $1 AND epoch = $2 AND writer = $3 AND position < $4 RETURNING position)
+    INSERT INTO like_log SELECT $1, position, $2, $3, $5, $6 FROM next";
+/// Uses a position up. It waits for a write that is committing there, and `ADD` refuses one that arrives later.
+const CLOSE: &str =
+    "UPDATE like_shard SET position = greatest(position, $4) WHERE shard = $1 AND epoch = $2 AND writer = $3";
 const READ: &str = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A statement with the lease's shard, epoch and writer as $1, $2 and $3.
 fn query(sql: &'static str, lease: &Lease) -> Query<'static, Postgres, PgArguments> {
@@ -39,6 +43,10 @@ struct Posts {
     fans: HashMap<String, BTreeSet<String>>,
     /// How far the log has been read.
     position: i64,
+    /// The position of the last write.
+    last_sent: i64,
+    /// That write got no answer. It may have landed, or may still land.
+    is_unknown: bool,
 }
 
 struct Likes {
@@ -47,23 +55,38 @@ struct Likes {
 }
 
 impl Likes {
-    async fn load(&self, shard: u32) -> sqlx::Result<Mutex<Posts>> {
-        tokio::time::sleep(self.load_time).await;
-        self.catch_up(shard, Posts::default()).await
-    }
-
-    async fn catch_up(&self, shard: u32, mut posts: Posts) -> sqlx::Result<Mutex<Posts>> {
+    async fn catch_up(&self, shard: u32, posts: &mut Posts) -> sqlx::Result<()> {
         for row in sqlx::query(READ).bind(i64::from(shard)).bind(posts.position).fetch_all(&self.pool).await? {
             posts.fans.entry(row.get("post")).or_default().insert(row.get("fan"));
             posts.position = row.get("position");
         }
-        Ok(Mutex::new(posts))
+        Ok(())
     }
 
-    /// From here on the database refuses every earlier owner.
-    async fn acquire(&self, lease: &Lease) -> Result<(), Refusal> {
-        if query(ACQUIRE, lease).execute(&self.pool).await?.rows_affected() == 0 {
-            return Err(Refusal::fenced(self.recorded_epoch(lease).await?));
+    async fn add(&self, lease: &Lease, posts: &mut Posts, post: String, fan: String) -> Result<()> {
+        self.resolve(lease, posts).await?;
+        // It stays unknown if the write fails, or the caller leaves.
+        (posts.last_sent, posts.is_unknown) = (posts.last_sent + 1, true);
+        self.write(lease, query(ADD, lease).bind(posts.last_sent).bind(&post).bind(&fan)).await?;
+        posts.fans.entry(post).or_default().insert(fan);
+        (posts.position, posts.is_unknown) = (posts.last_sent, false);
+        Ok(())
+    }
+
+    /// Finds out what became of an unknown write. Reading alone would miss one that lands late.
+    async fn resolve(&self, lease: &Lease, posts: &mut Posts) -> Result<()> {
+        if posts.is_unknown {
+            self.write(lease, query(CLOSE, lease).bind(posts.last_sent)).await?;
+            self.catch_up(lease.shard(), posts).await.map_err(failed)?;
+            posts.is_unknown = false;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, lease: &Lease, statement: Query<'_, Postgres, PgArguments>) -> Result<()> {
+        if lease.write(statement.execute(&self.pool)).await.map_err(failed)?.rows_affected() == 0 {
+            lease.fenced(self.recorded_epoch(lease).await.map_err(failed)?);
+            return Err((StatusCode::SERVICE_UNAVAILABLE, "the post has a new owner; try again\n").into());
         }
         Ok(())
     }
@@ -78,18 +101,24 @@ impl Handler for Likes {
     type State = Mutex<Posts>;
 
     async fn on_assigned(&self, lease: &Lease) -> Result<Self::State, Refusal> {
-        self.acquire(lease).await?;
-        Ok(self.load(lease.shard()).await?)
+        self.on_promoted(lease, self.on_prepare(lease.shard()).await?).await
     }
 
     async fn on_prepare(&self, shard: u32) -> Result<Self::State, Refusal> {
-        Ok(self.load(shard).await?)
+        tokio::time::sleep(self.load_time).await;
+        let mut posts = Posts::default();
+        self.catch_up(shard, &mut posts).await?;
+        Ok(Mutex::new(posts))
     }
 
-    async fn on_promoted(&self, lease: &Lease, prepared: Self::State) -> Result<Self::State, Refusal> {
+    async fn on_promoted(&self, lease: &Lease, mut posts: Self::State) -> Result<Self::State, Refusal> {
         // Acquire first: until then the last owner may still write.
-        self.acquire(lease).await?;
-        Ok(self.catch_up(lease.shard(), prepared.into_inner()).await?)
+        let Some(acquired) = query(ACQUIRE, lease).fetch_optional(&self.pool).await? else {
+            return Err(Refusal::fenced(self.recorded_epoch(lease).await?));
+        };
+        posts.get_mut().last_sent = acquired.get("position");
+        self.catch_up(lease.shard(), posts.get_mut()).await?;
+        Ok(posts)
     }
 
     async fn on_lost(&self, lease: &Lease, why: Lost) {
@@ -97,25 +126,32 @@ impl Handler for Likes {
     }
 }
 
-async fn show(posts: Entry<Mutex<Posts>>, Path(post): Path<String>) -> Json<BTreeSet<String>> {
-    Json(posts.lock().await.fans.get(&post).cloned().unwrap_or_default())
+fn failed(error: impl Error) -> (StatusCode, String) {
+    (StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }
 
-/// Liking twice is harmless. A caller that gets no 200 repeats the call, which also brings memory up to date.
+async fn show(
+    entry: Entry<Mutex<Posts>>,
+    State(shards): State<Shards<Likes>>,
+    Path(post): Path<String>,
+) -> Result<Json<BTreeSet<String>>> {
+    let show = async {
+        let mut posts = entry.lock().await;
+        shards.handler().resolve(entry.lease(), &mut posts).await?;
+        Ok(Json(posts.fans.get(&post).cloned().unwrap_or_default()))
+    };
+    timeout(DATABASE_TIMEOUT, show).await.map_err(failed)?
+}
+
+/// Liking twice is harmless, so a caller that gets no 200 may repeat the call.
 async fn add(
-    posts: Entry<Mutex<Posts>>,
+    entry: Entry<Mutex<Posts>>,
     State(shards): State<Shards<Likes>>,
     Path((post, fan)): Path<(String, String)>,
 ) -> Result<String> {
-    let failed = |error: &dyn Error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
-    let (lease, likes) = (posts.lease(), shards.handler());
-    let write = query(ADD, lease).bind(&post).bind(&fan).execute(&likes.pool);
-    if lease.write(write).await.map_err(|error| failed(&error))?.rows_affected() == 0 {
-        lease.fenced(likes.recorded_epoch(lease).await.map_err(|error| failed(&error))?);
-        return Err((StatusCode::SERVICE_UNAVAILABLE, "the post has a new owner; try again\n").into());
-    }
-    posts.lock().await.fans.entry(post).or_default().insert(fan);
-    Ok(format!("stored in {lease}\n"))
+    let add = async { shards.handler().add(entry.lease(), &mut *entry.lock().await, post, fan).await };
+    timeout(DATABASE_TIMEOUT, add).await.map_err(failed)??;
+    Ok(format!("stored in {}\n", entry.lease()))
 }
 
 /// A rollout waits for this before it stops the next process.
@@ -156,5 +192,5 @@ async fn main() -> Result<(), Box<dyn Error>> {
     shards.run_until(stop).await?; // drains, while the server still answers
     tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
     drop(close);
-    Ok(tokio::time::timeout(Duration::from_secs(2), server).await???)
+    Ok(timeout(Duration::from_secs(2), server).await???)
 }

@@ -2,6 +2,7 @@
 
 use crate::protocol::{self, MAX_LINE, Reply, Request};
 use crate::reservations;
+use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
@@ -22,29 +23,44 @@ pub(crate) struct Connection {
     /// The part of the next line that has arrived.
     line: Vec<u8>,
     replies: mpsc::Sender<Reply>,
-    writer: JoinHandle<()>,
+    writer: JoinHandle<io::Result<OwnedWriteHalf>>,
 }
 
 impl Connection {
     pub(crate) fn new(stream: UnixStream) -> Self {
         let ((reader, writer), (replies, unsent)) = (stream.into_split(), mpsc::channel(MAX_UNSENT));
         let writer = tokio::spawn(async move {
-            if let Err(error) = write(writer, unsent).await {
-                tracing::debug!(%error, "the application does not take its replies");
-            }
+            let written = write(writer, unsent).await;
+            written.inspect_err(|error| tracing::debug!(%error, "the application does not take its replies"))
         });
         Self { reader: BufReader::new(reader), line: Vec::new(), replies, writer }
     }
 
-    /// The next line, or what is wrong with it. `None` when the connection has ended. Cancel safe.
+    /// The socket, for another thread. The application must be waiting for an answer.
+    pub(crate) async fn into_stream(self) -> io::Result<std::os::unix::net::UnixStream> {
+        if !self.reader.buffer().is_empty() {
+            let why = "a line was sent before the answer to the hello";
+            self.refuse("BAD_LINE", why.to_owned()).await;
+            return Err(io::Error::other(why));
+        }
+        drop(self.replies);
+        self.reader.into_inner().reunite(self.writer.await??).map_err(io::Error::other)?.into_std()
+    }
+
+    /// The next request, or what is wrong with it. `None` when the connection has ended. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Option<Result<Request, String>> {
-        let room = (MAX_LINE + 1).saturating_sub(self.line.len()) as u64;
+        Some(self.receive_line(MAX_LINE).await?.and_then(|line| protocol::parse(&line)))
+    }
+
+    /// The same for a line of up to `max_bytes`, which comes without its end.
+    pub(crate) async fn receive_line(&mut self, max_bytes: usize) -> Option<Result<Vec<u8>, String>> {
+        let room = (max_bytes + 1).saturating_sub(self.line.len()) as u64;
         // A reset ends the connection like an orderly close. Neither says anything about the application.
         (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await.ok()?;
-        let line = std::mem::take(&mut self.line);
-        match line.strip_suffix(b"\n") {
-            Some(line) => Some(protocol::parse(line)),
-            None => (line.len() > MAX_LINE).then(|| Err(format!("the line is longer than {MAX_LINE} bytes"))),
+        let mut line = std::mem::take(&mut self.line);
+        match line.pop_if(|last| *last == b'\n') {
+            Some(_) => Some(Ok(line)),
+            None => (line.len() > max_bytes).then(|| Err(format!("the line is longer than {max_bytes} bytes"))),
         }
     }
 
@@ -54,26 +70,36 @@ impl Connection {
         self.replies.try_send(reply).is_ok()
     }
 
+    /// For a reply that another task makes. It does not keep the connection open.
+    pub(crate) fn replies(&self) -> mpsc::WeakSender<Reply> {
+        self.replies.downgrade()
+    }
+
     /// Sends an error and closes the connection.
     pub(crate) async fn refuse(self, code: &'static str, message: String) {
         let Self { mut reader, replies, writer, .. } = self;
         // If it cannot be sent, the application sees only the end of the connection.
         drop(replies.try_send(Reply::Error { to: None, code, message, retry_after_ms: None }));
         drop(replies);
-        let mut sink = tokio::io::sink();
+        // Dropping the writing half tells the application that nothing more comes.
+        let (writer, mut sink) = (async { drop(writer.await) }, tokio::io::sink());
         drop(timeout(DRAIN, futures::future::join(writer, tokio::io::copy_buf(&mut reader, &mut sink))).await);
     }
 }
 
-async fn write(socket: OwnedWriteHalf, mut unsent: mpsc::Receiver<Reply>) -> std::io::Result<()> {
+async fn write(socket: OwnedWriteHalf, mut unsent: mpsc::Receiver<Reply>) -> io::Result<OwnedWriteHalf> {
     let mut socket = BufWriter::new(socket);
     while let Some(reply) = unsent.recv().await {
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');
         timeout(WRITE_PATIENCE, socket.write_all(&line)).await??;
+        if unsent.is_empty() && matches!(reply, Reply::Object { .. } | Reply::Result { .. } | Reply::Committed { .. }) {
+            // The other answers of its batch are about to come, and can share the system call.
+            tokio::task::yield_now().await;
+        }
         if unsent.is_empty() {
             timeout(WRITE_PATIENCE, socket.flush()).await??;
         }
     }
-    Ok(())
+    Ok(socket.into_inner())
 }

@@ -6,6 +6,7 @@
 //! listener ─ greeted connections ─▶ session ◀─ callbacks ─ relay ◀─ leasehold-shards
 //!                                    ├ ledger        what the application was told of each shard
 //!                                    ├ reservations  what it has reserved
+//!                                    ├ objects       its second connection, and the database
 //!                                    └ membership    waits for a predecessor, joins, leaves
 //! ```
 
@@ -15,6 +16,7 @@ mod ledger;
 mod listener;
 mod lock;
 mod membership;
+mod objects;
 mod options;
 mod predecessor;
 pub mod protocol;
@@ -75,6 +77,10 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
                 return Err(Error::Failed(format!("no application has connected within {CHILD_PATIENCE:?}")));
             }
         };
+        if greeted.hello.is_for_objects() {
+            tokio::spawn(greeted.connection.refuse("SHARDING_NOT_READY", session::NOT_JOINED.to_owned()));
+            continue;
+        }
         match (session::run(greeted, &mut listener, stop.clone()).await, mode) {
             (result, Mode::Child) => return result,
             (Err(error), Mode::Sidecar) => tracing::error!(%error, "the application is not in the cluster"),

@@ -3,11 +3,13 @@
 use crate::Error;
 use crate::identity_folder::{self, IdentityFolder};
 use crate::lock::AddressLock;
+use crate::objects::{Connected, Objects};
 use crate::options::Options;
 use crate::predecessor::{ApplicationFile, Record};
 use crate::relay::Relay;
 use futures::future::OptionFuture;
 use leasehold_shards::Shards;
+use leasehold_shards::extension::AnyShards;
 use rustix::process::Pid;
 use std::time::Duration;
 use tokio::sync::SetOnce;
@@ -22,6 +24,8 @@ pub(crate) struct Membership {
     /// Set when the application has claimed no shard.
     pub(crate) holds_nothing: SetOnce<()>,
     pub(crate) joined: SetOnce<Shards<Relay>>,
+    /// Set just before `joined`, if the application has a store.
+    pub(crate) objects: SetOnce<Objects>,
     /// Set when it is time to leave.
     pub(crate) leaving: SetOnce<()>,
 }
@@ -75,7 +79,7 @@ impl Membership {
             }
         };
         let joined = tokio::select! {
-            joined = options.builder.identity_file(options.identity_file).start(relay) => Some(joined),
+            joined = self.join(options, relay) => Some(joined),
             _ = self.leaving.wait() => None,
         };
         let result = match joined {
@@ -88,6 +92,21 @@ impl Membership {
         };
         // The library has waited for every shard that the application was told of.
         result.and(file.write(None))
+    }
+
+    /// Reaches the store first, so that an application without it takes no shard.
+    async fn join(&self, options: Options, relay: Relay) -> Result<Shards<Relay>, Error> {
+        let store = OptionFuture::from(options.store.map(Connected::to)).await.transpose()?;
+        let shards = options.builder.identity_file(options.identity_file).start(relay).await?;
+        match OptionFuture::from(store.map(|store| store.start(AnyShards::new(&shards)))).await {
+            Some(Ok(objects)) => drop(self.objects.set(objects)),
+            Some(Err(error)) => {
+                shards.unfit(&error);
+                return shards.leave().await.and(Err(error));
+            }
+            None => {}
+        }
+        Ok(shards)
     }
 
     /// Waits until no application trusts an earlier holder. Joining then frees that holder's shards.

@@ -41,11 +41,16 @@ struct Given {
     tls_cert_file: Option<PathBuf>,
     tls_key_file: Option<PathBuf>,
     tls_server_name: Option<String>,
+    store: Option<String>,
+    namespace: Option<String>,
+    store_timeout_ms: Option<u64>,
 }
 
 /// What an application has asked for. The library checks its own options when it starts.
 pub(crate) struct Options {
     pub(crate) builder: Builder,
+    /// The database of its objects, if it has any.
+    pub(crate) store: Option<leasehold_objects::Options>,
     pub(crate) stall_timeout: Duration,
     pub(crate) grace: Duration,
     pub(crate) join_timeout: Duration,
@@ -80,6 +85,7 @@ impl Options {
             folder_key: given.member_key().filter(|_| needs_folder),
             socket: listener.path.clone(),
             place: given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone()),
+            store: given.store()?.map(|store| store.connect_timeout(join_timeout)),
             builder: given.builder()?.grace(grace).join_timeout(join_timeout),
         })
     }
@@ -91,6 +97,21 @@ impl Given {
         let mut managers = Vec::from_iter(self.managers.as_ref().or(self.via.as_ref())?.split(',').map(str::trim));
         managers.sort_unstable();
         Some(format!("{} {}", managers.join(","), self.name.as_ref().or(self.address.as_ref())?))
+    }
+
+    fn store(&self) -> Result<Option<leasehold_objects::Options>, Error> {
+        let Some(mut store) = self.store.as_ref().map(leasehold_objects::connect) else {
+            let is_needed = self.namespace.is_some() || self.store_timeout_ms.is_some();
+            return if is_needed {
+                Err(invalid("store", "", "a URL, since one of its options is set"))
+            } else {
+                Ok(None)
+            };
+        };
+        store = self.namespace.iter().fold(store, |store, namespace| store.namespace(namespace));
+        Ok(Some(
+            self.store_timeout_ms.into_iter().fold(store, |store, ms| store.store_timeout(Duration::from_millis(ms))),
+        ))
     }
 
     fn builder(self) -> Result<Builder, Error> {

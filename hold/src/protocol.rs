@@ -3,6 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
@@ -37,8 +38,16 @@ pub struct Hello {
     #[serde(default)]
     pub(crate) application: String,
     pub(crate) pid: Option<i32>,
+    /// `objects` on the second connection.
+    pub(crate) channel: Option<String>,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Hello {
+    pub(crate) fn is_for_objects(&self) -> bool {
+        self.channel.as_deref() == Some("objects")
+    }
 }
 
 /// See [`Request::Claim`].
@@ -114,10 +123,6 @@ pub fn parse(line: &[u8]) -> Result<Request, String> {
     struct Typed {
         r#type: String,
     }
-    // serde would also read a struct from an array.
-    if !line.trim_ascii_start().starts_with(b"{") {
-        return Err("the line is not a JSON object".to_owned());
-    }
     // Two passes: a tagged enum would copy the line, and could not read numbers as keys.
     Ok(match read::<Typed>(line)?.r#type.as_str() {
         "hello" => Request::Hello(read(line)?),
@@ -130,7 +135,11 @@ pub fn parse(line: &[u8]) -> Result<Request, String> {
     })
 }
 
-fn read<T: DeserializeOwned>(line: &[u8]) -> Result<T, String> {
+pub(crate) fn read<T: DeserializeOwned>(line: &[u8]) -> Result<T, String> {
+    // serde would also read a struct from an array.
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err("the line is not a JSON object".to_owned());
+    }
     // The path is tracked only for a line that fails.
     serde_json::from_slice(line).map_err(|error| {
         let tracked = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(line));
@@ -171,6 +180,31 @@ pub(crate) enum Reply {
     Metrics {
         to: u64,
         text: String,
+    },
+    Object {
+        to: u64,
+        version: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        json: Option<Arc<str>>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        bytes: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        alarm: Option<i64>,
+    },
+    Result {
+        to: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        result: Option<Arc<str>>,
+    },
+    Committed {
+        to: u64,
+        version: u64,
+    },
+    Alarm {
+        kind: Arc<str>,
+        key: Arc<str>,
+        epoch: u64,
+        alarm: i64,
     },
     Error {
         #[serde(skip_serializing_if = "Option::is_none")]

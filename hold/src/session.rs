@@ -11,13 +11,16 @@ use crate::reservations::Reservations;
 use crate::{Error, Mode};
 use futures::FutureExt;
 use futures::future::OptionFuture;
+use leasehold_model::ShardId;
 use leasehold_rpc::platform::Platform;
+use leasehold_shards::extension::{AnyShards, Failure};
 use leasehold_shards::{NotMine, Shards};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+pub(crate) const NOT_JOINED: &str = "the holder has not joined the cluster yet";
 const SHORTEST_BEAT: Duration = Duration::from_millis(5);
 const LONGEST_BEAT: Duration = Duration::from_secs(1);
 /// How often the session looks at promises and at the membership while nothing happens.
@@ -103,6 +106,7 @@ struct Session<'a> {
     /// The latest claim's number, and when it was read if it has no answer yet.
     claim: (u64, Option<Instant>),
     answers: u64,
+    answered_at: Instant,
     /// What the last answer on this connection said.
     told: Option<Status>,
     next_beat: Instant,
@@ -126,6 +130,7 @@ impl<'a> Session<'a> {
             has_left: false,
             claim: (0, None),
             answers: 0,
+            answered_at: Instant::now(),
             told: None,
             next_beat: Instant::now(),
             silent_at: Instant::now() + options.stall_timeout,
@@ -138,9 +143,9 @@ impl<'a> Session<'a> {
 
     fn greet(&mut self, Greeted { connection, hello, .. }: Greeted, mode: Mode) {
         if hello.application == self.application && self.health != Health::Gone {
-            return self.connect(connection);
+            return if hello.is_for_objects() { self.connect_objects(connection) } else { self.connect(connection) };
         }
-        if mode == Mode::Sidecar && self.health == Health::Silent {
+        if mode == Mode::Sidecar && self.health == Health::Silent && !hello.is_for_objects() {
             self.abandon("another application has taken the place of a silent one");
         }
         tokio::spawn(connection.refuse("BUSY", "another application uses this holder".to_owned()));
@@ -149,7 +154,20 @@ impl<'a> Session<'a> {
     fn connect(&mut self, connection: Connection) {
         self.disconnect();
         self.connection = Some(connection);
-        self.send(Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace) });
+        self.send(self.hello());
+    }
+
+    fn connect_objects(&self, connection: Connection) {
+        let (code, why) = match (self.membership.objects.get(), self.shards()) {
+            (Some(objects), _) => return objects.accept(connection, self.hello()),
+            (None, Some(_)) => ("INVALID_OPTION", "store: objects need this option in the first hello"),
+            (None, None) => ("SHARDING_NOT_READY", NOT_JOINED),
+        };
+        tokio::spawn(connection.refuse(code, why.to_owned()));
+    }
+
+    fn hello(&self) -> Reply {
+        Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace) }
     }
 
     /// The end of a connection proves nothing, so it releases nothing.
@@ -181,7 +199,9 @@ impl<'a> Session<'a> {
     /// The application has failed. The leader learns what it was loading, since one of those shards may be the cause.
     fn give_up(&mut self, health: Health) {
         if let (Health::Speaking, Some(shards)) = (std::mem::replace(&mut self.health, health), self.shards()) {
-            shards.interrupted(self.ledger.loading());
+            let since = if health == Health::Silent { self.answered_at } else { Instant::now() }.into_std();
+            AnyShards::new(shards)
+                .describe_failure(Failure { loading: self.ledger.loading().map(ShardId).collect(), since });
         }
     }
 
@@ -296,7 +316,7 @@ impl<'a> Session<'a> {
 
     /// Answers the latest claim. The application sent it before `read`, so it counts every time from no later than that.
     fn answer(&mut self, now: Instant, read: Instant, status: Status) {
-        self.answers += 1;
+        (self.answers, self.answered_at) = (self.answers + 1, now);
         // Read before the shards: a deadline of a later lease is set only after those of the earlier one are over.
         let lease_left = self.shards().map_or(Duration::ZERO, Shards::valid_for);
         let valid = if lease_left.is_zero() { lease_left } else { self.stall_timeout.min(now - read + lease_left) };
@@ -315,7 +335,6 @@ impl<'a> Session<'a> {
 }
 
 fn not_joined(line: u64) -> Reply {
-    let (message, retry_after_ms) =
-        ("the holder has not joined the cluster yet".to_owned(), Some(millis(LONGEST_BEAT)));
+    let (message, retry_after_ms) = (NOT_JOINED.to_owned(), Some(millis(LONGEST_BEAT)));
     Reply::Error { to: Some(line), code: "SHARDING_NOT_READY", message, retry_after_ms }
 }

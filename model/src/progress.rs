@@ -18,6 +18,8 @@ pub struct Progress {
     pub failed: bool,
     /// With `failed`: the shards that the application was loading just then, if that is known.
     pub interrupted: Option<BTreeSet<ShardId>>,
+    /// With `failed`: for how long the application has not worked. 0 if that is unknown.
+    pub failed_ms: u64,
     /// Whether it is stopping, and asks to be drained first (P5).
     pub stopping: bool,
     /// Whether it waits for [`Advice::settled`].

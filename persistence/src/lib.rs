@@ -1,4 +1,5 @@
-//! Stores behind two small traits: [`ClusterStore`] for the manager, [`OplogStore`] for executors.
+//! Stores behind small traits: [`ClusterStore`] for the manager, [`OplogStore`] for executors, and
+//! [`objects::ObjectStore`] for services.
 //!
 //! A database row never leaves this crate. Nothing here decides: a store applies a write under its
 //! condition, refuses it, or says that it does not know.
@@ -11,7 +12,10 @@ pub mod election;
 pub mod etcd;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod objects;
 pub mod oplog;
+#[doc(hidden)]
+pub mod queue;
 #[cfg(feature = "tls")]
 pub mod tls;
 pub mod url;

@@ -23,6 +23,8 @@ mod election_postgres;
 #[cfg(feature = "etcd")]
 mod etcd_support;
 mod etcd_versions;
+#[cfg(all(feature = "sqlite", feature = "postgres"))]
+mod objects;
 mod oplog_audit;
 mod oplog_audit_layers;
 mod oplog_conformance;

@@ -149,7 +149,7 @@ impl Assignment {
         let count = host.member.fence.shard_count().expect("the shard count is known before a shard is assigned");
         self.reach(Stage::Calls);
         let (loan, returned) = host.slots.lend(count, lease, state);
-        host.member.accept(lease.0.shard, lease.0.epoch);
+        host.member.accept(lease);
         lease.ending().await;
         drop(loan);
         let state = returned.await.expect("the last entry returns the state");

@@ -75,6 +75,17 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
+/// For a service that keeps nothing for a shard, such as one that uses only `leasehold-objects`.
+impl Handler for () {
+    type State = ();
+
+    async fn on_assigned(&self, _: &Lease) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    async fn on_lost(&self, _: &Lease, _: Lost) {}
+}
+
 /// Why a shard went without an orderly hand-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]

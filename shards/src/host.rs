@@ -102,7 +102,10 @@ impl<H: Handler> Host<H> {
             progress.loading.entry(shard).or_insert(u64::try_from(age).unwrap_or(u64::MAX));
         }
         progress.failed = self.member.failed.load(Ordering::Acquire);
-        progress.interrupted = progress.failed.then(|| lock(&self.member.interrupted).clone()).flatten();
+        if let Some(failure) = lock(&self.member.failure).as_ref().filter(|_| progress.failed) {
+            progress.interrupted = Some(failure.loading.clone());
+            progress.failed_ms = u64::try_from(failure.since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        }
         progress.awaits_settling = !self.member.settled.initialized();
         progress.preparations = self.preparing.report();
         progress.totals = claimed.iter().map(|(shard, _)| self.member.meter.total(shard)).collect();

@@ -43,6 +43,7 @@
 //! | invent an id that is served here | [`Shards::new_key`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
+//! | store state for each key, without fencing code | the crate `leasehold-objects` |
 //! | fence writes | [`Lease`] |
 //! | run connections and background loops | [`Lease::spawn`], [`Lease::ending`] |
 //! | let another process work on a shard | [`Lease::delegate`] |
@@ -57,6 +58,8 @@ mod assignment;
 mod builder;
 mod delegation;
 mod error;
+#[doc(hidden)]
+pub mod extension;
 mod handler;
 mod holder;
 mod host;

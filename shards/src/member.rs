@@ -1,7 +1,9 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
+use crate::extension::Failure;
 use crate::table_copy::TableCopy;
-use crate::{Error, Quotas, Refusal, lock};
+use crate::{Error, Lease, Quotas, Refusal, lock};
+use futures::channel::mpsc::UnboundedSender;
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::holder::meter::LoadMeter;
@@ -14,7 +16,7 @@ use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -40,8 +42,10 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it is unfit because the process that does its work has failed.
     pub(crate) failed: AtomicBool,
-    /// The shards that that process was loading then, if that is known.
-    pub(crate) interrupted: Mutex<Option<BTreeSet<ShardId>>>,
+    /// The details of that failure, if they are known.
+    pub(crate) failure: Mutex<Option<Failure>>,
+    /// Who hears of each shard that has loaded.
+    pub(crate) observers: Mutex<Vec<UnboundedSender<Lease>>>,
     /// Set when the first lease is live.
     pub(crate) joined: SetOnce<()>,
     /// Set when the leader has said that nothing more is on its way here.
@@ -100,7 +104,8 @@ impl Member {
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             failed: AtomicBool::new(false),
-            interrupted: Mutex::default(),
+            failure: Mutex::default(),
+            observers: Mutex::default(),
             joined: SetOnce::new(),
             settled: SetOnce::new(),
             meter: LoadMeter::default(),
@@ -139,8 +144,9 @@ impl Member {
     }
 
     /// Announces that a shard has loaded.
-    pub(crate) fn accept(&self, shard: ShardId, epoch: ShardEpoch) {
-        lock(&self.answers).entry((shard, epoch)).or_insert(Ok(()));
+    pub(crate) fn accept(&self, lease: &Lease) {
+        lock(&self.answers).entry((lease.0.shard, lease.0.epoch)).or_insert(Ok(()));
+        lock(&self.observers).retain(|observer| observer.unbounded_send(lease.clone()).is_ok());
         self.progressed();
     }
 

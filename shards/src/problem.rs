@@ -1,13 +1,15 @@
 //! Error responses in `application/problem+json`.
 
 use http::{HeaderValue, Response, StatusCode, header};
+use leasehold_model::refusal::OUTCOME_UNKNOWN;
+use leasehold_rpc::middleware::{OUTCOME, UNKNOWN};
 use serde_json::{Value, json};
 
 /// The start of a problem's `type`. It is an identifier, not a link.
 const PROBLEM_TYPE: &str = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#";
 
 /// A response whose body has the standard fields and those of the object `fields`.
-pub(crate) fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Value) -> Response<String> {
+pub fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Value) -> Response<String> {
     let name = reason.to_lowercase();
     fields["type"] = json!(format!("{PROBLEM_TYPE}{name}"));
     fields["title"] = json!(name.replace('_', " "));
@@ -18,4 +20,12 @@ pub(crate) fn response(status: StatusCode, reason: &str, detail: &str, mut field
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     response
+}
+
+/// The response to a request that was broken off.
+pub fn unknown(why: impl std::fmt::Display) -> Response<String> {
+    let (detail, fields) = (format!("{why}; the request may have run"), json!({ "may_have_run": true }));
+    let mut answer = response(StatusCode::GATEWAY_TIMEOUT, OUTCOME_UNKNOWN, &detail, fields);
+    answer.headers_mut().insert(OUTCOME, HeaderValue::from_static(UNKNOWN));
+    answer
 }

@@ -17,11 +17,11 @@ use tokio::time::timeout;
 /// Dropping the last clone starts a hand-over of everything. To wait for it, use [`run_until`](Self::run_until).
 pub struct Shards<H: Handler> {
     pub(crate) host: Arc<Host<H>>,
-    count: ShardCount,
+    pub(crate) count: ShardCount,
     /// `None` in the handles of callbacks and of a tunnel's routes, which live for as long as the membership.
     membership: Option<Arc<Membership>>,
     /// The request in which this handle was cloned, for tasks and threads that the request starts.
-    request: Weak<Scope>,
+    pub(crate) request: Weak<Scope>,
 }
 
 /// Leaves the cluster when dropped.
@@ -171,13 +171,6 @@ impl<H: Handler> Shards<H> {
     /// ended. Gateways also close their connections to it, and end the requests that wait for it.
     pub fn failed(&self, why: impl fmt::Display) {
         self.set_unfit(Some(why.to_string()), true);
-    }
-
-    /// Names the shards that the other process was loading when it [`failed`](Self::failed). The holder calls this first;
-    /// it is not a public API.
-    #[doc(hidden)]
-    pub fn interrupted(&self, shards: impl Iterator<Item = u32>) {
-        *crate::lock(&self.host.member.interrupted) = Some(shards.map(ShardId).collect());
     }
 
     /// Takes back [`unfit`](Self::unfit). A health check may call either as often as it likes.

@@ -69,12 +69,16 @@ pub(crate) fn spawn(lease: &Lease, task: impl Future<Output = ()> + Send + 'stat
 
 /// Runs `task` until it ends, the lease is over, or half the grace has passed.
 async fn run(lease: &Lease, task: impl Future<Output = ()>) {
-    let half_the_grace = async { sleep_until(*lease.0.revoked.wait().await - lease.0.grace / 2).await };
     tokio::select! {
         biased;
-        () = half_the_grace => tracing::warn!("a task outlasted half the grace and is aborted; let it wait for Lease::ending"),
+        () = half_the_grace(lease) => tracing::warn!("a task outlasted half the grace and is aborted; let it wait for Lease::ending"),
         _ = lease.guard(task) => {}
     }
+}
+
+/// Waits until a hand-over has used half its grace.
+pub async fn half_the_grace(lease: &Lease) {
+    sleep_until(*lease.0.revoked.wait().await - lease.0.grace / 2).await;
 }
 
 fn message(panic: &(dyn Any + Send)) -> &str {

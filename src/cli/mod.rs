@@ -131,7 +131,10 @@ impl From<CallError> for Failure {
             leader.as_ref().map_or("it knows no leader".to_owned(), |it| format!("the leader {it} did not answer"));
         Self::new(
             exit,
-            format!("{error}, and {cause}; a standby takes over after leadership.leader_lease_ttl, so try again"),
+            format!(
+                "{error}, and {cause}; a standby takes over after leadership.leader_lease_ttl unless the store is down, \
+                 so try again, or ask `shard-manager status`"
+            ),
         )
     }
 }

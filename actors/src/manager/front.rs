@@ -105,6 +105,8 @@ impl ManagerFront {
         };
         match (status, riding) {
             (Ok(mut status), riding) => {
+                // An extension runs on for some seconds after its executor is back with the leader.
+                let riding = riding.filter(|_| !status.troubles.is_empty());
                 failing?.into_iter().chain(riding.map(|it| it.to_string())).for_each(|it| status.add_trouble(it));
                 Ok(status)
             }

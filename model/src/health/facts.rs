@@ -100,6 +100,11 @@ impl Health {
         self.close_case(shard);
     }
 
+    /// An operator wants `shard` to be tried now, even if every host has refused it.
+    pub fn retry(&mut self, shard: ShardId) {
+        self.offers.hurry(self.rules.lease, shard);
+    }
+
     fn close_case(&mut self, shard: ShardId) {
         self.relieved.extend(self.windows.excuse(shard));
         self.blame.forget(shard);

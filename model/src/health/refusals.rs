@@ -118,6 +118,11 @@ impl Offers {
         self.0.keys().copied()
     }
 
+    /// Makes the next offer of `shard` due at once.
+    pub fn hurry(&mut self, lease: Duration, shard: ShardId) {
+        self.0.insert(shard, Offer { pause: lease / 12, due: Some(Tick::ZERO) });
+    }
+
     pub fn forget(&mut self, shard: ShardId) {
         self.0.remove(&shard);
     }

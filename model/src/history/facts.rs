@@ -12,6 +12,8 @@ pub struct LastWord {
     pub heard_at: Option<Tick>,
     /// When its lease lapsed by its own clock, if it has served nothing since.
     pub lapsed_at: Option<Tick>,
+    /// When its application stopped working, if it has.
+    pub failed_at: Option<Tick>,
     /// Whether it has said that it stops. `None` for an older host, which does not say.
     pub stopping: Option<bool>,
     /// Why it is unfit, if it is.

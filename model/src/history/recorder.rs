@@ -240,7 +240,8 @@ impl Recorder {
                     None if known.refused => "refused".to_owned(),
                     None => "rebalanced".to_owned(),
                 };
-                (if cold { format!("{cause}, cold: preparing took too long") } else { cause }, Some(now))
+                let since = word.and_then(|word| word.failed_at).unwrap_or(now);
+                (if cold { format!("{cause}, cold: preparing took too long") } else { cause }, Some(since))
             }
         };
         // The start of a release that an earlier leader began is unknown.

@@ -293,8 +293,8 @@ impl Holder {
 
     /// R13. Also never longer than one attempt, so that an executor without a lease does not sleep through a short one.
     fn pause(&mut self, now: Tick) -> Duration {
-        if let Some(pause) = self.riding_pause(now) {
-            return pause - self.random.jitter().of(pause / 2);
+        if let Some(pause) = self.witnessed_pause(now) {
+            return pause;
         }
         let left = self.lease.deadline().since(now);
         retry_pause(self.failures, left, self.random.jitter()).min(self.within())

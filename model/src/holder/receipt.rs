@@ -54,7 +54,9 @@ impl Holder {
     /// Renews soon, to hear who leads.
     pub(super) fn look_for_leader(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let thirtieth = self.ttl.map_or(FOREIGN_PUSH_SPREAD, |ttl| ttl.as_duration() / 30);
-        self.call_soon(now, thirtieth.min(FOREIGN_PUSH_SPREAD), out);
+        // A whole fleet may have lost its leader. With witnesses there is time to spread its calls.
+        let spread = self.witnessed_lease().map_or(thirtieth, |lease| lease / 6);
+        self.call_soon(now, spread.min(FOREIGN_PUSH_SPREAD), out);
     }
 
     fn judge(&self, proven: bool, push: &Push) -> Result<(), Ignored> {
@@ -221,7 +223,7 @@ impl Holder {
             return;
         }
         let deadline = self.lease.deadline();
-        if self.riding_pause(now).is_some() {
+        if self.is_riding_through() {
             // No witness will say any more that a leader is back.
             self.look_for_leader(now, out);
         }

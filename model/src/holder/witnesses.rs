@@ -129,12 +129,22 @@ impl Holder {
         self.extensions.as_ref().map(|extensions| extensions.terms.lease.as_duration())
     }
 
-    /// The longest pause between renewals while it rides through. It is long while no witness knows of a leader, because a
-    /// fleet that keeps dialling every manager would crowd out its own extensions.
-    pub(super) fn riding_pause(&self, now: Tick) -> Option<Duration> {
-        let extensions = self.extensions.as_ref().filter(|extensions| extensions.is_riding && self.live)?;
-        let lease = extensions.terms.lease.as_duration();
+    /// Whether the lease rests on an extension.
+    pub(super) fn is_riding_through(&self) -> bool {
+        self.live && self.extensions.as_ref().is_some_and(|extensions| extensions.is_riding)
+    }
+
+    /// The pause after a failed renewal, if witnesses can extend the lease. A fleet that keeps dialling every manager would
+    /// crowd out its own extensions. So the witnesses are asked first, and the pause is long while none knows of a leader.
+    pub(super) fn witnessed_pause(&mut self, now: Tick) -> Option<Duration> {
+        let extensions = self.extensions.as_ref().filter(|_| self.live)?;
+        let (lease, left) = (extensions.terms.lease.as_duration(), self.lease.deadline().since(now));
         let has_leader = extensions.leader_at.is_some_and(|at| now.since(at) < lease);
-        Some(if has_leader { lease / 3 } else { lease * 4 })
+        let (until_asked, longest) = match (extensions.is_riding, has_leader) {
+            (false, _) => (left.saturating_sub(lease / 2), (left / 2).clamp(lease / 30, lease / 4)),
+            (true, true) => (Duration::ZERO, lease / 3),
+            (true, false) => (Duration::ZERO, lease * 4),
+        };
+        Some(until_asked + longest - self.random.jitter().of(longest / 2))
     }
 }

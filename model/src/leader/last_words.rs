@@ -6,6 +6,7 @@ use crate::history::LastWord;
 use crate::ids::ExecutorId;
 use crate::state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 impl Leader {
     /// For the history: what is known of the executors that `commands` take shards from.
@@ -18,10 +19,21 @@ impl Leader {
             let unfit = unfit.or_else(|| self.records.reachability.is_emptied(id).then(|| "unreachable".to_owned()));
             let refused = record.report().into_iter().flat_map(|report| report.refusals.keys().copied()).collect();
             let lapsed_at = self.planner.loading().at(id).filter(|(_, it)| it.lapsed).map(|(_, it)| it.since).min();
+            let failed_for =
+                record.progress.as_deref().filter(|it| it.failed).map(|it| Duration::from_millis(it.failed_ms));
+            let failed_at = record.heard_at.zip(failed_for).map(|(heard, span)| heard.minus(span));
             let stopping = record.stops();
             Some((
                 id,
-                LastWord { heard_at: record.heard_at, lapsed_at, stopping, unfit, refused, ..LastWord::default() },
+                LastWord {
+                    heard_at: record.heard_at,
+                    lapsed_at,
+                    failed_at,
+                    stopping,
+                    unfit,
+                    refused,
+                    ..LastWord::default()
+                },
             ))
         };
         let mut words: BTreeMap<_, _> = losers.into_iter().filter_map(word).collect();

@@ -240,11 +240,8 @@ impl Leader {
     pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request) {
         if let Steer::Move(shard, to) = steer {
             self.planner.wish(now, shard, to, by);
-        } else if let Steer::Unpark(shard) = steer
-            && self.planner.health().is_parked(&self.state, shard)
-        {
-            // The store has not taken its parking.
-            self.planner.note_parking(shard);
+        } else if let Steer::Unpark(shard) = steer {
+            self.planner.unpark(&self.state, shard);
         }
     }
 }

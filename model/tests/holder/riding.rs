@@ -111,6 +111,17 @@ fn w1_the_grant_of_an_older_manager_is_cut_to_the_stored_length() {
 }
 
 #[test]
+fn a_failed_renewal_is_tried_again_after_the_witnesses_were_asked_and_several_times_before_the_lease_ends() {
+    let mut bench = waiting();
+    for _ in 0..3 {
+        bench.refuse(Refusal::NotLeader { leader: None });
+        let left = bench.holder.deadline().since(bench.armed(Purpose::Call));
+        assert!((ms(300)..ms(3000)).contains(&left), "{left:?}");
+        bench.fire(Purpose::Call);
+    }
+}
+
+#[test]
 fn renewals_pause_while_no_witness_knows_a_leader_and_resume_when_one_does() {
     let mut bench = waiting();
     let calls = ask(&mut bench);

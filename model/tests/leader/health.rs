@@ -3,9 +3,11 @@
 use super::service::{Reporter, SECOND, Service};
 use super::world::{LEASE, World, executor, settings};
 use leasehold_model::command::{Command, Draft};
+use leasehold_model::host_report::HostReport;
 use leasehold_model::leader::Finding;
 use leasehold_model::plan::{Plan, Question};
-use leasehold_model::protocol::Ending;
+use leasehold_model::progress::Progress;
+use leasehold_model::protocol::{Ending, Renewal};
 use leasehold_model::steering::Steer;
 use leasehold_model::{ManagerId, ShardId, Tick};
 use std::collections::BTreeSet;
@@ -154,6 +156,35 @@ fn parking_outlasts_an_older_leader_and_ends_only_with_unpark() {
     assert!(service.explain(SHARD).contains("it is parked by ann"));
     service.steer(Steer::Unpark(SHARD));
     service.until(SECOND, |it| it.served() == 16);
+}
+
+#[test]
+fn unpark_offers_a_refused_shard_at_once_whether_it_was_parked_or_not() {
+    for is_parked in [true, false] {
+        let mut service = Service::new(16, &FOUR);
+        service.refused.insert(SHARD);
+        service.run(4 * LEASE);
+        if is_parked {
+            service.steer(Steer::Park(SHARD));
+        }
+        service.refused.clear();
+        assert_eq!(service.run(SECOND), 15);
+        service.steer(Steer::Unpark(SHARD));
+        service.until(SECOND, |it| it.served() == 16);
+    }
+}
+
+#[test]
+fn the_history_counts_a_hung_applications_shards_as_not_served_from_when_it_hung() {
+    let mut service = serving(16);
+    let (n, w) = (service.hosts["a"].n, &mut service.w);
+    let progress = Some(Progress { number: u64::MAX, failed: true, failed_ms: 4000, ..Progress::default() });
+    let report = HostReport { number: u64::MAX, unfit: Some("silent".to_owned()), ..HostReport::default() };
+    w.ask_to_renew(Renewal { report, progress, ..w.renewal(n, w.up_to_date_claim(n), u64::MAX) });
+    service.run(3 * SECOND);
+    let transfers = service.w.history.history().entries().flat_map(|entry| &entry.transfers);
+    let gaps = Vec::from_iter(transfers.filter(|it| it.cause == "unfit: silent").filter_map(|it| it.not_served_ms));
+    assert!(!gaps.is_empty() && gaps.iter().all(|ms| (4000..7000).contains(ms)), "{gaps:?}");
 }
 
 /// C4.

@@ -3,5 +3,6 @@
 pub mod blobs;
 pub mod cluster;
 pub mod layers;
+pub mod objects;
 pub mod oplog;
 pub mod records;

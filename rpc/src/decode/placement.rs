@@ -44,6 +44,7 @@ pub(super) fn progress(wire: wire::Progress, claimed: usize) -> Decoded<Progress
         loading: list("loading_shards", wire.loading_shards, any_shard)?.into_iter().zip(wire.loading_ms).collect(),
         lapsed: wire.lapsed,
         failed: wire.failed,
+        failed_ms: wire.failed_ms,
         interrupted: wire.interrupted.map(|it| shards("interrupted", it.shards)).transpose()?,
         stopping: wire.stopping,
         awaits_settling: wire.awaits_settling,

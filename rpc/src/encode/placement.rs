@@ -25,6 +25,7 @@ pub(super) fn progress(progress: Progress) -> wire::Progress {
         loading_ms,
         lapsed: progress.lapsed,
         failed: progress.failed,
+        failed_ms: progress.failed_ms,
         interrupted: progress.interrupted.as_ref().map(shards),
         stopping: progress.stopping,
         awaits_settling: progress.awaits_settling,

@@ -129,6 +129,7 @@ fn progress(g: &mut Gen, claimed: usize) -> progress::Progress {
         loading: some(g, |g| (ShardId::make(g), u64::arbitrary(g))).into_iter().collect(),
         lapsed: bool::arbitrary(g),
         failed: bool::arbitrary(g),
+        failed_ms: 1000 * claimed as u64,
         interrupted: maybe(g, |g| some(g, ShardId::make).into_iter().collect()),
         stopping: bool::arbitrary(g),
         awaits_settling: bool::arbitrary(g),

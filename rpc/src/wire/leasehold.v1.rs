@@ -1855,6 +1855,9 @@ pub struct Progress {
     /// With `failed`: the shards that the application was loading just then. Absent: unknown.
     #[prost(message, optional, tag = "12")]
     pub interrupted: ::core::option::Option<ShardList>,
+    /// With `failed`: for how long the application has not worked. 0: unknown.
+    #[prost(uint64, tag = "13")]
+    pub failed_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShardList {

@@ -6,8 +6,6 @@ use crate::problem;
 use http::{HeaderValue, Response, StatusCode, header};
 use leasehold_model::InvalidValue;
 use leasehold_model::error::Refusal;
-use leasehold_model::refusal::OUTCOME_UNKNOWN;
-use leasehold_rpc::middleware::{OUTCOME, UNKNOWN};
 use leasehold_rpc::status::details;
 use serde_json::json;
 
@@ -41,8 +39,5 @@ pub(super) fn failure(why: &str) -> Answer {
 }
 
 pub(super) fn unknown(why: Cut) -> Answer {
-    let (detail, fields) = (format!("{why}; the request may have run"), json!({ "may_have_run": true }));
-    let mut answer = problem::response(StatusCode::GATEWAY_TIMEOUT, OUTCOME_UNKNOWN, &detail, fields);
-    answer.headers_mut().insert(OUTCOME, HeaderValue::from_static(UNKNOWN));
-    answer.map(Into::into)
+    problem::unknown(why).map(Into::into)
 }

@@ -105,7 +105,12 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
     ask.answer(ask.manager().steer(steer.clone(), None)).await?;
     let done = serde_json::json!({ "action": steer.action(), "shard": steer.shard(), "done": steer.to_string() });
     show(&done, ask.json, || match steer {
-        Steer::Move(shard, _) | Steer::Pin(shard, ..) | Steer::Unpark(shard) => {
+        Steer::Unpark(shard) => {
+            format!(
+                "{steer}, if it was parked, and is tried now unless it is served; see `shard-manager explain {shard}`"
+            )
+        }
+        Steer::Move(shard, _) | Steer::Pin(shard, ..) => {
             format!("{steer}; `shard-manager explain {shard}` shows where it is")
         }
         Steer::Unpin(_) | Steer::Park(_) | Steer::Pause | Steer::Resume => steer.to_string(),

@@ -63,6 +63,16 @@ impl Planner {
         self.changed_shards.insert(shard);
     }
 
+    /// An operator has asked to unpark `shard`, and `state` has it unparked. If it is refused, it is offered at once.
+    pub fn unpark(&mut self, state: &ClusterState, shard: ShardId) {
+        if self.health.is_parked(state, shard) {
+            // The store has not taken its parking.
+            self.health.parking_stored(shard);
+        }
+        self.health.retry(shard);
+        self.changed_shards.insert(shard);
+    }
+
     /// The commands that store what the leader has parked by itself.
     pub fn parkings(&self, at_ms: i64) -> impl Iterator<Item = Command> {
         let shards = self.health.unstored_parkings().iter();

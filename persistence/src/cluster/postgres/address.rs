@@ -33,8 +33,10 @@ pub(crate) struct Address {
 /// Takes the password that stands before the host out of `base`, which has no parameters.
 fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
     let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
-    // After a whole login and a host, an @ belongs to the database's name.
-    let server = rest.split_once('/').filter(|(server, database)| server.contains('@') && !database.contains('/'));
+    // After a whole login and a host, or a host and its port, an @ belongs to the database's name.
+    let has_port = |server: &str| server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let is_whole = |server: &str| server.contains('@') || server.ends_with(']') || has_port(server);
+    let server = rest.split_once('/').filter(|(server, database)| is_whole(server) && !database.contains('/'));
     let Some(at) = server.map_or(rest, |(server, _)| server).rfind('@') else { return Ok((base.to_owned(), None)) };
     let (login, place) = (&rest[..at], &rest[at + 1..]);
     let Some((user, password)) = login.split_once(':') else { return Ok((base.to_owned(), None)) };
@@ -93,9 +95,14 @@ impl Address {
 
     /// Names the store of `cluster` in errors; without a password.
     pub fn place(&self, cluster: &ClusterName) -> String {
+        format!("{}, cluster {cluster}", self.database())
+    }
+
+    /// Names the database in errors; without a password.
+    pub fn database(&self) -> String {
         let endpoints: Vec<_> = self.hosts.iter().map(Host::endpoint).collect();
         let database = self.hosts[0].driver.get_database().unwrap_or_else(|| self.hosts[0].driver.get_username());
-        format!("PostgreSQL {}/{database}, cluster {cluster}", endpoints.join(","))
+        format!("PostgreSQL {}/{database}", endpoints.join(","))
     }
 
     /// The file of the client's certificate, if `url` is valid and there is one.
@@ -195,6 +202,9 @@ mod tests {
     #[test]
     fn the_name_of_a_database_may_have_an_at_sign() {
         assert_eq!(split_password("postgres://me:pw@db/a@b"), Ok(("postgres://me@db/a@b".to_owned(), Some("pw"))));
+        for url in ["postgres://db:5432/a@b", "postgres://[::1]/a@b"] {
+            assert_eq!(split_password(url), Ok((url.to_owned(), None)));
+        }
     }
 
     #[test]

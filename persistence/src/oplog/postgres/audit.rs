@@ -2,7 +2,7 @@
 
 use super::chunks::chunk_if_any;
 use super::error::{corrupt, unusable, unwritten};
-use super::server::{Purpose, Server, newest_known_version, newest_version};
+use super::server::{OPLOGS, Purpose, Server};
 use super::sessions::Sessions;
 use super::{Settings, rows};
 use crate::cluster::postgres::error::{Failed, refused};
@@ -78,12 +78,13 @@ impl PostgresAudit {
     /// [`Error::Unavailable`] when the server is away.
     pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
         let settings = Settings { statement_timeout: STATEMENT, silence: STATEMENT * 2, ..Settings::default() };
-        let server = Arc::new(Server::new(url, cluster, settings)?);
+        let server = Arc::new(Server::new(url, &OPLOGS, Some(cluster), settings)?);
         let mut first = server.connect().await.map_err(|failed| server.refused(&failed))?;
         let backend = server.set_up(&mut first, Purpose::Reads).await;
         let backend = backend.map_err(|failed| unwritten(&server.place, &failed))?;
-        let newest = server.bounded(newest_version(&mut first)).await.map_err(|failed| server.refused(&failed))?;
-        let known = newest_known_version();
+        let newest =
+            server.bounded(OPLOGS.stored_version(&mut first)).await.map_err(|failed| server.refused(&failed))?;
+        let known = OPLOGS.known_version();
         if newest == 0 {
             return Err(unusable(&server.place, "no oplogs are here: the schema leasehold_oplogs is missing"));
         }

@@ -13,9 +13,8 @@ use super::{Counters, Settings};
 use crate::cluster::postgres::error::Failed;
 use crate::oplog::call::Call;
 use crate::oplog::fence::{self, Record};
-use crate::oplog::queue::{Queued, Reply};
 use crate::oplog::{Append, Claimed, EntryIndex, Error, key_taken};
-use leasehold_model::AgentId;
+use crate::queue::{self, Queued, Reply};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,8 +46,8 @@ impl Job {
 }
 
 impl Queued for Job {
-    fn agent(&self) -> &AgentId {
-        self.call.agent()
+    fn key(&self) -> queue::KeyHash {
+        queue::hash(self.call.agent().as_str())
     }
 
     fn bytes(&self) -> usize {

@@ -24,13 +24,13 @@ mod audit;
 mod chunks;
 mod dispatch;
 mod ends;
-mod error;
+pub(crate) mod error;
 mod mark;
 mod rows;
 mod schedule;
-mod server;
-mod sessions;
-mod unsettled;
+pub(crate) mod server;
+pub(crate) mod sessions;
+pub(crate) mod unsettled;
 mod writes;
 
 pub use audit::PostgresAudit;
@@ -38,15 +38,14 @@ pub(super) use server::address;
 
 use super::call::Call;
 use super::layers::ChunkStore;
-use super::queue::{self, Submitter};
 use super::{Append, Claimed, Entry, EntryIndex, Error, Fencing, Gate, OplogStore, Warning, Writer, check_writer};
-use crate::cluster::postgres::error::Failed;
+use crate::queue::{self, Submitter};
 use async_trait::async_trait;
 use dispatch::{Carrier, Job};
 use ends::Ends;
 use error::unwritten;
 use leasehold_model::{AgentId, ClusterName, ShardId};
-use server::{Purpose, Server};
+use server::{OPLOGS, Purpose, Server};
 use sessions::Sessions;
 use sqlx::Postgres;
 use sqlx::postgres::{PgArguments, PgRow};
@@ -131,26 +130,16 @@ impl PostgresOplogStore {
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let sizes = (settings.writers.max(1), settings.readers.max(1));
         let settings = Settings { writers: sizes.0, readers: sizes.1, ..settings };
-        let server = Arc::new(Server::new(url, cluster, settings)?);
-        let mut first = server.connect().await.map_err(|failed| server.refused(&failed))?;
-        let mut second = server.connect().await.map_err(|failed| server.refused(&failed))?;
-        // Before any setting is made: a pooler would give it to others.
-        server.refuse_pooler(&mut first, &mut second).await?;
-        let warnings = server.warnings(&mut first).await?;
-        let unset = |failed: Failed| unwritten(&server.place, &failed);
-        let backends = (
-            server.set_up(&mut first, Purpose::Reads).await.map_err(unset)?,
-            server.set_up(&mut second, Purpose::Reads).await.map_err(unset)?,
-        );
-        // Others may be making the tables: that is waited for with a reader's patience.
-        let number = server.prepare(&mut first, cluster).await?;
-        server.set_up(&mut first, Purpose::Writes).await.map_err(unset)?;
+        let server = Arc::new(Server::new(url, &OPLOGS, Some(cluster), settings)?);
+        let ([mut first, second], warnings) = server.open().await?;
+        let number = server.cluster_number(&mut first.0, cluster).await?;
+        server.set_up(&mut first.0, Purpose::Writes).await.map_err(|failed| unwritten(&server.place, &failed))?;
         let (writers, readers) = (
             Sessions::new(Arc::clone(&server), sizes.0, Purpose::Writes),
             Sessions::new(Arc::clone(&server), sizes.1, Purpose::Reads),
         );
-        writers.add(first, backends.0);
-        readers.add(second, backends.1);
+        writers.add(first.0, first.1);
+        readers.add(second.0, second.1);
         let counters = Arc::new(Counters::default());
         let (jobs, queue) = queue::channel(&server.place, schedule::BATCH);
         let (counted, ends) = (Arc::clone(&counters), Ends::default());

@@ -2,7 +2,7 @@
 
 use super::dispatch::{Carrier, Job};
 use super::writes::Kind;
-use crate::oplog::queue::{BatchLimits, BusyAgents, Queue};
+use crate::queue::{BatchLimits, BusyKeys, Queue};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
@@ -19,7 +19,7 @@ const WORTH_A_SESSION: usize = 64;
 const JOIN_WITHIN: Duration = Duration::from_millis(10);
 
 /// The agents of a batch that has ended, and its calls that are to be tried again.
-type Ended = (BusyAgents, Vec<Job>);
+type Ended = (BusyKeys, Vec<Job>);
 
 struct Scheduler {
     carrier: Arc<Carrier>,

@@ -17,22 +17,40 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
 
-static MIGRATIONS: LazyLock<Migrator> =
-    LazyLock::new(|| migrator(&[(3, "oplogs", include_str!("../../../migrations/oplog_postgres/0003_oplogs.sql"))]));
+/// The tables of one kind of store.
+pub(crate) struct Schema {
+    pub name: &'static str,
+    /// The advisory lock by which processes take turns to create it.
+    pub lock: &'static str,
+    /// The `application_name` of its sessions.
+    pub application: &'static str,
+    pub migrations: LazyLock<Migrator>,
+}
+
+pub(super) static OPLOGS: Schema = Schema {
+    name: "leasehold_oplogs",
+    lock: "leasehold oplog schema",
+    application: "leasehold-executor",
+    migrations: LazyLock::new(|| {
+        migrator(&[(3, "oplogs", include_str!("../../../migrations/oplog_postgres/0003_oplogs.sql"))])
+    }),
+};
 
 /// What a session is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     /// Statements that find what belongs to one record.
     Reads,
     /// Statements of [`super::rows`] for many agents at once. What they look up one by one they say themselves, with LATERAL; joins
     /// are of the calls with their records, which would be compared each with each if they were not hashed.
     Writes,
+    /// Statements that look up every row by its key. They are planned once.
+    Lookups,
 }
 
 /// Whom a session talks to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Backend {
+pub(crate) struct Backend {
     /// Its process at the server.
     pub process: i32,
     /// When that process was started, in µs since 1970: numbers of processes are used again.
@@ -43,7 +61,7 @@ pub(super) struct Backend {
 
 /// What becomes of a session that was told to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(crate) enum Fate {
     /// It is not there any more: what it had under way is committed, or never will be.
     Ended,
     /// It was told to.
@@ -55,10 +73,11 @@ pub(super) enum Fate {
 /// How long a statement that writes waits for a lock, before its calls wait here: other calls stand behind it.
 const WRITERS_WAIT: Duration = Duration::from_millis(50);
 
-/// Where the store is, for one cluster.
-pub(super) struct Server {
+/// Where the store is.
+pub(crate) struct Server {
     address: Reread<Address>,
     primary: Primary,
+    schema: &'static Schema,
     pub settings: Settings,
     /// Names the store in errors; without a password.
     pub place: String,
@@ -71,18 +90,42 @@ pub(in crate::oplog) fn address(url: &str) -> Result<Address, Error> {
 }
 
 impl Server {
+    /// `cluster` is named in errors.
+    ///
     /// # Errors
     /// As [`address`].
-    pub fn new(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
-        let address = Address::for_sessions(url, "leasehold-executor".to_owned());
+    pub fn new(
+        url: &str,
+        schema: &'static Schema,
+        cluster: Option<&ClusterName>,
+        settings: Settings,
+    ) -> Result<Self, Error> {
+        let address = Address::for_sessions(url, schema.application.to_owned());
         let address = address.map_err(|error| Error::Invalid(error.to_string()))?;
-        let place = address.last().place(cluster);
-        Ok(Self { address, primary: Primary::default(), settings, place })
+        let place = cluster.map_or_else(|| address.last().database(), |cluster| address.last().place(cluster));
+        Ok(Self { address, primary: Primary::default(), schema, settings, place })
     }
 
     /// A new connection, as the server makes it.
     pub async fn connect(&self) -> Result<PgConnection, Failed> {
         Ok(self.primary.connect(&self.address.fresh().await, self.settings.connect_timeout).await?.connection)
+    }
+
+    /// Checks the server, and makes the tables unless they are there. Returns two sessions for reads.
+    pub async fn open(&self) -> Result<([(PgConnection, Backend); 2], Vec<Warning>), Error> {
+        let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;
+        let mut second = self.connect().await.map_err(|failed| self.refused(&failed))?;
+        // Before any setting is made: a pooler would give it to others.
+        self.refuse_pooler(&mut first, &mut second).await?;
+        let warnings = self.warnings(&mut first).await?;
+        let unset = |failed: Failed| unwritten(&self.place, &failed);
+        let backends = (
+            self.set_up(&mut first, Purpose::Reads).await.map_err(unset)?,
+            self.set_up(&mut second, Purpose::Reads).await.map_err(unset)?,
+        );
+        // Others may be making the tables: that is waited for with a reader's patience.
+        self.migrate(&mut first).await?;
+        Ok(([(first, backends.0), (second, backends.1)], warnings))
     }
 
     /// What a connection that could not be made means at the start: wrong credentials will not get right by waiting.
@@ -99,16 +142,17 @@ impl Server {
     /// dead peer.
     pub async fn set_up(&self, connection: &mut PgConnection, purpose: Purpose) -> Result<Backend, Failed> {
         let ms = |span: Duration| span.as_millis().max(1);
-        let (wait, nested) = match purpose {
-            Purpose::Reads => (self.settings.lock_timeout, "on"),
-            Purpose::Writes => (WRITERS_WAIT, "off"),
+        let (wait, nested, plans) = match purpose {
+            Purpose::Reads => (self.settings.lock_timeout, "on", "DEFAULT"),
+            Purpose::Writes => (WRITERS_WAIT, "off", "DEFAULT"),
+            Purpose::Lookups => (self.settings.lock_timeout, "on", "force_generic_plan"),
         };
-        let (lock, statement) = (ms(wait), ms(self.settings.statement_timeout));
+        let (schema, lock, statement) = (self.schema.name, ms(wait), ms(self.settings.statement_timeout));
         let sql = format!(
-            "SET search_path TO leasehold_oplogs; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
+            "SET search_path TO {schema}; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {statement}; SET default_transaction_isolation = 'read committed'; \
              SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_nestloop = {nested}; \
-             SET enable_hashjoin = on; SET jit = off; \
+             SET enable_hashjoin = on; SET jit = off; SET plan_cache_mode = {plans}; \
              SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_keepalives_count = 4; \
              SET tcp_user_timeout = 13000; {SESSION_OVERRIDES}; \
              SELECT pid, (extract(epoch FROM backend_start) * 1000000)::bigint, \
@@ -143,7 +187,7 @@ impl Server {
             Ok(Some(seen)) => Err(unusable(
                 &self.place,
                 format!(
-                    "a pooler in transaction mode is between ({seen}); the executor relies on what its sessions are set to. Connect \
+                    "a pooler in transaction mode is between ({seen}); this process relies on what its sessions are set to. Connect \
                      to PostgreSQL itself, or let the pooler use session mode (pgbouncer: pool_mode = session)"
                 ),
             )),
@@ -172,10 +216,11 @@ impl Server {
         read.map_err(|failed| unwritten(&self.place, &failed))
     }
 
-    /// Makes the tables, unless they are there; refuses those of another build. Answers the cluster's number.
-    pub async fn prepare(&self, connection: &mut PgConnection, cluster: &ClusterName) -> Result<i32, Error> {
-        let newest = self.bounded(newest_version(connection)).await.map_err(|failed| self.refused(&failed))?;
-        let known = newest_known(&MIGRATIONS);
+    /// Makes the tables, unless they are there; refuses those of another build.
+    pub async fn migrate(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        let newest =
+            self.bounded(self.schema.stored_version(connection)).await.map_err(|failed| self.refused(&failed))?;
+        let known = self.schema.known_version();
         if newest > known {
             let why = format!("schema version {newest}, this build knows up to {known}: use a newer build");
             return Err(unusable(&self.place, why));
@@ -187,15 +232,19 @@ impl Server {
             return Err(unusable(&self.place, why));
         }
         if newest < known {
-            let created =
-                self.bounded(columns::add_schema(connection, "leasehold_oplogs", "leasehold oplog schema")).await;
+            let created = self.bounded(columns::add_schema(connection, self.schema.name, self.schema.lock)).await;
             created.map_err(|failed| self.refused(&failed))?;
             let limit = self.settings.silence;
-            match timeout(limit, MIGRATIONS.run_direct(None, connection, false)).await {
+            match timeout(limit, self.schema.migrations.run_direct(None, connection, false)).await {
                 Ok(migrated) => migrated.map_err(|error| self.migration(&error))?,
                 Err(_) => return Err(unwritten(&self.place, &Failed::Silent(limit))),
             }
         }
+        Ok(())
+    }
+
+    /// The number under which the oplogs of `cluster` are stored.
+    pub async fn cluster_number(&self, connection: &mut PgConnection, cluster: &ClusterName) -> Result<i32, Error> {
         // Read first: a number is not to be used up by every start.
         const NUMBER: &str = "SELECT id FROM clusters WHERE name = $1";
         const ENTER: &str = "INSERT INTO clusters (name) VALUES ($1) ON CONFLICT DO NOTHING";
@@ -225,17 +274,20 @@ impl Server {
     }
 }
 
-/// The newest schema that this build makes.
-pub(super) fn newest_known_version() -> i64 {
-    newest_known(&MIGRATIONS)
-}
-
-/// The schema that is there; 0: none.
-pub(super) async fn newest_version(connection: &mut PgConnection) -> Result<i64, sqlx::Error> {
-    const THERE: &str = "SELECT to_regclass('leasehold_oplogs._sqlx_migrations') IS NOT NULL";
-    const NEWEST: &str = "SELECT coalesce(max(version), 0) FROM leasehold_oplogs._sqlx_migrations";
-    if !query(THERE).fetch_one(&mut *connection).await?.try_get::<bool, _>(0)? {
-        return Ok(0);
+impl Schema {
+    /// The newest version that this build makes.
+    pub fn known_version(&self) -> i64 {
+        newest_known(&self.migrations)
     }
-    query(NEWEST).fetch_one(connection).await?.try_get(0)
+
+    /// The version that is there; 0: none.
+    pub async fn stored_version(&self, connection: &mut PgConnection) -> Result<i64, sqlx::Error> {
+        let table = format!("{}._sqlx_migrations", self.name);
+        let there = query("SELECT to_regclass($1) IS NOT NULL").bind(&table).fetch_one(&mut *connection).await?;
+        if !there.try_get::<bool, _>(0)? {
+            return Ok(0);
+        }
+        let newest = format!("SELECT coalesce(max(version), 0) FROM {table}");
+        query(sqlx::AssertSqlSafe(newest)).fetch_one(connection).await?.try_get(0)
+    }
 }

@@ -21,14 +21,14 @@ const ASK_AFTER: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// One connection, and what is at its other end.
-pub(super) struct Session {
+pub(crate) struct Session {
     pub connection: PgConnection,
     pub backend: Backend,
     used: Instant,
 }
 
 /// See the module's documentation.
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     pub server: Arc<Server>,
     purpose: Purpose,
     permits: Arc<Semaphore>,
@@ -36,7 +36,7 @@ pub(super) struct Sessions {
 }
 
 /// A session in use. Unless it is given back it is closed.
-pub(super) struct Lent {
+pub(crate) struct Lent {
     pub session: Session,
     permit: OwnedSemaphorePermit,
 }
@@ -145,7 +145,7 @@ impl Sessions {
 /// A session whose fate is unknown.
 #[must_use]
 #[derive(Debug)]
-pub(super) struct Lost {
+pub(crate) struct Lost {
     pub backend: Backend,
     /// Its place among the sessions: as long as it is at the server, no other one is made in its stead.
     permit: Option<OwnedSemaphorePermit>,

@@ -21,7 +21,7 @@ type Writes = (Lost, HashSet<AgentId>);
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub(super) struct Unsettled(Mutex<Vec<Writes>>);
+pub(crate) struct Unsettled(Mutex<Vec<Writes>>);
 
 impl Unsettled {
     /// Nothing is left half changed by a panic here.

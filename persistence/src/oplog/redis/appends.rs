@@ -10,8 +10,8 @@
 use super::link::{Effect, Failure, Link, Place};
 use super::values::{Answer, accepted, encode, epoch};
 use super::{key_fields, newest_snapshot, scripts};
-use crate::oplog::queue::{self, BatchLimits, Queue, Queued, Reply, Submitter};
 use crate::oplog::{Append, Error, Fencing};
+use crate::queue::{self, BatchLimits, Queue, Queued, Reply, Submitter};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_model::AgentId;
@@ -41,10 +41,10 @@ enum Asked {
 }
 
 impl Queued for Asked {
-    fn agent(&self) -> &AgentId {
+    fn key(&self) -> queue::KeyHash {
         match self {
-            Self::Append(job) => &job.append.agent,
-            Self::Settled(agent, _) => agent,
+            Self::Append(job) => queue::hash(job.append.agent.as_str()),
+            Self::Settled(agent, _) => queue::hash(agent.as_str()),
         }
     }
 

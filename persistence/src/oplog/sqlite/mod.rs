@@ -52,8 +52,8 @@ pub use audit::SqliteAudit;
 
 use super::call::Call;
 use super::layers::ChunkStore;
-use super::queue::{self, Submitter};
 use super::{Append, Claimed, Entry, EntryIndex, Error, Fencing, OplogStore, Writer, check_writer};
+use crate::queue::{self, Submitter};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use generation::Directory;

@@ -4,8 +4,8 @@
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows;
 use crate::oplog::layers::Page;
-use crate::oplog::queue::Reply;
 use crate::oplog::{EntryIndex, Error, Writer, signed};
+use crate::queue::Reply;
 use futures::TryStreamExt;
 use leasehold_model::AgentId;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};

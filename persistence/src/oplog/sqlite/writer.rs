@@ -7,8 +7,8 @@ use super::rows::{Addressed, Claim, Rows};
 use super::{Counters, Point};
 use crate::oplog::call::Call;
 use crate::oplog::layers::Chunk;
-use crate::oplog::queue::{BatchLimits, Queue, Queued, Reply};
 use crate::oplog::{Append, Claimed, EntryIndex, Error, Fencing, Writer};
+use crate::queue::{self, BatchLimits, Queue, Queued, Reply};
 use leasehold_model::{AgentId, ExecutorId};
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{Connection, Row};
@@ -37,8 +37,8 @@ pub(super) struct Job {
 }
 
 impl Queued for Job {
-    fn agent(&self) -> &AgentId {
-        self.call.agent()
+    fn key(&self) -> queue::KeyHash {
+        queue::hash(self.call.agent().as_str())
     }
 
     fn bytes(&self) -> usize {

@@ -1,10 +1,9 @@
-//! The group-commit queue of the oplog stores: it collects the calls of many agents into batches, each for one durable write.
+//! The group-commit queue: it collects the calls of many agents or objects into batches, each for one durable write.
 //!
-//! An agent has at most one call in the batches that are under way. So its calls keep their order, and the calls of a batch do
+//! A key has at most one call in the batches that are under way. So its calls keep their order, and the calls of a batch do
 //! not depend on each other. A call whose caller went away is carried out like any other.
 
-use super::Error;
-use leasehold_model::AgentId;
+use crate::oplog::Error;
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -18,17 +17,20 @@ const MAX_WAITING: usize = 1024;
 const MAX_GATHERING: Duration = Duration::from_micros(500);
 
 /// Where the outcome of a call goes.
-pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
+pub type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 /// What the queue must know of a call.
-pub(super) trait Queued {
-    fn agent(&self) -> &AgentId;
+pub trait Queued {
+    /// A hash of what it is about, such as [`hash`] of an agent's id.
+    fn key(&self) -> KeyHash;
+    /// Its size.
     fn bytes(&self) -> usize;
 }
 
 /// How large a store wants its batches.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BatchLimits {
+pub struct BatchLimits {
+    /// The most calls.
     pub calls: usize,
     /// A single call may have more.
     pub bytes: usize,
@@ -37,7 +39,7 @@ pub(super) struct BatchLimits {
 }
 
 /// A queue and its callers' side. `place` names the store in errors.
-pub(super) fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Queue<J>) {
+pub fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Queue<J>) {
     let (jobs, incoming) = mpsc::channel(MAX_WAITING);
     let submitter = Submitter { jobs, stopped: format!("{place}: the writer of this process has stopped") };
     (submitter, Queue { incoming, limits, waiting: VecDeque::new(), busy: HashSet::new(), answered: 0 })
@@ -45,52 +47,64 @@ pub(super) fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Que
 
 /// The callers' side of a [`Queue`].
 #[derive(Debug)]
-pub(super) struct Submitter<J> {
+pub struct Submitter<J> {
     jobs: mpsc::Sender<J>,
     stopped: String,
 }
 
 impl<J> Submitter<J> {
+    /// Queues a call. Returns `false` if the writer has stopped.
+    pub async fn send(&self, job: J) -> bool {
+        self.jobs.send(job).await.is_ok()
+    }
+
     /// Queues a call and waits for its outcome, which is unknown if the call is dropped unanswered.
     pub async fn submit<T>(&self, job: impl FnOnce(Reply<T>) -> J) -> Result<T, Error> {
         let (reply, outcome) = oneshot::channel();
-        self.jobs.send(job(reply)).await.map_err(|_| Error::Unavailable(self.stopped.clone()))?;
+        if !self.send(job(reply)).await {
+            return Err(Error::Unavailable(self.stopped.clone()));
+        }
         outcome.await.unwrap_or_else(|_| Err(Error::Unknown(self.stopped.clone())))
     }
 }
 
-/// A hash of an agent's id, to avoid copying ids. Two agents with the same hash merely take turns.
-type AgentKey = u64;
+/// A hash of a key, to avoid copying keys. Two keys with the same hash merely take turns.
+pub type KeyHash = u64;
 
-/// The agents of a batch. Their next calls wait until this is given to [`Queue::finish`].
+/// The hash of `key`.
+#[must_use]
+pub fn hash(key: &str) -> KeyHash {
+    xxh3_64(key.as_bytes())
+}
+
+/// The keys of a batch. Their next calls wait until this is given to [`Queue::finish`].
 #[derive(Debug, Default)]
 #[must_use]
-pub(super) struct BusyAgents(Vec<AgentKey>);
+pub struct BusyKeys(Vec<KeyHash>);
 
 /// The writer's side.
-pub(super) struct Queue<J> {
+pub struct Queue<J> {
     incoming: mpsc::Receiver<J>,
     limits: BatchLimits,
-    waiting: VecDeque<(AgentKey, J)>,
-    busy: HashSet<AgentKey>,
+    waiting: VecDeque<(KeyHash, J)>,
+    busy: HashSet<KeyHash>,
     /// Calls finished since the last [`Queue::gather`].
     answered: usize,
 }
 
-fn keyed<J: Queued>(job: J) -> (AgentKey, J) {
-    (xxh3_64(job.agent().as_str().as_bytes()), job)
+fn keyed<J: Queued>(job: J) -> (KeyHash, J) {
+    (job.key(), job)
 }
 
 impl<J: Queued> Queue<J> {
     /// For a writer that finishes each batch before it asks for the next. `None` once the [`Submitter`] is gone and nothing waits.
-    #[cfg(any(feature = "sqlite", feature = "redis"))]
     pub async fn next_batch(&mut self) -> Option<Vec<J>> {
         if self.waiting.is_empty() && !self.receive().await {
             return None;
         }
         self.gather().await;
-        let (batch, agents) = self.take(self.limits.calls, |_| true);
-        self.finish(agents, Vec::new());
+        let (batch, keys) = self.take(self.limits.calls, |_| true);
+        self.finish(keys, Vec::new());
         Some(batch)
     }
 
@@ -123,46 +137,44 @@ impl<J: Queued> Queue<J> {
     }
 
     /// Takes up to `calls` waiting calls, oldest first. `accept` is asked only about calls that are taken if it agrees.
-    pub fn take(&mut self, calls: usize, mut accept: impl FnMut(&J) -> bool) -> (Vec<J>, BusyAgents) {
+    pub fn take(&mut self, calls: usize, mut accept: impl FnMut(&J) -> bool) -> (Vec<J>, BusyKeys) {
         let calls = calls.min(self.limits.calls).min(self.waiting.len());
-        let (mut batch, mut agents, mut bytes) = (Vec::with_capacity(calls), Vec::with_capacity(calls), 0);
-        // A call that is left for later holds up the later calls of its agent.
+        let (mut batch, mut keys, mut bytes) = (Vec::with_capacity(calls), Vec::with_capacity(calls), 0);
+        // A call that is left for later holds up the later calls of its key.
         let (mut left, mut held_up) = (Vec::new(), HashSet::new());
         while batch.len() < calls
-            && let Some((agent, job)) = self.waiting.pop_front()
+            && let Some((key, job)) = self.waiting.pop_front()
         {
             let fits = batch.is_empty() || bytes + job.bytes() <= self.limits.bytes;
-            if fits && !self.busy.contains(&agent) && !held_up.contains(&agent) && accept(&job) {
+            if fits && !self.busy.contains(&key) && !held_up.contains(&key) && accept(&job) {
                 bytes += job.bytes();
-                self.busy.insert(agent);
-                agents.push(agent);
+                self.busy.insert(key);
+                keys.push(key);
                 batch.push(job);
             } else {
-                held_up.insert(agent);
-                left.push((agent, job));
+                held_up.insert(key);
+                left.push((key, job));
             }
         }
         left.into_iter().rev().for_each(|job| self.waiting.push_front(job));
-        (batch, BusyAgents(agents))
+        (batch, BusyKeys(keys))
     }
 
     /// Ends a batch. Its calls in `again` go back to the front of the queue.
-    pub fn finish(&mut self, BusyAgents(agents): BusyAgents, again: Vec<J>) {
-        self.answered += agents.len();
-        for agent in agents {
-            self.busy.remove(&agent);
+    pub fn finish(&mut self, BusyKeys(keys): BusyKeys, again: Vec<J>) {
+        self.answered += keys.len();
+        for key in keys {
+            self.busy.remove(&key);
         }
         again.into_iter().rev().for_each(|job| self.waiting.push_front(keyed(job)));
     }
 
     /// The calls that wait for a batch.
-    #[cfg(feature = "postgres")]
     pub fn waiting(&self) -> impl ExactSizeIterator<Item = &J> {
         self.waiting.iter().map(|(_, job)| job)
     }
 
     /// How many calls are in unfinished batches.
-    #[cfg(feature = "postgres")]
     pub fn under_way(&self) -> usize {
         self.busy.len()
     }
@@ -173,11 +185,11 @@ mod tests {
     use super::*;
 
     /// Tests tell calls apart by their sizes.
-    type Job = (AgentId, usize);
+    type Job = (String, usize);
 
     impl Queued for Job {
-        fn agent(&self) -> &AgentId {
-            &self.0
+        fn key(&self) -> KeyHash {
+            hash(&self.0)
         }
 
         fn bytes(&self) -> usize {
@@ -188,7 +200,7 @@ mod tests {
     const LIMITS: BatchLimits = BatchLimits { calls: 4, bytes: 100, idle_yields: 8 };
 
     fn job(agent: impl std::fmt::Display, bytes: usize) -> Job {
-        (AgentId::new(format!("a/{agent}")).unwrap(), bytes)
+        (agent.to_string(), bytes)
     }
 
     fn holding(jobs: &[(char, usize)]) -> Queue<Job> {

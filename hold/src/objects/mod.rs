@@ -1,0 +1,85 @@
+//! The storage side of the application's objects. It has a thread and a connection of its own, so that neither a slow store
+//! nor a large state delays a claim.
+
+mod order;
+mod protocol;
+mod server;
+
+use crate::Error;
+use crate::connection::Connection;
+use crate::protocol::Reply;
+use leasehold_objects::{Database, Options};
+use leasehold_shards::extension::AnyShards;
+use server::Server;
+use std::os::unix::net::UnixStream;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc;
+
+/// Connections that wait for the thread. It keeps only the newest.
+const MAX_ARRIVING: usize = 4;
+
+/// Ends its tasks when it is dropped, without waiting for them.
+struct Thread(Option<Runtime>);
+
+impl Thread {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, leasehold_objects::Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        match self.0.as_ref().expect("only `drop` takes it").spawn(work).await {
+            Ok(Ok(output)) => Ok(output),
+            Ok(Err(leasehold_objects::Error::StoreUnavailable(why))) => Err(Error::Unreachable(why)),
+            Ok(Err(error)) => Err(Error::InvalidOption(error.to_string())),
+            Err(error) => Err(Error::Failed(format!("store: {error}"))),
+        }
+    }
+}
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// The store, before the holder has joined.
+pub(crate) struct Connected {
+    database: Database,
+    thread: Thread,
+}
+
+impl Connected {
+    pub(crate) async fn to(store: Options) -> Result<Self, Error> {
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("objects").enable_all().build();
+        let thread = Thread(Some(runtime.map_err(|error| Error::Failed(format!("no thread for the store: {error}")))?));
+        Ok(Self { database: thread.run(store.into_future()).await?, thread })
+    }
+
+    pub(crate) async fn start(self, shards: AnyShards) -> Result<Objects, Error> {
+        let (Self { database, thread }, (connections, arriving)) = (self, mpsc::channel(MAX_ARRIVING));
+        let start = async move {
+            tokio::spawn(Server::new(database.start_storage(shards.clone()).await?, shards).run(arriving));
+            Ok(())
+        };
+        thread.run(start).await?;
+        Ok(Objects { connections, _thread: thread })
+    }
+}
+
+/// Serves until it is dropped.
+pub(crate) struct Objects {
+    connections: mpsc::Sender<(UnixStream, Reply)>,
+    _thread: Thread,
+}
+
+impl Objects {
+    /// Moves a connection to the thread, which answers with `hello`. If that fails, the application connects again.
+    pub(crate) fn accept(&self, connection: Connection, hello: Reply) {
+        let connections = self.connections.clone();
+        tokio::spawn(async move {
+            match connection.into_stream().await {
+                Ok(stream) => drop(connections.try_send((stream, hello))),
+                Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
+            }
+        });
+    }
+}

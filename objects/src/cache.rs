@@ -1,0 +1,126 @@
+//! Which objects are in memory (K8). An object belongs to one assignment, and stays for as long as somebody uses it.
+
+use crate::lock;
+use crate::metrics::CacheMetrics;
+use crate::object::Object;
+use crate::storage::{ObjectId, Storage};
+use hashlink::LinkedHashMap;
+use leasehold_shards::Lease;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// When objects that nobody uses leave, the least recently used first.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Bounds {
+    pub objects: usize,
+    pub bytes: usize,
+    pub idle: Duration,
+}
+
+/// Shard, epoch and object.
+type Place = (u32, u64, ObjectId);
+
+struct Slot {
+    object: Arc<Object>,
+    users: usize,
+    /// Its size when somebody last stopped using it.
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Slots {
+    all: BTreeMap<Place, Slot>,
+    /// Those without users, and since when.
+    idle: LinkedHashMap<Place, Instant>,
+    bytes: usize,
+}
+
+impl Slots {
+    fn remove(&mut self, place: &Place) {
+        self.idle.remove(place);
+        self.bytes -= self.all.remove(place).map_or(0, |slot| slot.bytes);
+    }
+}
+
+pub(crate) struct Cache {
+    pub storage: Arc<Storage>,
+    pub metrics: CacheMetrics,
+    bounds: Bounds,
+    slots: Mutex<Slots>,
+}
+
+/// Keeps an object in the cache.
+pub(crate) struct InUse {
+    cache: Arc<Cache>,
+    object: Arc<Object>,
+}
+
+impl Cache {
+    pub fn new(storage: Arc<Storage>, metrics: CacheMetrics, bounds: Bounds) -> Self {
+        Self { storage, metrics, bounds, slots: Mutex::default() }
+    }
+
+    /// The object, loaded or not.
+    pub fn object(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> InUse {
+        let (mut slots, place) = (lock(&self.slots), (lease.shard(), lease.epoch(), id.clone()));
+        slots.idle.remove(&place);
+        let new = || Slot { object: Arc::new(Object::new(&self.storage, lease, id)), users: 0, bytes: 0 };
+        let slot = slots.all.entry(place).or_insert_with(new);
+        slot.users += 1;
+        InUse { cache: Arc::clone(self), object: Arc::clone(&slot.object) }
+    }
+
+    /// Drops the objects of a lease that is over. Those in use follow when their users leave.
+    pub fn forget(&self, lease: &Lease) {
+        let first = |epoch| (lease.shard(), epoch, ObjectId { kind: "".into(), key: "".into() });
+        let mut slots = lock(&self.slots);
+        let unused =
+            slots.all.range(first(lease.epoch())..first(lease.epoch() + 1)).filter(|(_, slot)| slot.users == 0);
+        Vec::from_iter(unused.map(|(place, _)| place.clone())).iter().for_each(|place| slots.remove(place));
+        self.trim(&mut slots);
+    }
+
+    /// Drops the objects that have been idle for too long.
+    pub fn expire(&self) {
+        self.trim(&mut lock(&self.slots));
+    }
+
+    fn trim(&self, slots: &mut Slots) {
+        let Bounds { objects, bytes, idle } = self.bounds;
+        while let Some((place, since)) = slots.idle.front()
+            && (slots.all.len() > objects || slots.bytes > bytes || since.elapsed() >= idle)
+        {
+            slots.remove(&place.clone());
+            self.metrics.evictions.inc();
+        }
+        self.metrics.objects.set(slots.all.len().try_into().unwrap_or(i64::MAX));
+        self.metrics.bytes.set(slots.bytes.try_into().unwrap_or(i64::MAX));
+    }
+}
+
+impl Deref for InUse {
+    type Target = Object;
+
+    fn deref(&self) -> &Object {
+        &self.object
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        let (slots, lease) = (&mut *lock(&self.cache.slots), &self.lease);
+        let (place, size) = ((lease.shard(), lease.epoch(), self.id.clone()), self.size());
+        let slot = slots.all.get_mut(&place).expect("an object in use has its slot");
+        slots.bytes = slots.bytes - slot.bytes + size.unwrap_or(0);
+        (slot.users, slot.bytes) = (slot.users - 1, size.unwrap_or(0));
+        match slot.users {
+            0 if size.is_none() || lease.valid_for().is_zero() => slots.remove(&place),
+            0 => drop(slots.idle.insert(place, Instant::now())),
+            _ => {}
+        }
+        self.cache.trim(slots);
+    }
+}

@@ -1,0 +1,89 @@
+//! The metrics of objects. The Python and TypeScript packages count their turns and caches under the same names.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+use std::sync::Arc;
+
+type Labelled<M, const N: usize> = Family<[(&'static str, Arc<str>); N], M>;
+
+pub(crate) struct StorageMetrics {
+    pub loads: Counter,
+    pub commits: Family<[(&'static str, &'static str); 1], Counter>,
+    pub commit_time: Histogram,
+    pub alarm_lateness: Histogram,
+    pub alarm_backlog: Labelled<Gauge, 1>,
+    pub alarm_failures: Labelled<Counter, 1>,
+}
+
+impl StorageMetrics {
+    pub fn new(registry: &mut Registry) -> Self {
+        let it = Self {
+            loads: Counter::default(),
+            commits: Family::default(),
+            commit_time: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
+            alarm_lateness: Histogram::new(exponential_buckets(0.005, 2.5, 14)),
+            alarm_backlog: Family::default(),
+            alarm_failures: Family::default(),
+        };
+        registry.register("leasehold_objects_loads", "Objects that were loaded", it.loads.clone());
+        registry.register("leasehold_objects_commits", "Commits by outcome", it.commits.clone());
+        registry.register("leasehold_objects_alarm_failures", "Alarms that failed", it.alarm_failures.clone());
+        let help = "How long commits took";
+        registry.register_with_unit("leasehold_objects_commit", help, Unit::Seconds, it.commit_time.clone());
+        let help = "How long after their time alarms began";
+        registry.register_with_unit("leasehold_objects_alarm_late", help, Unit::Seconds, it.alarm_lateness.clone());
+        let help = "How long due alarms have been waiting";
+        registry.register_with_unit("leasehold_objects_alarm_backlog", help, Unit::Seconds, it.alarm_backlog.clone());
+        it
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct CacheMetrics {
+    turns: Labelled<Counter, 2>,
+    pub waiting: Gauge,
+    pub objects: Gauge,
+    pub bytes: Gauge,
+    pub evictions: Counter,
+}
+
+impl CacheMetrics {
+    pub fn new(registry: &mut Registry) -> Self {
+        let it = Self::default();
+        registry.register("leasehold_objects_turns", "Turns by kind and outcome", it.turns.clone());
+        registry.register("leasehold_objects_waiting_turns", "Turns that wait for their key", it.waiting.clone());
+        registry.register("leasehold_objects_cached", "Objects in memory", it.objects.clone());
+        registry.register("leasehold_objects_cached_bytes", "Their encoded size", it.bytes.clone());
+        registry.register("leasehold_objects_evictions", "Objects that left the cache", it.evictions.clone());
+        it
+    }
+
+    pub fn turns(&self, kind: &Arc<str>) -> TurnCounters {
+        let count =
+            |outcome: &str| self.turns.get_or_create(&[("kind", kind.clone()), ("outcome", outcome.into())]).clone();
+        let [committed, unchanged, repeated, failed, refused] =
+            ["committed", "unchanged", "repeated", "failed", "refused"].map(count);
+        TurnCounters { committed, unchanged, repeated, failed, refused }
+    }
+}
+
+/// The turns of one kind, by outcome.
+pub(crate) struct TurnCounters {
+    pub committed: Counter,
+    pub unchanged: Counter,
+    pub repeated: Counter,
+    pub failed: Counter,
+    pub refused: Counter,
+}
+
+/// The outcome of a turn so far. It is counted when it is dropped.
+pub(crate) struct Outcome<'a>(pub &'a Counter);
+
+impl Drop for Outcome<'_> {
+    fn drop(&mut self) {
+        self.0.inc();
+    }
+}

@@ -1,0 +1,203 @@
+//! The service's handle to the objects of one kind.
+
+use crate::cache::{Cache, InUse};
+use crate::metrics::TurnCounters;
+use crate::storage::{Due, ObjectId, Row, system_time};
+use crate::turn::{Current, while_served};
+use crate::{Error, State, Store, Turn, alarm, limits};
+use futures::{FutureExt, Stream, StreamExt, stream};
+use leasehold_shards::extension::AnyShards;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// How long a watcher waits before it loads its object again.
+const RELOAD_PAUSE: Duration = Duration::from_millis(500);
+
+pub(crate) struct Kind {
+    name: Arc<str>,
+    pub cache: Arc<Cache>,
+    pub turns: TurnCounters,
+    has_callback: AtomicBool,
+}
+
+impl Kind {
+    /// The object of `key`, if its shard is served here.
+    pub fn find(&self, shards: &AnyShards, key: &str, idempotency_key: Option<&str>) -> Result<InUse, Error> {
+        let id = ObjectId { kind: self.name.clone(), key: key.into() };
+        limits::check_keys(&id, idempotency_key)?;
+        Ok(self.cache.object(&shards.check(shards.shard_of(key))?, &id))
+    }
+}
+
+/// The objects of one kind. Cheap to clone; use it as your web framework's state.
+///
+/// A key has 1 to 1,024 bytes and no NUL character.
+pub struct Objects<T> {
+    shards: AnyShards,
+    kind: Arc<Kind>,
+    state: PhantomData<fn() -> T>,
+}
+
+impl<T: State> Objects<T> {
+    pub(crate) fn new(Store { shards, cache, .. }: &Store, kind: &str) -> Self {
+        let name = Arc::from(kind);
+        let kind =
+            Kind { turns: cache.metrics.turns(&name), name, cache: Arc::clone(cache), has_callback: false.into() };
+        Self { shards: shards.clone(), kind: Arc::new(kind), state: PhantomData }
+    }
+
+    /// Runs `block` as the next turn of `key`. If it returns `Ok`, its changes are stored before this returns.
+    ///
+    /// The block may wait for other services. It must not open an object, or wait for a task that does. It is dropped at half
+    /// the grace of a hand-over, and when the lease ends.
+    ///
+    /// # Errors
+    /// The block's error, after which memory and row are unchanged, or any [`Error`].
+    pub async fn open<R, E: From<Error>>(
+        &self,
+        key: &str,
+        block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
+    ) -> Result<R, E> {
+        let mut turn = Current::wait(&self.shards, &self.kind, key, None).await?;
+        let value = turn.run(block).await?;
+        turn.commit(None).await?;
+        Ok(value)
+    }
+
+    /// Like [`open`](Self::open), and stores the block's value, of up to 1 MiB, for a day. A turn with the same
+    /// `idempotency_key`, of 1 to 256 bytes, returns that value and does not run its block.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open). A block that fails stores no result.
+    pub async fn once<R, E>(
+        &self,
+        key: &str,
+        idempotency_key: &str,
+        block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
+    ) -> Result<R, E>
+    where
+        R: Serialize + DeserializeOwned,
+        E: From<Error>,
+    {
+        let mut turn = Current::wait(&self.shards, &self.kind, key, Some(idempotency_key)).await?;
+        let result = match turn.repeated.clone() {
+            Some(stored) => stored,
+            None => {
+                let encoded = serde_json::to_string(&turn.run(block).await?);
+                encoded.map_err(|why| turn.object.invalid("result: it cannot be encoded", why))?.into()
+            }
+        };
+        // The first caller gets the same value as a later one.
+        let value =
+            serde_json::from_str(&result).map_err(|why| turn.object.invalid("result: it cannot be decoded", why))?;
+        if turn.repeated.is_none() {
+            turn.commit(Some((idempotency_key.into(), result))).await?;
+        }
+        Ok(value)
+    }
+
+    /// A copy of the committed state. It waits for no turn, and for the database only if the object is not in memory.
+    ///
+    /// # Errors
+    /// The key is invalid or not served here, or its row cannot be loaded or decoded.
+    pub async fn read(&self, key: &str) -> Result<T, Error> {
+        let object = self.kind.find(&self.shards, key, None)?;
+        object.lease.add_cost(1);
+        object.decode(&while_served(&self.shards, &object.lease, object.row()).await?)
+    }
+
+    /// The committed state, now and after each commit. The stream skips states if it is read slowly, and ends when the shard
+    /// begins to leave.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read). The stream ends after an error.
+    pub async fn watch(
+        &self,
+        key: &str,
+    ) -> Result<impl Stream<Item = Result<T, Error>> + Send + Unpin + use<T>, Error> {
+        let object = self.kind.find(&self.shards, key, None)?;
+        while_served(&self.shards, &object.lease, object.row()).await?;
+        let mut rows = object.subscribe();
+        rows.mark_changed();
+        let states = stream::try_unfold((object, rows), |(object, mut rows)| async move {
+            let row = tokio::select! {
+                biased;
+                () = object.lease.ending() => None,
+                row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
+            };
+            Ok(row.map(|row| object.decode(&row)).transpose()?.map(|state| (state, (object, rows))))
+        });
+        Ok(states.boxed())
+    }
+
+    /// Has `callback` called with the key of each due alarm, at least once and outside a turn. At most `max_alarms` calls, from
+    /// 1 to 4,096, run at a time. A call is dropped at half the grace of a hand-over, and when the lease ends.
+    ///
+    /// After `Ok`, the alarm is cleared, unless a turn has set it meanwhile. After an error or a panic, it is called again after
+    /// 1 s, and then after twice as long each time, up to 5 minutes.
+    ///
+    /// # Errors
+    /// `max_alarms` is out of range, or this kind has a callback already.
+    pub fn on_alarm<F, E>(
+        &self,
+        max_alarms: u32,
+        callback: impl Fn(Self, String) -> F + Send + Sync + 'static,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Display,
+    {
+        let (objects, callback) = (self.clone(), Arc::new(callback));
+        let alarms = self.kind.cache.storage.alarms(&self.kind.name, max_alarms, move |due: Due| {
+            let (own, callback, key) = (objects.clone(), Arc::clone(&callback), due.id.key.to_string());
+            let call = async move { callback(own, key).await.map_err(|error| format!("{error:#}")) };
+            due.lease.clone().spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call));
+        })?;
+        if self.kind.has_callback.swap(true, Ordering::Relaxed) {
+            return Err(Error::InvalidField(format!("on_alarm: {} has a callback already", self.kind.name)));
+        }
+        tokio::spawn(futures::future::select(alarms.boxed(), self.shards.left().boxed()));
+        Ok(())
+    }
+
+    /// The time by which alarms are due: that of this machine, unless the testkit has moved it.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        system_time(self.kind.cache.storage.now_ms())
+    }
+}
+
+/// Waits for the next committed row. After a commit with an unknown outcome, that takes loading the object again.
+async fn next_row(object: &InUse, rows: &mut watch::Receiver<Option<Row>>) -> Result<Row, Error> {
+    rows.changed().await.expect("the object is the sender");
+    loop {
+        if let Some(row) = rows.borrow_and_update().clone() {
+            return Ok(row);
+        }
+        match object.row().await {
+            Err(Error::StoreUnavailable(_) | Error::Overloaded(_) | Error::TurnCancelled(_)) => {
+                sleep(RELOAD_PAUSE).await
+            }
+            loaded => drop(loaded?),
+        }
+    }
+}
+
+impl<T> Clone for Objects<T> {
+    fn clone(&self) -> Self {
+        Self { shards: self.shards.clone(), kind: Arc::clone(&self.kind), state: PhantomData }
+    }
+}
+
+impl<T> fmt::Debug for Objects<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Objects").field(&self.kind.name).finish()
+    }
+}

@@ -1,0 +1,43 @@
+//! How a user's type is stored (K10).
+
+use crate::Encoded;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Why a state cannot be encoded or decoded.
+pub type CodecError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The state of an object. A type that has serde's traits and [`Default`] is stored as JSON. Implement this for any other.
+pub trait State: Sized + Send + 'static {
+    /// The state of a key that has no row.
+    fn initial() -> Self;
+
+    /// The form that is stored, of at most 4 MiB. An unchanged value must give the same bytes again.
+    ///
+    /// # Errors
+    /// The turn fails, and stores nothing.
+    fn encode(&self) -> Result<Encoded, CodecError>;
+
+    /// Reads what [`encode`](Self::encode) wrote, perhaps in an earlier version of your program.
+    ///
+    /// # Errors
+    /// Reads and turns of this key fail, and its row stays as it is.
+    fn decode(stored: &Encoded) -> Result<Self, CodecError>;
+}
+
+impl<T: Serialize + DeserializeOwned + Default + Send + 'static> State for T {
+    fn initial() -> Self {
+        Self::default()
+    }
+
+    fn encode(&self) -> Result<Encoded, CodecError> {
+        Ok(Encoded::Json(serde_json::to_string(self)?.into()))
+    }
+
+    fn decode(stored: &Encoded) -> Result<Self, CodecError> {
+        match stored {
+            Encoded::Json(text) => Ok(serde_json::from_str(text)?),
+            Encoded::Bytes(_) => Err("the row has bytes, and JSON was expected".into()),
+        }
+    }
+}

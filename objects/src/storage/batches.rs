@@ -1,0 +1,144 @@
+//! Gathers calls of one sort into batches, and gives them to the store one after the other.
+
+use futures::future::BoxFuture;
+use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Write, Written};
+use leasehold_persistence::queue::{self, BatchLimits, KeyHash, Queue, Queued, Submitter};
+use leasehold_shards::Lease;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 2 };
+/// The pause after a batch that failed, so that a database that is away is not dialled for every call.
+const PAUSE: Duration = Duration::from_millis(50);
+
+type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
+
+/// What the store takes in batches.
+pub(super) trait Call: Send + Sync + 'static {
+    type Answer: Send;
+
+    /// A batch has one call of each key at most.
+    fn key(&self) -> KeyHash;
+    fn bytes(&self) -> usize;
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer>;
+}
+
+impl Call for Fence {
+    type Answer = Acquired;
+
+    fn key(&self) -> KeyHash {
+        self.shard.into()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Acquired> {
+        store.acquire(namespace, calls)
+    }
+}
+
+impl Call for Read {
+    type Answer = Found;
+
+    fn key(&self) -> KeyHash {
+        queue::hash(self.idempotency_key.as_ref().unwrap_or(&self.id.kind)) ^ queue::hash(&self.id.key)
+    }
+
+    fn bytes(&self) -> usize {
+        self.max_bytes
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Found> {
+        store.read(namespace, calls)
+    }
+}
+
+impl Call for Write {
+    type Answer = Written;
+
+    fn key(&self) -> KeyHash {
+        queue::hash(&self.1.id.kind) ^ queue::hash(&self.1.id.key)
+    }
+
+    fn bytes(&self) -> usize {
+        self.1.bytes()
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Written> {
+        store.write(namespace, calls)
+    }
+}
+
+struct Job<C: Call> {
+    call: C,
+    lease: Lease,
+    /// Whether it goes to the store. The batch and the caller's deadline race to set this.
+    is_sent: Arc<OnceLock<bool>>,
+    reply: oneshot::Sender<Result<C::Answer, Error>>,
+}
+
+impl<C: Call> Queued for Job<C> {
+    fn key(&self) -> KeyHash {
+        self.call.key()
+    }
+
+    fn bytes(&self) -> usize {
+        self.call.bytes()
+    }
+}
+
+/// The callers' side. Dropping it ends the task.
+pub(super) struct Batches<C: Call>(Submitter<Job<C>>);
+
+impl<C: Call> Batches<C> {
+    pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
+        let (jobs, queue) = queue::channel(namespace, BATCH);
+        tokio::spawn(run(Arc::clone(store), Arc::clone(namespace), queue));
+        Self(jobs)
+    }
+
+    /// A call is not sent after its deadline or its lease.
+    pub async fn call(&self, call: C, lease: &Lease, deadline: Instant) -> Result<C::Answer, Error> {
+        let (is_sent, (reply, answer)) = (Arc::new(OnceLock::new()), oneshot::channel());
+        let job = Job { call, lease: lease.clone(), is_sent: Arc::clone(&is_sent), reply };
+        let answer = async { if self.0.send(job).await { answer.await.ok() } else { None } };
+        match timeout_at(deadline, answer).await {
+            Ok(Some(answer)) => answer,
+            _ if *is_sent.get_or_init(|| false) => Err(Error::Unknown("the database has not answered".to_owned())),
+            _ => Err(Error::Unavailable("the database is busy with earlier calls".to_owned())),
+        }
+    }
+}
+
+async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queue: Queue<Job<C>>) {
+    let mut is_failing = false;
+    while let Some(mut batch) = queue.next_batch().await {
+        batch.retain(|job| *job.is_sent.get_or_init(|| !job.reply.is_closed() && !job.lease.valid_for().is_zero()));
+        let mut parts = vec![batch];
+        while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
+            let calls = Vec::from_iter(part.iter().map(|job| &job.call));
+            // A caller that has left needs no answer.
+            match C::send(&*store, &namespace, &calls).await {
+                Ok(answers) => {
+                    is_failing = false;
+                    part.into_iter().zip(answers).for_each(|(job, answer)| drop(job.reply.send(Ok(answer))));
+                }
+                // K2: halving finds the call whose value the database refuses.
+                Err(Error::Invalid(_)) if part.len() > 1 => parts.extend([part.split_off(part.len() / 2), part]),
+                Err(error) => {
+                    part.into_iter().for_each(|job| drop(job.reply.send(Err(error.clone()))));
+                    if !matches!(error, Error::Invalid(_)) {
+                        if !std::mem::replace(&mut is_failing, true) {
+                            tracing::warn!(%error, "the store of objects fails; calls are tried again until their deadlines");
+                        }
+                        sleep(PAUSE).await;
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The storage side of objects, which Rust's API and the holder share. It keeps no state of objects. It is not a public API.
+//!
+//! ```text
+//! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
+//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind)
+//! ```
+//!
+//! | The store says | Then |
+//! | --- | --- |
+//! | unavailable, or locked | Try again until the deadline. |
+//! | another fence | Acquire again. If another owner is recorded, the shard is lost. |
+//! | another version, or a bad value | Fail this request alone. |
+//! | nothing | Acquire a new generation, so that the write cannot land later. Then look it up, and repeat it if need be. |
+
+mod alarms;
+mod batches;
+mod request;
+mod shard;
+
+pub use alarms::Due;
+pub use leasehold_persistence::objects::{Change, Commit, ObjectId, Row};
+
+use crate::metrics::StorageMetrics;
+use crate::{Encoded, Error, error, limits, lock};
+use alarms::Schedule;
+use batches::Batches;
+use futures::{FutureExt, StreamExt};
+use leasehold_persistence::objects::{Fence, ObjectStore, Read, Write};
+use leasehold_shards::Lease;
+use leasehold_shards::extension::AnyShards;
+use request::Request;
+use shard::Shard;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, SystemTime};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+
+const REMOVE_RESULTS_EVERY: Duration = Duration::from_secs(60);
+const RESULTS_REMOVED_AT_ONCE: u32 = 1000;
+
+/// See the module.
+pub struct Storage {
+    store: Arc<dyn ObjectStore>,
+    namespace: Arc<str>,
+    timeout: Duration,
+    /// By shard and epoch, until the lease is over.
+    shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
+    acquisitions: Batches<Fence>,
+    reads: Batches<Read>,
+    writes: Batches<Write>,
+    /// What is left of [`request::MAX_BYTES`].
+    room: Semaphore,
+    schedules: Mutex<Vec<Weak<Schedule>>>,
+    /// How far the testkit has moved the clock.
+    pub(crate) clock_offset_ms: AtomicI64,
+    metrics: StorageMetrics,
+}
+
+impl Storage {
+    pub(crate) fn start(
+        store: Arc<dyn ObjectStore>,
+        namespace: Arc<str>,
+        timeout: Duration,
+        shards: &AnyShards,
+    ) -> Arc<Self> {
+        let storage = Arc::new(Self {
+            acquisitions: Batches::start(&store, &namespace),
+            reads: Batches::start(&store, &namespace),
+            writes: Batches::start(&store, &namespace),
+            store,
+            namespace,
+            timeout,
+            shards: Mutex::default(),
+            room: Semaphore::new(request::MAX_BYTES),
+            schedules: Mutex::default(),
+            clock_offset_ms: AtomicI64::new(0),
+            metrics: shards.register_metrics(StorageMetrics::new),
+        });
+        let (own, loaded) = (Arc::clone(&storage), shards.loaded());
+        tokio::spawn(async move {
+            let own = &own;
+            let serve = |lease: Lease| {
+                own.shard(&lease).is_loaded.store(true, Ordering::Release);
+                own.look_for_alarms(lease.shard());
+                std::future::ready(())
+            };
+            tokio::select! {
+                () = loaded.for_each(serve) => {}
+                () = own.remove_expired_results() => {}
+            }
+        });
+        storage
+    }
+
+    /// The deadline of a request that is made now.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    /// Reads an object. No write of this process that has returned, or of an earlier owner, can change it afterwards.
+    ///
+    /// # Errors
+    /// Here and below, [`Error::TurnCancelled`] says that `lease` is over.
+    pub async fn load(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
+        limits::check_keys(id, None)?;
+        let row = Request::new(self, lease, id, 0, deadline)?.read(None).await?;
+        self.metrics.loads.inc();
+        Ok(row)
+    }
+
+    /// Reads the result that is stored under `idempotency_key`, as JSON text.
+    pub async fn result(
+        self: &Arc<Self>,
+        lease: &Lease,
+        id: &ObjectId,
+        idempotency_key: &str,
+        deadline: Instant,
+    ) -> Result<Option<Arc<str>>, Error> {
+        limits::check_keys(id, Some(idempotency_key))?;
+        let row = Request::new(self, lease, id, 0, deadline)?.read(Some(idempotency_key.into())).await?;
+        Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
+    }
+
+    /// Stores a commit. Run it to its end, and begin nothing else for that object meanwhile.
+    pub async fn commit(self: &Arc<Self>, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+        let began = Instant::now();
+        let written = self.write(lease, commit, deadline).await;
+        let outcome = match written {
+            Ok(()) => "applied",
+            Err(Error::OutcomeUnknown(_)) => "unknown",
+            Err(_) => "refused",
+        };
+        self.metrics.commits.get_or_create(&[("outcome", outcome)]).inc();
+        self.metrics.commit_time.observe(began.elapsed().as_secs_f64());
+        if matches!(written, Ok(()) | Err(Error::OutcomeUnknown(_) | Error::StoreUnavailable(_))) {
+            // Only to have it counted, so that `status` names a process whose writes fail.
+            lease.write(std::future::ready(written.as_ref())).now_or_never();
+        }
+        written
+    }
+
+    async fn write(self: &Arc<Self>, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+        limits::check_keys(&commit.id, commit.result.as_ref().map(|(key, _)| &**key))?;
+        limits::check_values(commit).map_err(|why| Error::InvalidState(error::about(&commit.id, lease, why)))?;
+        Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
+        if let Some(Some(at)) = commit.change.alarm() {
+            self.note_alarm(&commit.id.kind, lease.shard(), at);
+        }
+        Ok(())
+    }
+
+    /// The time of alarms, in Unix milliseconds.
+    pub(crate) fn now_ms(&self) -> i64 {
+        unix_ms(SystemTime::now()).saturating_add(self.clock_offset_ms.load(Ordering::Acquire))
+    }
+
+    /// The shard of `lease`. The first call begins to acquire it.
+    fn shard(self: &Arc<Self>, lease: &Lease) -> Arc<Shard> {
+        let place = (lease.shard(), lease.epoch());
+        let start = || {
+            let shard = Arc::new(Shard::new(lease));
+            let (storage, own) = (Arc::clone(self), Arc::clone(&shard));
+            tokio::spawn(async move {
+                own.keep_acquired(&storage).await;
+                lock(&storage.shards).remove(&place);
+            });
+            shard
+        };
+        Arc::clone(lock(&self.shards).entry(place).or_insert_with(start))
+    }
+
+    /// K6. It does not return.
+    async fn remove_expired_results(&self) {
+        loop {
+            let began = Instant::now();
+            let pause = match self.store.remove_expired_results(RESULTS_REMOVED_AT_ONCE).await {
+                // There are more. The pause leaves the database to commits for half of the time.
+                Ok(removed) if removed == u64::from(RESULTS_REMOVED_AT_ONCE) => began.elapsed(),
+                Ok(_) => REMOVE_RESULTS_EVERY,
+                Err(error) => {
+                    tracing::warn!(%error, "expired results of objects stay for now");
+                    REMOVE_RESULTS_EVERY
+                }
+            };
+            sleep(pause).await;
+        }
+    }
+}
+
+/// Negative before 1970.
+pub(crate) fn unix_ms(time: SystemTime) -> i64 {
+    time.duration_since(SystemTime::UNIX_EPOCH).map_or(-1, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}
+
+pub(crate) fn system_time(unix_ms: i64) -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.max(0).cast_unsigned())
+}

@@ -1,0 +1,141 @@
+//! One load or commit, with all its attempts.
+
+use super::Storage;
+use super::shard::{self, Shard};
+use crate::limits::MAX_STATE_BYTES;
+use crate::{Error, error};
+use leasehold_model::backoff::jittered;
+use leasehold_persistence::objects::{Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Written};
+use leasehold_shards::Lease;
+use std::fmt::Display;
+use std::sync::Arc;
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// The size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
+pub(super) const MAX_BYTES: usize = 256 << 20;
+/// A larger state is read a second time with its size known, which bounds the memory of a batch.
+const SMALL_BYTES: usize = 16 << 10;
+
+pub(super) struct Request<'a> {
+    storage: &'a Storage,
+    shard: Arc<Shard>,
+    id: &'a ObjectId,
+    deadline: Instant,
+    failures: u32,
+    _room: SemaphorePermit<'a>,
+}
+
+impl<'a> Request<'a> {
+    pub fn new(
+        storage: &'a Arc<Storage>,
+        lease: &Lease,
+        id: &'a ObjectId,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let room = storage.room.try_acquire_many(u32::try_from(bytes.max(SMALL_BYTES)).unwrap_or(u32::MAX));
+        let full = |_| Error::Overloaded(error::about(id, lease, "too much waits for the database; try again"));
+        Ok(Self { storage, shard: storage.shard(lease), id, deadline, failures: 0, _room: room.map_err(full)? })
+    }
+
+    /// Reads the object, or its result under `idempotency_key`.
+    pub async fn read(&mut self, idempotency_key: Option<Arc<str>>) -> Result<Row, Error> {
+        let mut max_bytes = SMALL_BYTES;
+        loop {
+            let (fence, idempotency_key) = (self.fence().await?, idempotency_key.clone());
+            let read = Read { fence: fence.clone(), id: self.id.clone(), idempotency_key, max_bytes };
+            match self.storage.reads.call(read, &self.shard.lease, self.deadline).await {
+                Ok(Found::Row(row)) => return Ok(row),
+                Ok(Found::Larger(bytes)) if bytes <= MAX_STATE_BYTES => max_bytes = bytes,
+                Ok(Found::Larger(bytes)) => {
+                    return Err(Error::InvalidState(
+                        self.about(format!("state: the row has {bytes} bytes; the limit is 4 MiB")),
+                    ));
+                }
+                Ok(Found::OtherFence) => self.acquire_again(&fence).await?,
+                Err(StoreError::Invalid(why)) => {
+                    return Err(Error::InvalidField(self.about(format!("key: the database cannot read it: {why}"))));
+                }
+                Err(error) => self.pause(error).await?,
+            }
+        }
+    }
+
+    pub async fn write(&mut self, commit: &Commit) -> Result<(), Error> {
+        loop {
+            let fence = self.fence().await?;
+            match self.storage.writes.call((fence.clone(), commit.clone()), &self.shard.lease, self.deadline).await {
+                Ok(Written::Applied) => return Ok(()),
+                Ok(Written::Conflict) => {
+                    return Err(Error::VersionConflict(self.about("somebody else has changed the row; try again")));
+                }
+                Ok(Written::Locked) => self.pause("another transaction has the row locked").await?,
+                Ok(Written::OtherFence) => self.acquire_again(&fence).await?,
+                Err(StoreError::Invalid(why)) => {
+                    return Err(Error::InvalidState(self.about(format!("state: the database refuses it: {why}"))));
+                }
+                Err(StoreError::Unavailable(why)) => self.pause(why).await?,
+                Err(StoreError::Unknown(why)) => {
+                    self.shard.retire(&fence);
+                    match self.was_applied(commit).await {
+                        Some(true) => return Ok(()),
+                        Some(false) => self.pause(why).await?,
+                        None => {
+                            return Err(Error::OutcomeUnknown(self.about(format!("the commit may be stored: {why}"))));
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.
+    async fn was_applied(&mut self, commit: &Commit) -> Option<bool> {
+        if let Some((idempotency_key, _)) = &commit.result {
+            return Some(self.read(Some(idempotency_key.clone())).await.ok()?.state.is_some());
+        }
+        if matches!(commit.change, Change::Keep | Change::Postpone { .. }) {
+            // Repeating it does no harm.
+            return Some(false);
+        }
+        let found = self.read(None).await.ok()?;
+        let is_applied = commit.change.applied_to(&Row { version: commit.version, ..found.clone() }) == found;
+        (is_applied || found.version == commit.version).then_some(is_applied)
+    }
+
+    /// Waits until the shard is acquired.
+    async fn fence(&self) -> Result<Fence, Error> {
+        match timeout_at(self.deadline, self.shard.lease.guard(self.shard.acquired())).await {
+            Ok(Ok(fence)) => Ok(fence),
+            Ok(Err(over)) => Err(Error::TurnCancelled(self.about(format!("nothing was stored, because {over}")))),
+            Err(_) => Err(self.unavailable(self.shard.failure())),
+        }
+    }
+
+    async fn acquire_again(&mut self, refused: &Fence) -> Result<(), Error> {
+        self.shard.retire(refused);
+        self.pause("the database has another record of the shard").await
+    }
+
+    /// Waits for the next attempt, unless the deadline comes first.
+    async fn pause(&mut self, why: impl Display) -> Result<(), Error> {
+        let until = Instant::now() + jittered(shard::pause(self.failures), rand::random());
+        if until >= self.deadline {
+            return Err(self.unavailable(why));
+        }
+        self.failures += 1;
+        sleep_until(until).await;
+        Ok(())
+    }
+
+    fn unavailable(&self, why: impl Display) -> Error {
+        Error::StoreUnavailable(
+            self.about(format!("given up after {:?}, and nothing was stored: {why}", self.storage.timeout)),
+        )
+    }
+
+    fn about(&self, what: impl Display) -> String {
+        error::about(self.id, &self.shard.lease, what)
+    }
+}

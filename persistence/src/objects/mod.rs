@@ -1,0 +1,282 @@
+//! The store of objects: one row for each namespace, kind and key, guarded by a record of who owns each shard (K1, K2).
+//!
+//! Every call takes a batch, and answers each of its parts. `leasehold-objects` gathers the batches and decides what to retry.
+//! Times are Unix milliseconds.
+
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+mod columns;
+mod memory;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "sqlite")]
+mod sqlite;
+
+pub use memory::{Fault, MemoryObjectStore};
+
+use async_trait::async_trait;
+use std::sync::Arc;
+
+/// How long a result is kept (K6).
+pub const RESULTS_KEPT_MS: i64 = 24 * 3600 * 1000;
+
+/// Names an object within a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectId {
+    /// Its kind.
+    pub kind: Arc<str>,
+    /// Its key.
+    pub key: Arc<str>,
+}
+
+/// The right to read and write the objects of a shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fence {
+    /// The shard.
+    pub shard: u32,
+    /// The owner's epoch, at most `i64::MAX`.
+    pub epoch: u64,
+    /// The owner's registration.
+    pub writer: Arc<str>,
+    /// The owner acquires a higher one to rule out its own writes that got no answer.
+    pub generation: u64,
+}
+
+impl Fence {
+    /// Whether this may replace the `recorded` fence of its shard.
+    fn may_replace(&self, recorded: &Self) -> bool {
+        let is_same_owner = self.epoch == recorded.epoch && self.writer == recorded.writer;
+        self.epoch > recorded.epoch || (is_same_owner && self.generation >= recorded.generation)
+    }
+}
+
+/// The answer to [`ObjectStore::acquire`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acquired {
+    /// It is recorded. Every write under another fence has been committed, or never will be.
+    Yes,
+    /// Another owner is recorded, under this epoch.
+    Fenced(u64),
+    /// A transaction has the record locked.
+    Locked,
+}
+
+/// A state as it is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Encoded {
+    /// JSON text, for the column `state`.
+    Json(Arc<str>),
+    /// Anything else, for the column `bytes`.
+    Bytes(Arc<[u8]>),
+}
+
+impl Encoded {
+    /// Its bytes, in either form.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Json(text) => text.as_bytes(),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+/// An object. The default is one that is not stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Row {
+    /// Rises with each change, from 1.
+    pub version: u64,
+    /// Its state.
+    pub state: Option<Encoded>,
+    /// When its alarm is due.
+    pub alarm: Option<i64>,
+}
+
+/// Asks for an object, or for one of its results.
+#[derive(Debug, Clone)]
+pub struct Read {
+    /// Who asks.
+    pub fence: Fence,
+    /// The object.
+    pub id: ObjectId,
+    /// Asks for the result under this key instead.
+    pub idempotency_key: Option<Arc<str>>,
+    /// The most bytes that the answer may have.
+    pub max_bytes: usize,
+}
+
+/// The answer to a [`Read`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    /// The object. A result comes as the state of a row of version 1.
+    Row(Row),
+    /// It has so many bytes, which is more than was allowed.
+    Larger(usize),
+    /// The reader's fence is not the recorded one.
+    OtherFence,
+}
+
+/// What a write does to the object's row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Nothing. Only a result is stored.
+    Keep,
+    /// Raises the version, and stores what is given. A new row needs a state.
+    Save {
+        /// The new state.
+        state: Option<Encoded>,
+        /// The new alarm, or `Some(None)` to clear it. Either forgets the failures of the old one.
+        alarm: Option<Option<i64>>,
+    },
+    /// Removes it.
+    Delete,
+    /// Holds its alarm back, if it has one. The version is neither checked nor raised.
+    Postpone {
+        /// Until when.
+        until: i64,
+        /// How often the alarm has failed in a row.
+        failures: u32,
+    },
+}
+
+impl Change {
+    /// What `row` is after this change.
+    #[must_use]
+    pub fn applied_to(&self, row: &Row) -> Row {
+        match self {
+            Self::Keep | Self::Postpone { .. } => row.clone(),
+            Self::Delete => Row::default(),
+            Self::Save { state, alarm } => Row {
+                version: row.version + 1,
+                state: state.clone().or_else(|| row.state.clone()),
+                alarm: alarm.unwrap_or(row.alarm),
+            },
+        }
+    }
+
+    /// The state that it stores.
+    #[must_use]
+    pub const fn state(&self) -> Option<&Encoded> {
+        if let Self::Save { state, .. } = self { state.as_ref() } else { None }
+    }
+
+    /// The alarm that it sets or clears.
+    #[must_use]
+    pub const fn alarm(&self) -> Option<Option<i64>> {
+        if let Self::Save { alarm, .. } = self { *alarm } else { None }
+    }
+}
+
+/// What one turn stores, all or nothing.
+#[derive(Debug, Clone)]
+pub struct Commit {
+    /// The object.
+    pub id: ObjectId,
+    /// The version that the row must have; 0 if there must be none.
+    pub version: u64,
+    /// What becomes of the row.
+    pub change: Change,
+    /// An idempotency key that has no result yet, and its result as JSON text.
+    pub result: Option<(Arc<str>, Arc<str>)>,
+}
+
+impl Commit {
+    /// The size of its state and result.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.change.state().map_or(0, |it| it.as_bytes().len()) + self.result.as_ref().map_or(0, |(_, it)| it.len())
+    }
+
+    /// Whether it may be applied to a row of this version.
+    const fn follows(&self, version: u64) -> bool {
+        self.version == version || matches!(self.change, Change::Postpone { .. })
+    }
+}
+
+/// A commit, and who makes it.
+pub type Write = (Fence, Commit);
+
+/// The answer to a [`Write`]. All but the first mean that nothing of it was written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Written {
+    /// It is durable.
+    Applied,
+    /// The writer's fence is not the recorded one, or is being replaced.
+    OtherFence,
+    /// The row has another version, or the idempotency key has a result.
+    Conflict,
+    /// A transaction has the row locked.
+    Locked,
+}
+
+/// An alarm that is set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Alarm {
+    /// The object's shard.
+    pub shard: u32,
+    /// The object's key.
+    pub key: Arc<str>,
+    /// The time that it is set to.
+    pub at: i64,
+    /// That time, or a later one if it was postponed.
+    pub due: i64,
+    /// How often it has failed in a row.
+    pub failures: u32,
+}
+
+/// Why a whole batch failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Nothing was written, and the same may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It may have been written, or may be yet.
+    #[error("{0}")]
+    Unknown(String),
+    /// Nothing was written, and waiting does not help: the database refuses a value in the batch, or the settings are wrong.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// See the module. Every call has a deadline.
+#[async_trait]
+pub trait ObjectStore: Send + Sync + 'static {
+    /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
+    async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
+
+    /// Records fences of different shards. It may be repeated.
+    async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error>;
+
+    /// Reads each row together with its shard's fence.
+    async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error>;
+
+    /// Writes different objects in one transaction.
+    async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
+
+    /// For each shard, so many of its alarms of `kind` that are due first, in that order.
+    async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error>;
+
+    /// Removes up to `limit` results of any namespace that have expired by the store's clock. Returns how many.
+    async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error>;
+}
+
+/// Opens the store at `postgres://…` or `sqlite:FILE`, and creates its tables if there are none.
+///
+/// # Errors
+/// [`Error::Invalid`] if the URL, the credentials or the tables are wrong. It quotes no password.
+pub async fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
+    match url.split_once(':').filter(|_| !url.contains(char::is_control)) {
+        #[cfg(feature = "postgres")]
+        Some(("postgres" | "postgresql", _)) => Ok(Arc::new(postgres::PostgresObjectStore::open(url).await?)),
+        #[cfg(feature = "sqlite")]
+        Some(("sqlite", path)) if !["", ":memory:"].contains(&path.trim_start_matches('/')) => {
+            Ok(Arc::new(sqlite::SqliteObjectStore::open(path.strip_prefix("//").unwrap_or(path)).await?))
+        }
+        #[cfg(not(feature = "postgres"))]
+        Some(("postgres" | "postgresql", _)) => {
+            Err(Error::Invalid("this build lacks the cargo feature `postgres`".into()))
+        }
+        #[cfg(not(feature = "sqlite"))]
+        Some(("sqlite", _)) => Err(Error::Invalid("this build lacks the cargo feature `sqlite`".into())),
+        _ => Err(Error::Invalid("expected postgres://USER@HOST/DATABASE or sqlite:FILE".to_owned())),
+    }
+}

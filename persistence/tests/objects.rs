@@ -1,0 +1,78 @@
+//! The stores of objects.
+
+use leasehold_harness::Postgres;
+use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
+use leasehold_persistence::object_store_conformance;
+use leasehold_persistence::objects::{Acquired, Error, MemoryObjectStore, ObjectStore, Written, open};
+use std::sync::Arc;
+use std::time::Duration;
+
+async fn on_postgres() -> (Arc<dyn ObjectStore>, Postgres) {
+    let server = Postgres::start();
+    (open(&server.url()).await.unwrap(), server)
+}
+
+async fn until(server: &Postgres, waiting_for: &str) {
+    for _ in 0..3000 {
+        if server.sql(&format!("SELECT count(*) FROM pg_stat_activity WHERE wait_event = '{waiting_for}'")).trim()
+            == "1"
+        {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("no session waits for {waiting_for}");
+}
+
+mod memory {
+    super::object_store_conformance!((Box::new(super::MemoryObjectStore::default()), ()));
+}
+
+mod sqlite {
+    super::object_store_conformance!({
+        let folder = tempfile::tempdir().unwrap();
+        (super::open(&format!("sqlite:{}/a b?.db", folder.path().display())).await.unwrap(), folder)
+    });
+}
+
+mod postgres {
+    super::object_store_conformance!(super::on_postgres().await);
+}
+
+#[tokio::test]
+async fn k2_a_locked_row_or_record_holds_up_only_itself() {
+    let (store, server) = on_postgres().await;
+    acquire(&*store, fence(0, 5)).await;
+    write(&*store, ["a", "b"].map(|key| commit(key, 0, save("1")))).await;
+    let _other = server.session(
+        "BEGIN; SELECT FROM leasehold_objects.objects WHERE key = 'a' FOR UPDATE; \
+         SELECT FROM leasehold_objects.shards FOR SHARE; SELECT pg_sleep(600)",
+    );
+    until(&server, "PgSleep").await;
+    assert_eq!(
+        write(&*store, ["a", "b"].map(|key| commit(key, 1, save("2")))).await,
+        [Written::Locked, Written::Applied]
+    );
+    assert_eq!(
+        store.acquire(NAMESPACE, &[&fence(0, 6), &fence(1, 6)]).await.unwrap(),
+        [Acquired::Locked, Acquired::Yes]
+    );
+}
+
+#[tokio::test]
+async fn a_store_that_cannot_be_used_is_refused_with_the_reason_and_without_its_password() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |name: &str| format!("sqlite:{}/{name}", folder.path().display());
+    std::fs::write(folder.path().join("text"), "not a database, but long enough to have a header").unwrap();
+    for (url, why) in [
+        ("mysql://me:secret@db/x".to_owned(), "expected postgres://"),
+        ("sqlite::memory:".to_owned(), "or sqlite:FILE"),
+        ("postgres://me:secret@127.0.0.1/x?sslmod=on".to_owned(), "sslmod"),
+        (at("no/folder"), "No such file"),
+        (at(""), "Is a directory"),
+        (at("text"), "not a database"),
+    ] {
+        let Err(Error::Invalid(told)) = open(&url).await else { panic!("{url} was not refused") };
+        assert!(told.contains(why) && !told.contains("secret"), "{told}");
+    }
+}

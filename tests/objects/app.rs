@@ -1,0 +1,179 @@
+//! The Rust twin of app.py, which describes the interface.
+
+use axum::extract::{DefaultBodyLimit, State};
+use axum::routing::{get, post};
+use axum::serve::ListenerExt;
+use axum::{Json, Router, body::Body, http::StatusCode, response::Result};
+use futures::StreamExt;
+use leasehold_objects::{CodecError, Encoded, Error, Objects, Options, Turn};
+use leasehold_shards::Shards;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+#[derive(Deserialize)]
+struct Given {
+    managers: String,
+    name: String,
+    store: String,
+    grace: f64,
+    namespace: Option<String>,
+    store_timeout: Option<f64>,
+    cache_objects: Option<usize>,
+    cache_bytes: Option<usize>,
+    cache_idle: Option<f64>,
+    max_alarms: Option<u32>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counter {
+    n: i64,
+    text: String,
+}
+
+struct Blob(Vec<u8>);
+
+impl leasehold_objects::State for Blob {
+    fn initial() -> Self {
+        Self(Vec::new())
+    }
+
+    fn encode(&self) -> Result<Encoded, CodecError> {
+        Ok(Encoded::Bytes(self.0[..].into()))
+    }
+
+    fn decode(stored: &Encoded) -> Result<Self, CodecError> {
+        Ok(Self(stored.as_bytes().into()))
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Steps {
+    key: String,
+    once: Option<String>,
+    add: i64,
+    text: Option<String>,
+    repeat: Option<usize>,
+    alarm: Option<u64>,
+    delete: bool,
+    tag: Option<String>,
+    nested: Option<String>,
+    fail: bool,
+    padding: usize,
+    bytes: Vec<u8>,
+}
+
+type Counters = Objects<Counter>;
+
+async fn released(name: &str) {
+    while Path::new(&format!("hold-{name}")).exists() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+async fn increment(counter: &mut Turn<Counter>) -> Result<(), Error> {
+    counter.state.n += 1;
+    Ok(())
+}
+
+async fn on_alarm(counters: Counters, key: String) -> Result<(), CodecError> {
+    println!("event alarm {key}");
+    released(&key).await;
+    if Path::new(&format!("fail-{key}")).exists() {
+        return Err("a planned failure".into());
+    }
+    Ok(counters.open(&key, increment).await?)
+}
+
+async fn block(counters: &Counters, counter: &mut Turn<Counter>, steps: &Steps) -> Result<Value> {
+    counter.state.n += steps.add;
+    if let Some(text) = &steps.text {
+        counter.state.text = text.repeat(steps.repeat.unwrap_or(1));
+    }
+    if let Some(ms) = steps.alarm {
+        counter.set_alarm((ms > 0).then(|| UNIX_EPOCH + Duration::from_millis(ms)));
+    }
+    if steps.delete {
+        counter.delete();
+    }
+    if let Some(tag) = &steps.tag {
+        println!("event begun {tag}");
+        released(tag).await;
+    }
+    if let Some(other) = &steps.nested {
+        counters.open(other, increment).await?;
+    }
+    if steps.fail {
+        return Err(StatusCode::IM_A_TEAPOT.into());
+    }
+    let alarm = counter.alarm().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|since| since.as_millis());
+    Ok(json!({ "n": counter.state.n, "alarm": alarm, "padding": "x".repeat(steps.padding) }))
+}
+
+async fn turn(State(counters): State<Counters>, Json(steps): Json<Steps>) -> Result<Json<Value>> {
+    Ok(Json(match &steps.once {
+        Some(once) => counters.once(&steps.key, once, async |counter| block(&counters, counter, &steps).await).await?,
+        None => counters.open(&steps.key, async |counter| block(&counters, counter, &steps).await).await?,
+    }))
+}
+
+async fn read(State(counters): State<Counters>, Json(steps): Json<Steps>) -> Result<Json<Counter>, Error> {
+    counters.read(&steps.key).await.map(Json)
+}
+
+async fn watch(State(counters): State<Counters>, Json(Steps { key, .. }): Json<Steps>) -> Result<Body, Error> {
+    let start = (counters.watch(&key).await?, key, true);
+    Ok(Body::from_stream(futures::stream::unfold(start, |(mut states, key, is_first)| async move {
+        if !is_first {
+            released(&format!("watch-{key}")).await;
+        }
+        Some((states.next().await?.map(|state| format!("{}\n", state.n)), (states, key, false)))
+    })))
+}
+
+async fn blob(State(blobs): State<Objects<Blob>>, Json(steps): Json<Steps>) -> Result<Json<Vec<u8>>, Error> {
+    let turn = blobs.open(&steps.key, async |blob| {
+        blob.state.0.extend(&steps.bytes);
+        Ok(Json(blob.state.0.clone()))
+    });
+    turn.await
+}
+
+async fn held(State(shards): State<Shards<()>>) -> Json<Vec<(u32, u64)>> {
+    Json(shards.held().iter().map(|lease| (lease.shard(), lease.epoch())).collect())
+}
+
+async fn metrics(State(shards): State<Shards<()>>) -> String {
+    shards.metrics()
+}
+
+#[tokio::main]
+async fn main() -> Result<(), CodecError> {
+    let given: Given = serde_json::from_str(&std::env::args().nth(1).ok_or("usage: objects-app JSON")?)?;
+    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
+    let mut options = leasehold_objects::connect(given.store);
+    options = given.namespace.into_iter().fold(options, Options::namespace);
+    options = given.store_timeout.map(Duration::from_secs_f64).into_iter().fold(options, Options::store_timeout);
+    options = given.cache_objects.into_iter().fold(options, Options::cache_objects);
+    options = given.cache_bytes.into_iter().fold(options, Options::cache_bytes);
+    let database = given.cache_idle.map(Duration::from_secs_f64).into_iter().fold(options, Options::cache_idle).await?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let member = leasehold_shards::join(given.managers).name(given.name).address(address).service("objects");
+    let shards = member.grace(Duration::from_secs_f64(given.grace)).start(()).await?;
+    let store = database.start(&shards).await?;
+    let counters: Counters = store.objects("counter")?;
+    counters.on_alarm(given.max_alarms.unwrap_or(256), on_alarm)?;
+    let routes = Router::new()
+        .route("/turn", post(turn))
+        .route("/read", post(read))
+        .route("/watch", post(watch))
+        .route("/blob", post(blob).with_state(store.objects("blob")?))
+        .route("/held", get(held).with_state(shards.clone()))
+        .route("/metrics", get(metrics).with_state(shards.clone()));
+    let routes = routes.layer(DefaultBodyLimit::disable()).layer(shards.layer()).with_state(counters);
+    println!("event joined {address}");
+    Ok(axum::serve(listener.tap_io(|socket| drop(socket.set_nodelay(true))), routes).await?)
+}
