@@ -120,14 +120,14 @@ class Bank:
             fault = self.relays[language].plan("withhold", COMMIT)
             fault.wait()
             self.callers.make(transfers)
-            self.relays[language].deliver(fault)
+            assert self.relays[language].deliver(fault) == []
 
     def cut_off_the_database_during_a_commit(self, language: str) -> None:
         relay = self.relays[language]
         fault = relay.plan("withhold", COMMIT, outage=True)
         fault.wait()
         time.sleep(LONG_OUTAGE)
-        relay.deliver(fault)
+        assert relay.deliver(fault) == []
         relay.away = False
 
     def crash_and_restart(self, _: str) -> None:

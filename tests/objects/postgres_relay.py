@@ -11,7 +11,7 @@ from typing import Literal
 from world import PATIENCE, wait_for
 
 POLL = 0.05
-PARSE, BIND, SYNC, READY, ERROR = b"P", b"B", b"S", b"Z", b"E"
+QUERY, PARSE, BIND, SYNC, READY, ERROR = b"Q", b"P", b"B", b"S", b"Z", b"E"
 
 Mode = Literal["delay", "withhold", "lose answer"]
 
@@ -50,7 +50,7 @@ class Fault:
     outage: bool = False
     hit: threading.Event = field(default_factory=threading.Event)
     resume: threading.Event = field(default_factory=threading.Event)
-    # What another session needs to run the statement: the startup message, then the rest.
+    # What another session needs to run the statement: the startup message, the settings, then the rest.
     recording: tuple[bytes, ...] = ()
 
     def wait(self) -> None:
@@ -68,9 +68,9 @@ class Session(socketserver.BaseRequestHandler):
         with contextlib.suppress(ConnectionError), self.server.connect() as self.database:
             for end in (self.request, self.database):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-            self.startup = read_message(self.request, header_bytes=4)
+            self.startup = [read_message(self.request, header_bytes=4)]
             self.prepared: dict[bytes, bytes] = {}
-            self.database.sendall(self.startup)
+            self.database.sendall(self.startup[0])
             while not self.server.away:
                 readable = select.select([self.request, self.database], [], [], POLL)[0]
                 if self.database in readable:
@@ -82,6 +82,8 @@ class Session(socketserver.BaseRequestHandler):
         self.server.sessions.discard(self)
 
     def forward(self, message: bytes) -> None:
+        if message.startswith(QUERY) and message[5:].startswith(b"SET "):
+            self.startup.append(message)
         if message.startswith(PARSE):
             self.prepared[message[5:].split(b"\0", 1)[0]] = message
         if message.startswith(BIND) and (fault := self.server.take_fault(message)):
@@ -90,7 +92,7 @@ class Session(socketserver.BaseRequestHandler):
             self.database.sendall(message)
 
     def disturb(self, fault: Fault, statement: bytes) -> None:
-        fault.recording = (self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
+        fault.recording = (*self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
         if fault.mode == "lose answer":
             self.database.sendall(statement)
             read_through(self.database, READY)

@@ -221,7 +221,9 @@ class Access:
         self._store.channel.ask(line, self.assignment, answered, size)
 
     def _error(self, answer: Message) -> ObjectError:
-        return object_error(answer["code"], f"{self.cached}: {in_our_names(answer['message'])}")
+        why = in_our_names(answer["message"])
+        names_object = why.startswith(f'{self.cached.kind.name} "')
+        return object_error(answer["code"], why if names_object else f"{self.cached}: {why}")
 
     def _read_error(self, answer: Message) -> Exception:
         return ShardLeft() if answer["code"] == "TURN_CANCELLED" else self._error(answer)
