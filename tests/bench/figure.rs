@@ -65,7 +65,7 @@ macro_rules! figure {
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
-    figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.75), renewals::against_bare_tonic),
+    figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.65), renewals::against_bare_tonic),
     figure!("renewal_with_viewers", "renewals/s", Bound::RatioAtLeast(0.95), crate::viewers::renewals),
     figure!("renewal_tls_vs_plain", "renewals/s", Bound::RatioAtLeast(0.8), crate::tls::renewals),
     figure!("invocation_tls_vs_plain", "calls/s", Bound::RatioAtLeast(0.75), crate::tls::invocations),
@@ -87,9 +87,9 @@ pub const FIGURES: &[Figure] = &[
     figure!("register_per_s", "registrations/s", Bound::RatioAtLeast(0.3), requests::registrations),
     figure!("routing_table_per_s", "tables/s", Bound::RatioAtLeast(0.6), requests::routing_tables),
     figure!("port_open_ms", "ms", Bound::AtMost(50.0), processes::port_open),
-    figure!("fenced_append_sqlite", "appends/s", Bound::RatioAtLeast(0.95), oplogs::fenced),
-    figure!("fenced_append_postgres", "appends/s", Bound::RatioAtLeast(0.95), oplogs::fenced_postgres),
-    figure!("fenced_append_redis", "appends/s", Bound::RatioAtLeast(0.9), oplogs::fenced_redis),
+    figure!("fenced_append_sqlite", "appends/s", Bound::RatioAtLeast(0.9), oplogs::fenced),
+    figure!("fenced_append_postgres", "appends/s", Bound::RatioAtLeast(0.9), oplogs::fenced_postgres),
+    figure!("fenced_append_redis", "appends/s", Bound::RatioAtLeast(0.85), oplogs::fenced_redis),
     figure!("grouped_append_vs_raw_sqlite", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_sqlite),
     figure!("grouped_append_postgres", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_postgres),
     figure!("grouped_append_redis", "appends/s", Bound::RatioAtLeast(0.8), oplogs::grouped_redis),

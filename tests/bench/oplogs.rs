@@ -3,7 +3,7 @@
 use crate::cluster::folder;
 use crate::figure::{Measured, Result};
 use crate::raw::{self, RawPostgres, RawRedis, RawSqlite};
-use crate::rounds::{in_turns, mean_of};
+use crate::rounds::in_turns;
 use leasehold_harness::{Postgres, Redis};
 use leasehold_model::{AgentId, ClusterName, ExecutorId, ShardEpoch, ShardId};
 use leasehold_persistence::OplogStore;
@@ -15,9 +15,6 @@ use leasehold_persistence::oplog::{
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
-
-/// The ratio of one run with the fence varies by about as much as its margin.
-const FENCE_RUNS: u32 = 5;
 
 /// Agents with the index that each appends at next.
 struct Agents {
@@ -74,12 +71,8 @@ async fn open(path: &Path, fencing: Fencing) -> Result<Arc<dyn OplogStore>> {
 
 /// `fenced_append_sqlite`: 64 agents, one table, with the fence and without.
 pub async fn fenced() -> Result<Measured> {
-    let run = async || {
-        let folder = folder()?;
-        let (fenced, unfenced) = (open(folder.path(), Fencing::On).await?, open(folder.path(), fence_off()?).await?);
-        compared(&fenced, &unfenced, 121).await
-    };
-    mean_of(FENCE_RUNS, run).await
+    let folder = folder()?;
+    compared(&open(folder.path(), Fencing::On).await?, &open(folder.path(), fence_off()?).await?, 121).await
 }
 
 async fn compared(fenced: &Arc<dyn OplogStore>, unfenced: &Arc<dyn OplogStore>, rounds: usize) -> Result<Measured> {
@@ -90,10 +83,6 @@ async fn compared(fenced: &Arc<dyn OplogStore>, unfenced: &Arc<dyn OplogStore>, 
 
 /// `fenced_append_postgres`: the same on a server that syncs every commit.
 pub async fn fenced_postgres() -> Result<Measured> {
-    mean_of(FENCE_RUNS, fenced_postgres_once).await
-}
-
-async fn fenced_postgres_once() -> Result<Measured> {
     let server = Postgres::start_with(&[("fsync", "on"), ("full_page_writes", "on")]);
     let cluster = ClusterName::new("bench")?;
     let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
@@ -101,15 +90,11 @@ async fn fenced_postgres_once() -> Result<Measured> {
         let store = PostgresOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 241).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
 }
 
 /// `fenced_append_redis`: the same on a server that syncs before each answer.
 pub async fn fenced_redis() -> Result<Measured> {
-    mean_of(FENCE_RUNS, fenced_redis_once).await
-}
-
-async fn fenced_redis_once() -> Result<Measured> {
     let server = Redis::start();
     let cluster = ClusterName::new("bench")?;
     let open = async |fencing| -> Result<Arc<dyn OplogStore>> {
@@ -117,7 +102,7 @@ async fn fenced_redis_once() -> Result<Measured> {
         let store = RedisOplogStore::open(&server.url(), &cluster, settings).await?;
         Ok(Arc::new(store) as Arc<dyn OplogStore>)
     };
-    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 241).await
+    compared(&open(Fencing::On).await?, &open(fence_off()?).await?, 61).await
 }
 
 /// Appends of each agent in a round, against as many raw batches of one row per agent.

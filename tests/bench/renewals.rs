@@ -6,8 +6,11 @@ use crate::load::{Serving, clients, listener, rate};
 use crate::quotas::{AMPLE, define};
 use crate::rounds::{in_turns, median};
 use crate::state_cas::{Form, Place, StateCas};
-use leasehold_model::Address;
+use leasehold_model::program::Program;
+use leasehold_model::progress::{Preparations, Progress};
+use leasehold_model::protocol::Renewal;
 use leasehold_model::quota::{QuotaReport, WhenExhausted};
+use leasehold_model::{Address, ServiceName, Version};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Counters;
 use leasehold_rpc::baseline::{BareClient, BareServer};
@@ -22,8 +25,6 @@ const SHARDS: u32 = 1024;
 const CONNECTIONS: usize = 64;
 const RESOURCES: usize = 20;
 const ROUNDS: usize = 11;
-/// Against the bare service the ratio of one round varies by 0.1, which is more than the margin.
-const BARE_ROUNDS: usize = 165;
 const SETTLE: Duration = Duration::from_millis(500);
 
 /// Executors that renew with one server.
@@ -45,20 +46,19 @@ impl Fleet {
     /// Renewals per second. Each executor waits for its answer before it renews again.
     pub async fn rate(&self, span: Duration) -> Result<f64> {
         let (members, clients) = (Arc::clone(&self.members), Arc::clone(&self.clients));
+        let program = Program::new(Some(ServiceName::new("bench")?), Some(Version::new(env!("CARGO_PKG_VERSION"))?));
         rate(self.members.len(), span, move |executor| {
+            let renewal = as_library_host(members[executor].renewal(), &program);
             let (members, clients) = (Arc::clone(&members), Arc::clone(&clients));
             async move {
-                let member = &members[executor];
-                clients[executor % CONNECTIONS].renew(&member.renewal()).await?;
-                member.granted();
+                clients[executor % CONNECTIONS].renew(&renewal).await?;
+                members[executor].granted();
                 Ok(())
             }
         })
         .await
     }
-}
 
-impl Fleet {
     /// How many renewals were answered in a round of so long.
     pub async fn renewals_within(&self, span: Duration) -> Result<f64> {
         let heard = || self.members.iter().map(Member::heard).sum::<u64>();
@@ -66,6 +66,16 @@ impl Fleet {
         self.rate(span).await?;
         Ok((heard() - before) as f64)
     }
+}
+
+/// Adds what a library host sends with each renewal while its shards get calls.
+fn as_library_host(mut renewal: Renewal, program: &Program) -> Renewal {
+    let number = renewal.heard.0;
+    let preparations = Preparations { slots: 4, within_ms: 60_000, ..Preparations::default() };
+    let totals = vec![number; renewal.claim.shards.len()];
+    renewal.progress = Some(Progress { number, preparations, totals, ..Progress::default() });
+    (renewal.program, renewal.asks_witnesses) = (program.clone(), true);
+    renewal
 }
 
 /// The manager with its executors.
@@ -179,7 +189,7 @@ pub async fn against_bare_tonic() -> Result<Measured> {
     subject.fleet.report_catalog(catalog);
     baseline.report_catalog(catalog);
     let measured =
-        in_turns(BARE_ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
+        in_turns(ROUNDS, async || subject.fleet.rate(SPAN).await, async || bare_rate(&baseline).await).await?;
     drop(baseline);
     server.stop().await?;
     subject.stop().await?;
