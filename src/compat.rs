@@ -16,6 +16,8 @@ use leasehold_rpc::security::Security;
 impl ManagerProcess {
     /// Starts with `config` alone.
     ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
+    ///
     /// # Errors
     /// As [`Self::from_loaded`].
     pub async fn start(config: &ManagerConfig) -> Result<Self, Failure> {
@@ -23,6 +25,8 @@ impl ManagerProcess {
     }
 
     /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
     ///
     /// # Errors
     /// As [`Self::from_loaded`].
@@ -34,6 +38,8 @@ impl ManagerProcess {
 impl ReplicaProcess {
     /// Starts with `config` alone.
     ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
+    ///
     /// # Errors
     /// As [`Self::from_loaded`].
     pub async fn start(config: &ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
@@ -41,6 +47,8 @@ impl ReplicaProcess {
     }
 
     /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
     ///
     /// # Errors
     /// As [`Self::from_loaded`].
@@ -58,6 +66,8 @@ impl ReplicaProcess {
 impl ExecutorProcess {
     /// Starts with `config` alone.
     ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
+    ///
     /// # Errors
     /// As [`Self::from_loaded`].
     pub async fn start(config: &ExecutorConfig, types: AgentTypes) -> Result<Self, Failure> {
@@ -65,6 +75,8 @@ impl ExecutorProcess {
     }
 
     /// As [`Self::start`], with TLS and tokens.
+    ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
     ///
     /// # Errors
     /// As [`Self::from_loaded`].
@@ -77,6 +89,8 @@ impl ExecutorProcess {
     }
 
     /// As [`Self::start_secured`]. With an `uplink`, calls arrive through a tunnel.
+    ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
     ///
     /// # Errors
     /// As [`Self::from_loaded`].
@@ -95,6 +109,8 @@ impl ExecutorProcess {
 impl GatewayProcess {
     /// Starts with `config` alone.
     ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
+    ///
     /// # Errors
     /// As [`Self::from_loaded`].
     pub async fn start(config: &GatewayConfig) -> Result<Self, Failure> {
@@ -103,6 +119,8 @@ impl GatewayProcess {
 
     /// As [`Self::start`], with TLS and tokens.
     ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
+    ///
     /// # Errors
     /// As [`Self::from_loaded`].
     pub async fn start_secured(config: &GatewayConfig, security: &Security) -> Result<Self, Failure> {
@@ -110,6 +128,8 @@ impl GatewayProcess {
     }
 
     /// As [`Self::start_secured`]. With `tunnels` the gateway also joins the cluster and accepts tunnels.
+    ///
+    /// Kept for released programs. Its successor is [`Self::from_loaded`].
     ///
     /// # Errors
     /// As [`Self::from_loaded`].
@@ -127,6 +147,8 @@ impl GatewayProcess {
 impl Cluster {
     /// As [`Self::start`], with TLS and tokens.
     ///
+    /// Kept for released programs. Its successor is the command `shard-manager dev --tls`.
+    ///
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
@@ -135,6 +157,8 @@ impl Cluster {
 }
 
 /// The exit code of a refusal.
+///
+/// Kept for released programs. Its successor is the [`Failure`] that a call's error converts into.
 #[must_use]
 pub fn exit_of(refusal: &Refusal) -> Exit {
     exit_for(&refusal.clone().into())

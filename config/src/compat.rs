@@ -2,7 +2,9 @@
 
 use crate::{ConfigError, Configuration, Loaded, Sources, load_with_security, quota, security, uplink, uses};
 
-/// Loads `T` from `sources`. New programs call [`load_with_security`].
+/// Loads `T` from `sources`.
+///
+/// Kept for released programs. Its successor is [`load_with_security`].
 ///
 /// # Errors
 /// Everything that is wrong with the sources, the keys, the values and what they come to together. Also any setting for TLS

@@ -5,7 +5,9 @@ use leasehold_model::CallError;
 use leasehold_model::compat::status::Overview;
 
 impl ManagerHandle {
-    /// [`ManagerHandle::cluster_overview`] in its released shape.
+    /// The cluster at one moment.
+    ///
+    /// Kept for released programs. Its successor is [`ManagerHandle::cluster_overview`].
     ///
     /// # Errors
     /// `NOT_LEADER` or `OVERLOADED`.

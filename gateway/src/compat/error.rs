@@ -11,6 +11,8 @@ use std::fmt;
 use std::time::Duration;
 
 /// Every attempt of one call, in the order in which the owners were first asked.
+///
+/// Kept for released programs. Its successor is [`crate::router::Attempts`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Attempts {
     /// By owner.
@@ -34,6 +36,8 @@ impl Attempts {
 }
 
 /// Why [`Router::call`] did not answer.
+///
+/// Kept for released programs. Its successor is [`crate::router::RouterError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RouterError {
     /// The call was refused for good: repeating it would change nothing.

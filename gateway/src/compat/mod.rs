@@ -24,6 +24,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Makes connections to executors.
+///
+/// Kept for released programs. Its successor is [`crate::router::ExecutorDialer`].
 pub trait ExecutorDialer: Send + Sync + 'static {
     /// A connection to the executor at `address`. Does not block and does not fail because nobody is there: the first call
     /// does. It reconnects by itself.
@@ -43,6 +45,8 @@ where
 }
 
 /// Routes calls to the owners of their agents' shards. Clones share everything; the last one ends the background tasks.
+///
+/// Kept for released programs. Its successor is [`crate::router::Router`].
 #[derive(Debug, Clone)]
 pub struct Router(router::Router);
 

@@ -7,6 +7,8 @@ use leasehold_model::compat::error::Refusal;
 use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 
 /// How an attempt ended without an answer.
+///
+/// Kept for released programs. Its successor is [`crate::router::policy::Outcome`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The executor refused: nothing was done.
@@ -68,6 +70,8 @@ impl Outcome {
 }
 
 /// Decides what follows an attempt that ended with `outcome`.
+///
+/// Kept for released programs. Its successor is [`crate::router::policy::decide`].
 #[must_use]
 pub fn decide(outcome: &Outcome, facts: Facts) -> Step {
     let outcome = match outcome.clone() {

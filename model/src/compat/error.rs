@@ -13,6 +13,8 @@ use std::time::Duration;
 macro_rules! released_refusal {
     ($($variant:ident $({ $($field:ident: $type:ty),* })?,)*) => {
         /// Why a call was refused: nothing of it was done. [`error::Refusal`] describes the variants.
+        ///
+        /// Kept for released programs. Its successor is [`error::Refusal`].
         #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
         #[allow(missing_docs, reason = "described once, at error::Refusal")]
         pub enum Refusal {
@@ -216,6 +218,8 @@ fn parse(text: &str, used: u64, limit: u64) -> Option<QuotaExhausted> {
 }
 
 /// Why a call did not end well: three outcomes, never two.
+///
+/// Kept for released programs. Its successor is [`error::CallError`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CallError {
     /// The other side answered: nothing was done.

@@ -16,6 +16,8 @@ use crate::time::Ttl;
 use serde::{Deserialize, Serialize};
 
 /// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Registration`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Registration {
     /// The cluster it means to join.
@@ -39,6 +41,8 @@ pub struct Registration {
 }
 
 /// What an executor may add to its registration. The default adds nothing.
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Registration`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub struct RegistrationExtras {
@@ -57,6 +61,8 @@ pub struct RegistrationExtras {
 }
 
 /// `RenewShardLease`: an executor claims what it holds. Repeated, lost or doubled it is harmless (R12).
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Renewal`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Renewal {
     /// Who.
@@ -74,6 +80,8 @@ pub struct Renewal {
 }
 
 /// `Deregister`: an executor gives everything back.
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Deregistration`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Deregistration {
     /// Who.
@@ -83,6 +91,8 @@ pub struct Deregistration {
 }
 
 /// What travels beside a [`Renewal`].
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Renewal`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub struct RenewalExtras {
@@ -103,6 +113,8 @@ impl From<HostReport> for RenewalExtras {
 }
 
 /// The answer to a registration or a renewal: a set and the time for which it may be used.
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Grant`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grant {
     /// The full set.
@@ -114,6 +126,8 @@ pub struct Grant {
 }
 
 /// A grant with what travels beside it.
+///
+/// Kept for released programs. Its successor is [`crate::protocol::Grant`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Granted {

@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// One executor as the leader sees it.
+///
+/// Kept for released programs. Its successor is [`crate::status::ExecutorStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecutorStatus {
     /// The life.
@@ -45,6 +47,8 @@ pub struct ExecutorStatus {
 }
 
 /// A short account of the cluster, for people.
+///
+/// Kept for released programs. Its successor is [`crate::status::ClusterStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// The cluster's name.
@@ -76,6 +80,8 @@ impl ClusterStatus {
 }
 
 /// A [`ClusterStatus`] with details. Whatever is wrong in the details is also among the status' troubles.
+///
+/// Kept for released programs. Its successor is [`crate::status::ClusterStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterReport {
@@ -258,6 +264,8 @@ impl From<status::ClusterStatus> for ClusterReport {
 }
 
 /// The cluster at one moment.
+///
+/// Kept for released programs. Its successor is [`crate::leader::ClusterOverview`].
 #[derive(Debug, Clone)]
 pub struct Overview {
     /// The report, with its summary.

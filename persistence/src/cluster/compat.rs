@@ -12,6 +12,8 @@ use leasehold_model::{ClusterName, Revision, ShardCount};
 use std::sync::Arc;
 
 /// One compare-and-swap: `changes` take the store from revision `expected` to `next`.
+///
+/// Kept for released programs. Its successor is [`Transaction`].
 #[derive(Debug, Clone)]
 pub struct Write {
     /// Unique to this write: how an unknown outcome is looked up.
@@ -25,6 +27,8 @@ pub struct Write {
 }
 
 /// What is stored in the same transaction as a [`Write`].
+///
+/// Kept for released programs. Its successor is [`Transaction`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct WriteExtras {
@@ -37,6 +41,8 @@ pub struct WriteExtras {
 }
 
 /// Where the committed [`ClusterState`] lives. Every method is one round trip; callers bound the time.
+///
+/// Kept for released programs. Its successor is [`StateStore`].
 ///
 /// Dropping a returned future must be safe: the write then has an unknown outcome.
 #[async_trait]

@@ -6,7 +6,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
 impl Channel {
-    /// [`Channel::forward`] with the released error.
+    /// Sends any request.
+    ///
+    /// Kept for released programs. Its successor is [`Channel::forward`].
     ///
     /// # Errors
     /// As [`Channel::forward`].

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Something that runs invocations: an executor, or a gateway in front of all of them. Every [`Invoker`] is one.
+///
+/// Kept for released programs. Its successor is [`Invoker`].
 #[async_trait]
 pub trait InvokeApi: Send + Sync + 'static {
     /// Whether this is the executor of this life. An address outlives who had it, and the next one there may be of another cluster: so

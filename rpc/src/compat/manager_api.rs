@@ -17,12 +17,18 @@ use leasehold_model::{CallError, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::sync::Arc;
 
 /// The sets that `FollowShards` brings.
+///
+/// Kept for released programs. Its successor is [`crate::manager::Pushes`].
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The tables that `WatchRoutingTable` brings, each with its members.
+///
+/// Kept for released programs. Its successor is [`crate::routing::Routings`].
 pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
 
 /// The manager, as programs outside this workspace call or implement it. Every [`Manager`](crate::manager::Manager) is one.
+///
+/// Kept for released programs. Its successor is [`crate::manager::Manager`].
 #[async_trait]
 pub trait ManagerApi: Send + Sync + 'static {
     /// `Register`: committed before it is answered, idempotent by executor id (R34).
