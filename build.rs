@@ -7,8 +7,22 @@ use std::{fs, io};
 use xxhash_rust::xxh3::Xxh3;
 
 /// What the binaries are made of. A packaged crate lacks the other crates, but its lock file has their checksums.
-const SOURCES: &[&str] =
-    &["Cargo.lock", "Cargo.toml", "actors", "agents", "config", "gateway", "model", "persistence", "rpc", "src"];
+const SOURCES: &[&str] = &[
+    "Cargo.lock",
+    "Cargo.toml",
+    "actors",
+    "agents",
+    "config",
+    "credentials",
+    "gateway",
+    "hold",
+    "model",
+    "objects",
+    "persistence",
+    "rpc",
+    "shards",
+    "src",
+];
 const EXTENSIONS: &[&str] = &["css", "html", "js", "lock", "proto", "rs", "sql", "toml"];
 /// Files and folders whose stem ends like this do not go into the binaries.
 const SKIPPED: &[&str] = &["examples", "samples", "target", "tests"];
