@@ -21,11 +21,34 @@ BINARIES = $(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/debug)
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
+EVERYDAY = example dev check fix test test-root setup site
 help: ## list what can be run
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" ' \
+	  /^[a-z-]+:.*## / { line[$$1] = sprintf("  make %-20s %s", $$1, $$2); all[++count] = $$1 } \
+	  END { print "Every day:"; n = split(everyday, first, " "); \
+	    for (i = 1; i <= n; i++) { print line[first[i]]; delete line[first[i]] } \
+	    print "\nDemos, longer checks and releases (docs/testing.md):"; \
+	    for (i = 1; i <= count; i++) if (all[i] in line) print line[all[i]] }' $(MAKEFILE_LIST)
 
-dev: protoc ## build and run a whole cluster in this terminal, until Ctrl-C
+.PHONY: example check setup test-root site
+example: $(if $(BIN),,protoc) ## run two copies of the README's service, and print what to try
+	$(if $(BIN),,$(CARGO) build --locked --bins)
+	scripts/python-env.sh
+	@exec target/python/bin/python -B scripts/example.py "$(BINARIES)" target/example
+
+dev: protoc ## build both binaries and run a whole cluster in this terminal, until Ctrl-C
+	$(CARGO) build --locked --bins
 	$(CARGO) run --locked --bin shard-manager -- dev
+
+check: ## linters and unit tests; needs no root, installs nothing and starts no server
+	@CARGO="$(CARGO)" scripts/check.sh
+
+setup: tools ## install all that `make check` and `make test` need; apt needs root or sudo
+	scripts/node-env.sh
+	scripts/lint-python.sh
+
+site: ## build the manual and the API references, with search; a broken link fails
+	scripts/site.sh
 
 demo: protoc ## real processes killed, frozen and restarted under load; every word counted exactly
 	tests/demos/run.sh demo
@@ -101,7 +124,13 @@ faults-some: tools ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" sa
 protoc:
 	@scripts/install.sh protobuf-compiler:protoc libprotobuf-dev:/usr/include/google/protobuf/empty.proto
 
-test: tools verify ## install what the checks need, then run every check
+test: tools verify ## install what is missing, then run the linters and every test that needs no root
+
+# They make network namespaces or mount small disks.
+ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
+test-root: tools ## the tests that need root: cut networks and full disks
+	@[ "$$(id -u)" = 0 ] || { echo "make test-root needs root; see CONTRIBUTING.md" >&2; exit 77; }
+	$(CARGO) nextest run --locked --workspace --tests -E '$(ROOT_TESTS)'
 
 # Only what is missing is installed. apt and cargo are asked for nothing else.
 tools: protoc
@@ -112,11 +141,11 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint test-python test-node build-tests ## formatting, clippy, doc tests and all tests; writes nothing to the tree
+verify: lint test-python test-node build-tests ## formatting, clippy, doc tests and the tests that need no root; writes nothing to the tree
 	$(CARGO) test --locked --workspace --doc --quiet
-	$(CARGO) nextest run --locked --workspace --tests
+	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
 
-.PHONY: test-compat build-tests lint licenses doc
+.PHONY: test-compat build-tests lint lint-rust licenses doc
 test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
 	@scripts/python-env.sh && scripts/node-env.sh
@@ -163,8 +192,10 @@ test-upgrade: tools ## build an earlier release from git, upgrade its running cl
 build-tests: protoc
 	$(CARGO) test --locked --workspace --tests --no-run
 
-lint: protoc lint-node ## formatting, clippy, ruff and mypy
+lint: lint-node lint-rust ## formatting, clippy, ruff and mypy
 	scripts/lint-python.sh
+
+lint-rust: protoc
 	$(CARGO) fmt --all --check
 	@missing=$$(grep -vxFf model/clippy.toml clippy.toml); [ -z "$$missing" ] || \
 	  { echo "model/clippy.toml must repeat the root's: $$missing" >&2; exit 1; }
@@ -256,6 +287,19 @@ CONTAINERS = podman:podman runc:runc netavark:/usr/lib/podman/netavark aardvark-
   iproute2:ip iptables:iptables curl:curl
 YAML = python3-yaml:/usr/lib/python3/dist-packages/yaml
 
+.PHONY: release test-release test-workflows test-kubernetes
+release: ## build every artefact for amd64 and arm64 into one folder, with checksums; publishes nothing
+	scripts/release.sh
+
+test-release: ## try what `make release` has built, outside the checkout
+	tests/release/artefacts.sh
+
+test-workflows: ## check the hosted workflows with actionlint
+	tests/release/workflows.sh
+
+test-kubernetes: ## the manual's steps, rollouts and lost pods on a real kubelet, judged by callers (root)
+	tests/kubernetes/run.sh
+
 package: protoc ## build the Debian package in target/dist; ARCH=arm64 for another architecture
 	scripts/package.sh $(ARCH)
 
@@ -283,7 +327,7 @@ test-manual: package target/release-tests/debian ## run the manual's commands on
 	@scripts/conda-tool.sh grpcurl:grpcurl
 	$(ISOLATED) tests/release/manual.py
 
-test-image: image target/release-tests/debian ## run the image under Compose, and as the chart's pods (root)
+test-image: image target/release-tests/debian ## run the image under Compose (root)
 	@scripts/install.sh $(CONTAINERS) $(YAML) qemu-user-static:qemu-aarch64-static
 	@scripts/conda-tool.sh kubernetes-helm:helm docker-compose:$(CURDIR)/target/tools/bin/docker-compose
 	@scripts/python-env.sh

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs Debian packages that are missing. Each argument is PACKAGE:COMMAND or PACKAGE:/FILE; the second part tells
-# whether the package is there.
+# whether the package is there. With NO_INSTALL set, this and the other scripts that install exit with 69 instead.
 set -eu
 missing=
 for item in "$@"; do
@@ -8,6 +8,7 @@ for item in "$@"; do
   PATH="$PATH:/usr/sbin:/sbin" command -v "$sign" >/dev/null 2>&1 || [ -e "$sign" ] || missing="$missing $package"
 done
 [ -n "$missing" ] || exit 0
+[ -z "${NO_INSTALL:-}" ] || { echo "missing:$missing; \`make setup\` installs that" >&2 && exit 69; }
 as_root=
 [ "$(id -u)" = 0 ] || as_root=sudo
 echo "installing$missing"

@@ -7,6 +7,7 @@ cd -P "$(dirname "$0")/.."
 readonly RUFF=0.17.8 MYPY=2.5.0
 tools=target/python-lint-$RUFF-$MYPY
 if [[ ! -e $tools/installed ]]; then
+  [[ -z ${NO_INSTALL:-} ]] || exit 69
   # Debian's Python comes without it.
   python3 -c 'import ensurepip' 2>/dev/null || scripts/install.sh python3-venv:/usr/share/doc/python3-venv
   python3 -m venv --clear "$tools"

@@ -11,6 +11,7 @@ modules=$root/target/node/packages
 usable() { command -v npm >/dev/null && node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' 2>/dev/null; }
 
 install_node() {
+  [[ -z ${NO_INSTALL:-} ]] || exit 69
   from=$(scripts/install-node.sh)
   # The wheel's `node` is a Python script, which would stand between a test and its signals.
   ln -sf "$("$from/node" -p process.execPath)" "$bin/node"
@@ -25,6 +26,7 @@ digest() { find "$@" -type f -print0 | sort -z | xargs -0 cksum | cksum; }
 
 # The packages live under target/, which the checks that walk the tree skip.
 install_packages() {
+  [[ -z ${NO_INSTALL:-} ]] || exit 69
   mkdir -p "$modules" && cp package.json package-lock.json .npmrc "$modules" && npm ci --prefix "$modules" --loglevel=error
 }
 

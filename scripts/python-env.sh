@@ -11,6 +11,7 @@ if command -v flock >/dev/null; then flock --wait 600 9; fi
 
 wanted=$(pwd && python3 -V && cat "$requirements")
 [[ -x $venv/bin/python && -e $venv/installed && $(<"$venv/installed") == "$wanted" ]] && exit
+[[ -z ${NO_INSTALL:-} ]] || exit 69
 
 # Debian's Python comes without it.
 python3 -c 'import ensurepip' 2>/dev/null || scripts/install.sh python3-venv:/usr/share/doc/python3-venv

@@ -138,13 +138,13 @@ fn of_child() -> Option<PathBuf> {
 
 /// Case 26: a folder that is really full, and has room again.
 #[tokio::test]
-async fn a_full_folder_refuses_what_does_not_fit_and_takes_it_once_there_is_room() {
+async fn as_root_a_full_folder_refuses_what_does_not_fit_and_takes_it_once_there_is_room() {
     let Some(folder) = of_child() else {
         let place = Folder::new();
         let folder = place.0.path().join("small");
         fs::create_dir(&folder).unwrap();
         let mount = format!("mount -t tmpfs -o size=512k none '{}'", folder.display());
-        let name = "a_full_folder_refuses_what_does_not_fit_and_takes_it_once_there_is_room";
+        let name = "as_root_a_full_folder_refuses_what_does_not_fit_and_takes_it_once_there_is_room";
         return child(&mount, name, &folder);
     };
     let blobs = opened(&folder).await.unwrap();
@@ -169,13 +169,13 @@ async fn a_full_folder_refuses_what_does_not_fit_and_takes_it_once_there_is_room
 }
 
 #[tokio::test]
-async fn a_read_only_folder_is_read_and_what_would_change_it_is_refused_with_what_to_do() {
+async fn as_root_a_read_only_folder_is_read_and_what_would_change_it_is_refused_with_what_to_do() {
     let Some(folder) = of_child() else {
         let place = Folder::new();
         let folder = place.0.path().join("small");
         fs::create_dir(&folder).unwrap();
         let mount = format!("mount -t tmpfs -o size=512k none '{}'", folder.display());
-        let name = "a_read_only_folder_is_read_and_what_would_change_it_is_refused_with_what_to_do";
+        let name = "as_root_a_read_only_folder_is_read_and_what_would_change_it_is_refused_with_what_to_do";
         return child(&mount, name, &folder);
     };
     let blobs = opened(&folder).await.unwrap();

@@ -333,7 +333,7 @@ fn raise_all(state: &ClusterState) -> (Write, ClusterState) {
 
 /// Case 26, on a disk that really is: a table cannot grow, the log still can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_finds_no_room_on_the_servers_disk_is_refused_whole_and_taken_when_there_is_room() {
+async fn as_root_a_write_that_finds_no_room_on_the_servers_disk_is_refused_whole_and_taken_when_there_is_room() {
     let server = Postgres::start_on_disk(160, &[("autovacuum", "off")]);
     let (store, mut state) = filled(&server).await;
     server.fill_disk();
@@ -363,7 +363,7 @@ async fn a_write_that_finds_no_room_on_the_servers_disk_is_refused_whole_and_tak
 /// Case 26, when the log cannot grow either: the server gives up. The ownership ends with it, and whoever opens the store once there is room
 /// finds what was acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_gives_up_for_want_of_room_ends_the_ownership_and_loses_nothing() {
+async fn as_root_a_server_that_gives_up_for_want_of_room_ends_the_ownership_and_loses_nothing() {
     // One segment of the log is on the disk; the next one finds no room.
     let mut server = Postgres::start_on_disk(160, &[("autovacuum", "off"), ("restart_after_crash", "off")]);
     let (store, mut state) = filled(&server).await;

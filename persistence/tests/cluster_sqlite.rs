@@ -214,7 +214,7 @@ async fn a_commit_that_the_disk_refuses_is_unknown_then_found_not_to_be_made_and
 /// Case 26: a disk that is really full. SQLite takes the transaction back by itself, so that nothing is in doubt. Needs root or
 /// user namespaces, for a small file system of the child's own.
 #[tokio::test]
-async fn a_commit_on_a_full_disk_has_surely_not_been_made_and_can_be_repeated_once_there_is_room() {
+async fn as_root_a_commit_on_a_full_disk_has_surely_not_been_made_and_can_be_repeated_once_there_is_room() {
     let place = Place::new();
     let disk = place.0.path().join("disk");
     fs::create_dir(&disk).unwrap();

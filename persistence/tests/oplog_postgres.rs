@@ -288,7 +288,7 @@ async fn a_server_that_restarts_loses_nothing_and_is_used_again() {
 
 /// Case 26.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_the_append_whole_and_takes_it_when_there_is_room() {
+async fn as_root_a_full_disk_refuses_the_append_whole_and_takes_it_when_there_is_room() {
     let (server, agent) = (Postgres::start_on_disk(160, &[("autovacuum", "off")]), agent("a"));
     let store = open(&server).await.unwrap();
     fill(&store, &agent, writer(5), 2).await;

@@ -178,7 +178,7 @@ fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant)
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),
             format!(
-                "cargo run --example visits -- {} 127.0.0.1:8081    # or your service, in any language\
+                "# Start your service, and let it join {}. Then:\
                  \n  curl -H 'Leasehold-Key: alice' {url}/alice\n  curl {scheme}://{}/v1/where/alice",
                 manager.grpc, manager.http
             ),

@@ -70,7 +70,7 @@ impl Small {
 /// Callers hear what the disk says, operators see it in `status`, `executors`, `explain` and the log; an agent in memory can be
 /// read; with room again all goes on by itself.
 #[test]
-fn a_full_oplog_disk_is_seen_by_callers_and_operators_and_heals_by_itself() {
+fn as_root_a_full_oplog_disk_is_seen_by_callers_and_operators_and_heals_by_itself() {
     let place = Place::new();
     let mut manager = place.manager_with(&[]);
     let address = manager.address();

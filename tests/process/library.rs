@@ -89,6 +89,14 @@ fn a_key_keeps_its_shard_whoever_is_there_and_shards_without_an_owner_are_report
 }
 
 #[test]
+fn dev_bare_says_what_to_join_and_asks_for_no_rust() {
+    let place = Place::new();
+    let dev = Dev::start(place.path(), place.path(), &["--bare"]);
+    let advice = dev.to_try("your service,");
+    assert!(advice.contains(&dev.manager()) && !advice.contains("cargo"), "{advice}");
+}
+
+#[test]
 fn the_lookup_that_dev_suggests_works_when_every_path_is_a_key() {
     let (place, runtime) = (Place::new(), Runtime::new().unwrap());
     let dev = Dev::start(place.path(), place.path(), &["--bare", "--shards", "8", "--key", "path:/{key}"]);

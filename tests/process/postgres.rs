@@ -223,7 +223,7 @@ fn a_read_only_postgresql_ends_a_start_with_75_and_no_manager_that_runs() {
 
 /// Case 26, on a disk that really is full: a registration waits for room, the manager goes on.
 #[test]
-fn a_full_disk_under_postgresql_keeps_a_registration_waiting_and_ends_nobody() {
+fn as_root_a_full_disk_under_postgresql_keeps_a_registration_waiting_and_ends_nobody() {
     let (place, server) = (Place::new(), Postgres::start_on_disk(160, &[]));
     let mut running = manager(&place, &server);
     let address = running.address();

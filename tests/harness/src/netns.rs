@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_works_in_the_direction_it_is_made_in_until_it_is_healed() {
+    fn as_root_a_cut_works_in_the_direction_it_is_made_in_until_it_is_healed() {
         let network = Network::new(3);
         let [a, b, c] = network.hosts() else { panic!("three hosts") };
         for (from, to) in [(a, b), (b, a), (a, c)] {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_gone_when_its_owner_is() {
+    fn as_root_a_network_is_gone_when_its_owner_is() {
         let network = Network::new(1);
         let namespace = Path::new("/run/netns").join(&network.hosts()[0].namespace);
         assert!(namespace.exists());

@@ -46,7 +46,7 @@ fn a_client_verifies_the_servers_name_and_never_falls_back_from_a_bad_certificat
 }
 
 #[test]
-fn open_listeners_get_one_warning_and_show_in_status_without_being_trouble() {
+fn as_root_open_listeners_get_one_warning_and_show_in_status_without_being_trouble() {
     let place = credentials::place();
     for (host, token, open) in [("0.0.0.0", None, 2), ("0.0.0.0", Some(JOIN), 0), ("127.0.0.1", None, 0)] {
         // In a network namespace of its own, so that nobody else can reach it.
