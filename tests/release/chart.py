@@ -1,17 +1,15 @@
-"""`make test-chart`: a real API server accepts the chart, the plain manifests and the commands of docs/kubernetes.md."""
+"""`make test-chart`: a real API server accepts the chart and the plain manifests. tests/kubernetes runs their pods."""
 
 import json
 import os
 import re
 import secrets
-from collections.abc import Callable
 
 import yaml
 from support import (
     ROOT,
     VERSION,
-    artifact,
-    blocks,
+    block,
     eventually,
     expect,
     main,
@@ -22,6 +20,7 @@ from support import (
 
 CHART = ROOT / "deploy/helm"
 EXAMPLE = ROOT / "deploy/kubernetes/example/visits.yaml"
+MANUAL = "docs/kubernetes.md"
 # Turns on what the shipped values leave off.
 OPTIONS = {
     "ipv6": True,
@@ -244,7 +243,7 @@ def check_keyless() -> None:
     say("with requests without a key, probes, scrapes, the Service and the policy follow the gateway's own routes")
     callers, monitoring = ([{"podSelector": {"matchLabels": {"app": name}}}] for name in ("web", "prometheus"))
     policy = {"networkPolicy": {"callers": callers, "monitoring": monitoring}}
-    [manual] = (yaml.safe_load(text) for language, text in blocks("docs/kubernetes.md") if language == "yaml")
+    manual = yaml.safe_load(block(MANUAL, "route.keyless"))
     other_port = gateway_config({"route.keyless": "any", "listen.api": "[::]:9000"})
     for values, own in [({}, 7491), (manual, 7493), (other_port, 9000)]:
         chart = layout("service", values | policy)
@@ -286,6 +285,8 @@ def check_mistakes() -> None:
         ("demotionTime: needs manager.witnesses", "service-ha", {"manager": {"witnesses": False}}),
         ("demotionTime: must be a time", "service-ha", {"manager": {"demotionTime": 30}}),
         ("demotionTime: is for PostgreSQL", "etcd", {"manager": {"witnesses": True, "demotionTime": "30s"}}),
+        ("strictValues: must be", "service", {"strictValues": "always"}),
+        ("gateway.podLabels:", "service", {"gateway": {"podLabels": {"app.kubernetes.io/name": "shop"}}}),
         ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
         ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
         ("networkPolicy.callers:", "service", {"networkPolicy": {"callers": "none"}}),
@@ -295,6 +296,57 @@ def check_mistakes() -> None:
         ("listen.api:", "service", gateway_config({"route.keyless": "any", "listen.api": "0.0.0.0:0"})),
     ]:
         refused(reason, lambda: layout(name, values))
+
+
+def check_numeric_tag_is_not_rendered_as_a_float() -> None:
+    say("a tag that YAML reads as a number keeps its digits")
+    for values, expected, warned in [
+        ("image: {tag: 20261228}", {"20261228"}, ["image.tag"]),
+        ("manager: {image: {tag: 20261228205959}}", {"20261228205959", VERSION}, ["manager.image.tag"]),
+        ("image: {tag: 1.10}", {"1.1"}, ["image.tag"]),
+        ('image: {tag: "1.10"}', {"1.10"}, []),
+    ]:
+        manifests = render("--values=-", stdin=values)
+        tags = set(re.findall(r"image: localhost/leasehold:(.*)", manifests))
+        expect(tags == expected, f"{values}: the tags are {tags}")
+        expect(re.findall(r"WARNING: (\S+)", manifests) == warned, f"{values}: expected warnings for {warned}")
+
+
+def sections(values, prefix=""):
+    """The prefixes of all maps in values.yaml whose keys are the chart's own."""
+    yield prefix
+    for key, value in values.items():
+        if value and isinstance(value, dict) and key not in ("config", "resources"):
+            yield from sections(value, f"{prefix}{key}.")
+
+
+def check_misspelt_value_is_named() -> None:
+    say("a misspelt value installs with a warning that names it, and strictValues refuses it")
+    paths = sorted(f"{prefix}replcas" for prefix in sections(yaml.safe_load((CHART / "values.yaml").read_text())))
+    mistakes = [f"--set={path}=1" for path in paths]
+    for command in ("template", "install", "upgrade"):
+        named = re.findall(r'WARNING: unknown value "(.*?)"', run("helm", command, "leasehold", CHART, *mistakes))
+        expect(sorted(named) == paths, f"helm {command} warns of {named}, not {paths}")
+    run("helm", "uninstall", "leasehold")
+    run("helm", "lint", "--strict", CHART, *mistakes)
+    validate(render(*mistakes))
+    refused('unknown value "gateway.replcas"', lambda: render("--set=strictValues=true,gateway.replcas=1"))
+    for values in CHART.glob("values*.yaml"):
+        render(f"--values={values}", "--values=-", "--set=strictValues=true,global.a=b", stdin=json.dumps(OPTIONS))
+
+
+def check_pods_take_labels_and_annotations() -> None:
+    say("each role's pods take labels and annotations, and nothing else changes")
+    given = {"build": 20261228, "example.com/scrape": True, "team": "shop", "removed": None}
+    expected = {"build": "20261228", "example.com/scrape": "true", "team": "shop"}
+    own_secrets = {"secrets": {"tls": "tls", "tokens": "tokens"}}
+    for kind, role in [("StatefulSet", "manager"), ("StatefulSet", "executor"), ("Deployment", "gateway")]:
+        chart = layout("postgres", own_secrets | {role: {"podLabels": given, "podAnnotations": given | {"a": "b\nc"}}})
+        validate(yaml.safe_dump_all(chart.values()), "--warnings-as-errors")
+        wanted = layout("postgres", own_secrets)
+        metadata = wanted[f"{kind}/leasehold-{role}"]["spec"]["template"]["metadata"]
+        metadata.update(labels=metadata["labels"] | expected, annotations=expected | {"a": "b\nc"})
+        expect(chart == wanted, f"{role}: wrong are {[name for name in chart if chart[name] != wanted[name]]}")
 
 
 def check_adding_standbys() -> None:
@@ -310,16 +362,24 @@ def check_adding_standbys() -> None:
     run("helm", "uninstall", "leasehold")
 
 
-def check_upgrade(shell: Callable[[str], str], script: str) -> None:
+def check_upgrade(check) -> None:
     say("the manual's upgrade takes managers first, and each step can be rolled back")
+    (check.folder / "deploy").symlink_to(ROOT / "deploy")
+
+    def shell(script):
+        return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
 
     def tags() -> list[str]:
         workloads = ("statefulset/leasehold-manager", "statefulset/leasehold-executor", "deployment/leasehold-gateway")
         images = run("kubectl", "get", *workloads, "--output=jsonpath={.items[*].spec.template.spec.containers[0].image}")
         return [image.rpartition(":")[2] for image in images.split()]
 
+    # This layout has all three kinds of pod.
+    shell("cp deploy/helm/values-postgres-ha.yaml my-values.yaml; helm install leasehold deploy/helm -f my-values.yaml")
+    read_secrets = "kubectl get secret leasehold-tls leasehold-tokens -o 'jsonpath={.items[*].data}'"
+    generated = shell(read_secrets)
     # No pod runs here, so there is nothing to wait for.
-    managers, others = script.replace(" --wait", "").splitlines()
+    managers, others = block(MANUAL, "manager.image.tag").replace(" --wait", "").splitlines()
     for command, expected in [
         (managers, ["new", VERSION, VERSION]),
         ("helm rollback leasehold", [VERSION] * 3),
@@ -329,29 +389,7 @@ def check_upgrade(shell: Callable[[str], str], script: str) -> None:
     ]:
         shell(f"OLD={VERSION} NEW=new; {command}")
         expect(tags() == expected, f"{command}: the tags are {tags()}, not {expected}")
-
-
-def check_manual(check):
-    say("docs/kubernetes.md; an upgrade keeps the generated Secrets")
-    run("dpkg-deb", "--extract", artifact("deb"), check.folder / "package")
-    os.environ["PATH"] = f"{check.folder}/package/usr/bin:{os.environ['PATH']}"
-    (check.folder / "deploy").symlink_to(ROOT / "deploy")
-    scripts = (text for language, text in blocks("docs/kubernetes.md") if language == "sh")
-    install, add_service, read_secrets, upgrade, without_helm = scripts
-
-    def shell(script):
-        return run("bash", "-euo", "pipefail", "-c", script, cwd=check.folder)
-
-    read_secrets += "grep . ca.crt; grep . caller.token"
-    shell(f"cp deploy/helm/values-service-ha.yaml my-values.yaml; PASSWORD={secrets.token_hex()}\n{install}{add_service}")
-    generated = shell(read_secrets)
-    shell("helm upgrade leasehold deploy/helm --values my-values.yaml --set gateway.replicas=3")
-    expect(shell(read_secrets) == generated, "the upgrade replaced the Secrets")
-    # This layout has all three kinds of pod.
-    shell("cp deploy/helm/values-postgres-ha.yaml my-values.yaml; helm upgrade leasehold deploy/helm -f my-values.yaml")
-    check_upgrade(shell, upgrade)
-    shell("helm uninstall leasehold")
-    shell(without_helm)
+        expect(shell(read_secrets) == generated, f"{command} replaced the Secrets")
 
 
 def check_chart(check):
@@ -374,9 +412,12 @@ def check_chart(check):
     check_witness_pods()
     check_keyless()
     check_mistakes()
+    check_numeric_tag_is_not_rendered_as_a_float()
+    check_pods_take_labels_and_annotations()
+    check_misspelt_value_is_named()
     check_adding_standbys()
     check_switching_witnesses()
-    check_manual(check)
+    check_upgrade(check)
 
 
 main(check_chart)

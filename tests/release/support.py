@@ -48,21 +48,28 @@ def refused(reason, action):
         raise Failed(f"expected a failure with {reason!r}")
 
 
-def eventually(action):
+def eventually(action, within_s=TIMEOUT / 2, every_s=1):
     """Repeats an action until it succeeds."""
-    deadline = time.monotonic() + TIMEOUT / 2
+    deadline = time.monotonic() + within_s
     while True:
         try:
             return action()
         except Failed:
             if time.monotonic() > deadline:
                 raise
-            time.sleep(1)
+            time.sleep(every_s)
 
 
 def blocks(page):
     """The code blocks of a page, as (language, text)."""
     return re.findall(r"^```(\w+)\n(.*?)^```$", (ROOT / page).read_text(), re.M | re.S)
+
+
+def block(page, words):
+    """The text of the page's only code block with these words."""
+    found = [text for _, text in blocks(page) if words in text]
+    expect(len(found) == 1, f"{page} has {len(found)} code blocks with {words!r}")
+    return found[0]
 
 
 def run_block(shell, language, text):

@@ -24,8 +24,13 @@ metadata:
 {{ ternary "[$(POD_IP)]" "$(POD_IP)" .root.Values.ipv6 }}:{{ include "leasehold.port" . }}
 {{- end }}
 
+{{/* A value as text. It takes only that value. Helm reads numbers as floats, and would print 20261228 as 2.0261228e+07. */}}
+{{- define "leasehold.text" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
 {{- define "leasehold.tag" -}}
-{{ ((get .root.Values .role).image).tag | default .root.Values.image.tag | default .root.Chart.AppVersion }}
+{{ ((get .root.Values .role).image).tag | default .root.Values.image.tag | default .root.Chart.AppVersion | include "leasehold.text" }}
 {{- end }}
 
 {{/* The port of a gateway's own routes, if requests without a key take their place on the HTTP port. Else empty. */}}
@@ -124,8 +129,7 @@ metadata:
 {{- if kindIs "map" $value }}
 {{- fail (printf "%s.config.%s: write keys flat, as in `store.url: ...`; with --set, escape the dot" $.role $key) }}
 {{- else if kindIs "slice" $value }}{{ $value = join "," $value }}
-{{- else if not (kindIs "string" $value) }}{{ $value = toJson $value }}
 {{- end }}
-- {name: LEASEHOLD__{{ $key | replace "." "__" | upper }}, value: {{ quote $value }}}
+- {name: LEASEHOLD__{{ $key | replace "." "__" | upper }}, value: {{ include "leasehold.text" $value | quote }}}
 {{- end }}
 {{- end }}

@@ -13,8 +13,7 @@ minReadySeconds: 5
 selector:
   matchLabels: {{- include "leasehold.labels" . | nindent 4 }}
 template:
-  metadata:
-    labels: {{- include "leasehold.labels" . | nindent 6 }}
+  metadata: {{- include "leasehold.podMetadata" . | nindent 4 }}
   spec:
     {{- mergeOverwrite (include "leasehold.podDefaults" . | fromYaml) $own.pod | toYaml | nindent 4 }}
     {{- with $own.sidecars }}
@@ -85,6 +84,29 @@ template:
       - name: data
         persistentVolumeClaim: {claimName: {{ $release }}-{{ .role }}}
       {{- end }}
+{{- end }}
+
+{{- define "leasehold.podMetadata" -}}
+{{- $own := get .root.Values .role }}
+{{- range $key, $_ := include "leasehold.labels" . | fromYaml }}
+  {{- if hasKey ($own.podLabels | default dict) $key }}
+  {{- fail (printf "%s.podLabels: the chart selects its pods by %s; remove it" $.role $key) }}
+  {{- end }}
+{{- end -}}
+labels: {{- include "leasehold.labels" . | nindent 2 }}
+{{- include "leasehold.textEntries" $own.podLabels }}
+{{- with include "leasehold.textEntries" $own.podAnnotations }}
+annotations: {{- . }}
+{{- end }}
+{{- end }}
+
+{{/* The entries of a map, indented, with the strings that labels and annotations need. null removes an entry. */}}
+{{- define "leasehold.textEntries" -}}
+{{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
+  {{ quote $key }}: {{ include "leasehold.text" $value | quote }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "leasehold.podDefaults" -}}
