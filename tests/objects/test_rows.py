@@ -14,6 +14,7 @@ YEAR_10000_MS = 253_402_300_800_000
 def test_k1_an_object_is_one_row_that_sql_can_read(shared: Cluster) -> None:
     key, alarm = shared.key(3), now_ms() + HOUR_MS
     shared.owner.change(key, add=1, alarm=alarm)
+    assert shared.sql("SELECT shard FROM objects WHERE key = $1", key) == [(3,)]
     shared.owner.change(key, text="tea")
     columns = "namespace, kind, shard, state->>'text', bytes"
     assert shared.sql(f"SELECT {columns} FROM objects WHERE key = $1", key) == [
