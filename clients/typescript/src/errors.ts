@@ -4,12 +4,14 @@ import { inspect } from "node:util";
 
 /** Joining failed, the membership ended, or the holder refused a request. */
 export class LeaseholdError extends Error {
+  /** The name of the class. */
   override name = "LeaseholdError";
   /** A code of docs/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be started. */
   readonly code: string;
   /** Set if waiting helps. */
   readonly retryAfterMs: number | undefined;
 
+  /** @param retryAfterMs How long to wait, if waiting helps. */
   constructor(code: string, message: string, retryAfterMs?: number) {
     super(message);
     this.code = code;
@@ -19,6 +21,7 @@ export class LeaseholdError extends Error {
 
 /** A reservation was refused, or its slots were lost. */
 export class QuotaError extends LeaseholdError {
+  /** The name of the class. */
   override name = "QuotaError";
 }
 
@@ -32,9 +35,22 @@ const LOSSES = {
 };
 const OUTCOMES = { ...LOSSES, HANDED_OVER: "the shard was handed over", REFUSED: "the shard was refused" };
 
-/** Why a shard went without an orderly hand-over. */
+/**
+ * Why a shard went without an orderly hand-over.
+ *
+ * - `LEASE_ENDED`: The lease was not renewed in time, or the event loop was blocked for too long.
+ * - `GRACE_OVER`: The hand-over took longer than the grace.
+ * - `MOVED_WHILE_LOADING`: The shard moved before it had loaded.
+ * - `EPOCH_CHANGED`: The manager assigned the shard again under another epoch.
+ * - `FENCED`: Storage has recorded another owner.
+ * - `CALLBACK_FAILED`: A callback of the handler failed.
+ * @useDeclaredType
+ */
 export type Lost = keyof typeof LOSSES;
-/** How a lease ended. */
+/**
+ * How a lease ended: handed over in order, refused by the handler, or {@link Lost}.
+ * @useDeclaredType
+ */
 export type Outcome = keyof typeof OUTCOMES;
 
 /** @internal */
@@ -44,9 +60,12 @@ export function isLoss(why: string | undefined): why is Lost {
 
 /** The lease is over. It is the reason of `lease.over`, and what `guard` and `write` then throw. */
 export class LeaseOver extends Error {
+  /** The name of the class. */
   override name = "LeaseOver";
+  /** How the lease ended. */
   readonly why: Outcome;
 
+  /** @param cause The error or reason that ended the lease. */
   constructor(why: Outcome, cause?: unknown) {
     super(cause === undefined ? OUTCOMES[why] : `${OUTCOMES[why]}: ${describe(cause)}`, { cause });
     this.why = why;
@@ -55,7 +74,9 @@ export class LeaseOver extends Error {
 
 /** Throw it when storage has recorded the epoch `recorded` for another writer. The next epoch is above it. */
 export class Fenced extends Error {
+  /** The name of the class. */
   override name = "Fenced";
+  /** The epoch that storage has recorded. */
   readonly recorded: bigint;
 
   /** @throws RangeError if `recorded` is no epoch, or is a `number` that may have been rounded. */

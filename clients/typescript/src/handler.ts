@@ -4,6 +4,7 @@ import type { Lost } from "./errors.js";
 import type { Quotas } from "./quotas.js";
 import type { Shards } from "./shards.js";
 
+/** A value or a promise of it, so that a callback may be plain or `async`. */
 export type Awaitable<T> = T | PromiseLike<T>;
 
 /**
@@ -31,6 +32,7 @@ export interface Handler<State> {
 
 /** The right to serve one shard under one epoch. Once it is over, it stays over. */
 export interface Lease {
+  /** The shard's number. */
   readonly shard: number;
   /** The fencing token: every new owner gets a higher one. It is below 2^63. */
   readonly epoch: bigint;
@@ -44,6 +46,7 @@ export interface Lease {
   readonly over: AbortSignal;
   /** The shards of this process. Do not await `leave` in a callback or task: the hand-over would wait for its caller. */
   readonly shards: Shards<unknown>;
+  /** The cluster's quotas. */
   readonly quotas: Quotas;
   /**
    * Starts a task that should return soon after `ending`. Its signal aborts at half the grace, or at once at a loss.
@@ -72,6 +75,8 @@ export interface Lease {
 
 /** Where the package reports problems. `console` is one. */
 export interface Logger {
+  /** Reports a problem that may pass, such as a broken connection to the holder. */
   warn(message: string): void;
+  /** Reports a failure, such as a callback that threw. */
   error(message: string): void;
 }

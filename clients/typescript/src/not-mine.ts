@@ -10,9 +10,11 @@ export const NO_SHARD = -1;
 
 /** The process that owns a shard. */
 export interface Owner {
+  /** Its name in the cluster. */
   readonly name: string;
   /** The `host:port` that it gave for callers. */
   readonly address: string;
+  /** The epoch under which it owns the shard. */
   readonly epoch: bigint;
   /** Whether `address` is that of its gateway. Then a request needs the header `Leasehold-Key`. */
   readonly tunnelled: boolean;
@@ -20,6 +22,7 @@ export interface Owner {
 
 /** A shard is not served here now. Its response promises that nothing of the request ran, so gateways repeat it. */
 export class NotMine extends Error {
+  /** The name of the class. */
   override name = "NotMine";
   /** -1 if `newKey` found no shard. */
   readonly shard: number;
@@ -29,6 +32,10 @@ export class NotMine extends Error {
   readonly owner: Owner | undefined;
   readonly #details: Record<string, string>;
 
+  /**
+   * @param details More fields for `body`.
+   * @param owner The process to redirect to.
+   */
   constructor(shard: number, reason: string, message: string, details: Record<string, string> = {}, owner?: Owner) {
     super(message);
     this.shard = shard;
@@ -42,11 +49,13 @@ export class NotMine extends Error {
     return "parked" in this.#details;
   }
 
+  /** The HTTP status. */
   get status(): number {
     if (this.reason === "WRONG_OWNER") return 421;
     return this.reason === "INVALID_FIELD" ? 400 : 503;
   }
 
+  /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
     const { owner } = this;
     return {

@@ -6,7 +6,7 @@ import { LeaseholdError } from "./errors.js";
 import type { Handler, Logger } from "./handler.js";
 import type { CacheOptions } from "./objects/api.js";
 
-/** Set at least `address` or `name`. docs/library.md describes each option. */
+/** The options of {@link join}. Set at least `address` or `name`. Durations are in milliseconds. */
 export interface JoinOptions<State = undefined> extends CacheOptions {
   /** What to do when a shard comes or goes. Objects need none. */
   handler?: Handler<State>;
@@ -16,47 +16,96 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   namespace?: string;
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
   storeTimeoutMs?: number;
-  /** `host:port` for callers. */
+  /**
+   * The `host:port` at which gateways and callers reach this process. Your own server must listen there. A process
+   * without callers sets only `name`.
+   */
   address?: string;
-  /** Unique in the cluster and stable across restarts. Default: from the address. */
+  /**
+   * Identifies this process in the cluster, also across restarts. It has 1 to 128 letters, digits, `.`, `_` or `-`. A
+   * new process replaces the member of its name. Default: from the address, as in `10.0.0.7-8080`.
+   */
   name?: string;
-  /** Gateways that lead to the managers. */
+  /**
+   * The tunnel ports of gateways that lead to the managers, as `host:port`. Default: the managers are dialled directly.
+   */
   via?: string | readonly string[];
-  /** The socket of a sidecar holder. Default: a holder is started. */
+  /** The Unix socket of a holder that runs as a sidecar. Default: the package starts its own holder. */
   socket?: string;
-  /** Default: `console`. */
+  /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
-  /** Default: the name of the main script. */
+  /**
+   * Which service this process is a copy of. A manager whose `cluster.service` is another refuses it. Default: the name
+   * of the main script.
+   */
   service?: string;
-  /** Default: `leasehold`. */
+  /** The managers' `cluster.name`. Those of another cluster refuse this process. Default: `leasehold`. */
   cluster?: string;
+  /** This process's failure domain. It does not affect placement. Default: none. */
   zone?: string;
-  /** Default: 100. */
+  /** This process's share of the shards relative to the others', 1 to 1,000. Default: 100. */
   weight?: number;
-  /** Refuses to join a cluster with another count. */
+  /** Refuses to join a cluster with another count. Set it if you store data by shard. Default: any count. */
   shardCount?: number;
-  /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
+  /**
+   * How long a hand-over waits for calls, tasks and `onRevoked` together. After that the shard is lost without its
+   * flush. At most an hour. Default: 10,000.
+   */
   graceMs?: number;
-  /** How long a stopping process serves on while its shards move. Default: 10,000. */
+  /**
+   * How long a stopping process serves on while its shards move. It then hands over the rest at once. At most an hour.
+   * Default: 10,000, or under pm2 a quarter of its kill timeout if that is less.
+   */
   stopDrainMs?: number;
-  /** How long the event loop may be blocked before the shards go to others. Default: 10,000. */
+  /**
+   * How long the event loop may be blocked before the shards go to others, 100 to 3,600,000. They go sooner if the
+   * lease is shorter. Default: 10,000.
+   */
   stallTimeoutMs?: number;
-  /** Default: 8 if the handler has `onPrepare`, else 0. */
+  /** How many shards are prepared at a time, 0 to 1,024. Default: 8 if the handler has `onPrepare`, else 0. */
   maxPreparing?: number;
-  /** Default: 60,000. */
+  /**
+   * How long `onPrepare` may take. After that, a move for balance is tried later with twice the time, and a drain goes
+   * on without preparing. At most an hour. Default: 60,000.
+   */
   prepareTimeoutMs?: number;
-  /** Default: 60,000. */
+  /**
+   * How long joining waits for a manager, the store, or an earlier process that is leaving. At most an hour. Default:
+   * 60,000.
+   */
   joinTimeoutMs?: number;
-  /** Default: 1,000. */
+  /**
+   * How long one call to a manager may take. A renewal gets at least a sixth of the lease. At most an hour. Default:
+   * 1,000.
+   */
   callTimeoutMs?: number;
-  /** Default: 1,000. */
+  /**
+   * How much slower than the manager's this machine's clock may run, in parts per million. The lease is shortened by
+   * that much. At most 100,000. Default: 1,000.
+   */
   clockAllowancePpm?: number;
+  /** Dials the gateways in `via` through `HTTPS_PROXY`, except those in `NO_PROXY`. Default: `false`. */
   proxyFromEnv?: boolean;
+  /**
+   * A file through which a restarted process frees its earlier shards without waiting for their lease. Use a local
+   * disk, and one file for each member. Default: in a temporary folder, or beside a sidecar's socket.
+   */
   identityFile?: string;
+  /** A file whose first line is the cluster's join token. It is read again when it changes. Default: no token. */
   joinTokenFile?: string;
+  /**
+   * Reaches the managers over TLS, trusting the authorities in this PEM file. It does not secure your own server.
+   * Default: no TLS.
+   */
   tlsCaFile?: string;
+  /**
+   * This process's certificate in PEM, for mutual TLS. It needs `tlsKeyFile` and `tlsCaFile`. All three are read again
+   * when they change. Default: no certificate.
+   */
   tlsCertFile?: string;
+  /** The private key of `tlsCertFile`, in PEM. */
   tlsKeyFile?: string;
+  /** The name that the managers' certificates must have. Default: the host that is dialled. */
   tlsServerName?: string;
 }
 

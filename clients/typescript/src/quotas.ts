@@ -8,6 +8,7 @@ import { unlessAborted } from "./waiting.js";
 const MAX_OPEN = 65_536;
 const NO_LEASE = "this process holds no live lease";
 
+/** The options of {@link Quotas.reserve}. */
 export interface ReserveOptions {
   /** How long to wait in line. Default: as the quota says. */
   timeoutMs?: number;
@@ -15,9 +16,11 @@ export interface ReserveOptions {
   signal?: AbortSignal;
 }
 
+/** The limits that all processes of the cluster share. */
 export interface Quotas {
   /**
-   * Reserves `amount` (default 1) of a quota. It needs the process's lease, but no shard.
+   * Reserves a part of the quota `name`. It needs the process's lease, but no shard.
+   * @param amount The most units or slots that the work can use. Default: 1.
    * @throws QuotaError
    */
   reserve(name: string, amount?: number, options?: ReserveOptions): Promise<Reservation>;

@@ -18,7 +18,9 @@ const UNFLUSHED = /^(leasehold_executor_unflushed_handovers_total(?:\{.*\})?) \d
 
 /** One admitted call. A hand-over waits for it; a loss does not. */
 export interface Entry<State> {
+  /** What `onAssigned` or `onPromoted` returned. All calls on the shard share it. */
   readonly state: State;
+  /** The lease under which the call was admitted. */
   readonly lease: Lease;
 }
 
@@ -28,6 +30,7 @@ export interface OpenEntry<State> extends Entry<State>, Disposable {
   release(): void;
 }
 
+/** The options of {@link Shards.enter}, `enterShard` and `acquire`. */
 export interface EnterOptions {
   /** How long to wait while the shard is loading, moving or without an owner. Default: 0. */
   patienceMs?: number;
@@ -100,6 +103,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
     return Number(hash(key) % BigInt(this.#member.shardCount));
   }
 
+  /** How many shards the cluster has. */
   get shardCount(): number {
     return this.#member.shardCount;
   }
@@ -117,6 +121,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
     this.#setUnfit(describe(why));
   }
 
+  /** Takes back `unfit`. */
   fit(): void {
     this.#setUnfit(undefined);
   }
@@ -132,6 +137,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
     return this.#member.settled;
   }
 
+  /** The cluster's quotas. */
   get quotas(): Quotas {
     return this.#member.reservations;
   }
@@ -150,6 +156,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
   /**
    * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes it.
    * The last requests get two seconds, or the grace with a `ShardMiddleware`.
+   * @param server The server to close. A process without callers has none.
    * @throws LeaseholdError early, with the server closed, if the process cannot stay in the cluster.
    */
   runUntilSignal(server?: Closable): Promise<void> {
@@ -174,6 +181,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
     if (error) throw error;
   }
 
+  /** Leaves the cluster at the end of an `await using`. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.leave();
   }

@@ -12,7 +12,9 @@ const CLOSE_WITHIN_MS = 2000;
 
 /** A server of `node:http`, `node:https` or `node:net`. */
 export interface Closable {
+  /** Stops listening, and calls `closed` when the last connection has ended. */
   close(closed: () => void): unknown;
+  /** Cuts the connections that are still open. */
   closeAllConnections?(): void;
 }
 

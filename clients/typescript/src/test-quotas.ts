@@ -3,8 +3,24 @@
 import type { Clock } from "./clock.js";
 import type { Failure, Outgoing, Reply } from "./wire.js";
 
-/** Slots, a budget that does not renew, or a rate that starts with a full burst. By default, reservations wait in line. */
-export type TestQuota = ({ concurrency: number } | { capacity: number } | { perSecond: number; burst: number }) & {
+/** Slots, a budget or a rate. */
+export type TestQuota = (
+  | {
+      /** How many slots may be reserved at a time. */
+      concurrency: number;
+    }
+  | {
+      /** How many units may be spent in all. The budget does not renew. */
+      capacity: number;
+    }
+  | {
+      /** How many units are added each second. */
+      perSecond: number;
+      /** How many units can be saved up. The rate starts with all of them. */
+      burst: number;
+    }
+) & {
+  /** What a reservation does when too little is left. Default: it waits in line. */
   whenExhausted?: "wait" | "reject";
 };
 

@@ -26,11 +26,13 @@ leasehold_executor_unflushed_handovers_total 0
 # EOF
 `;
 
+/** The options of {@link TestShards}. */
 export interface TestOptions extends CacheOptions {
-  /** Default: 10,000. */
+  /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
   graceMs?: number;
   /** How long a step may take beyond the grace before it throws. Default: 60,000. */
   timeoutMs?: number;
+  /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
 }
 
@@ -59,6 +61,10 @@ export class TestShards<State = undefined> {
   #sleptMs = 0;
   #frozen = false;
 
+  /**
+   * @param handler The handler under test. Objects need none.
+   * @param shardCount How many shards the cluster has.
+   */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
     const { graceMs = 10_000, timeoutMs = 60_000, logger = console } = options;
     checkHandler(handler);
@@ -187,7 +193,10 @@ export class TestShards<State = undefined> {
     await this.#store.advance(ms, this.#graceMs + this.#timeoutMs);
   }
 
-  /** Makes the next commit of an object end as `OutcomeUnknown`. `stored` says whether it lands. */
+  /**
+   * Makes the next commit of an object end as `OutcomeUnknown`.
+   * @param options.stored Whether the commit lands all the same.
+   */
   failNextCommit(options: { stored: boolean }): void {
     if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
     this.#store.failures.push(options.stored);

@@ -4,7 +4,9 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 
 /** A server of `node:http` or `node:https`. */
 export interface HttpServer {
+  /** Listens for requests with `Expect: 100-continue`. */
   on(event: "checkContinue", listener: (request: IncomingMessage, response: ServerResponse) => void): unknown;
+  /** Passes such a request to the server's ordinary listeners. */
   emit(event: "request", request: IncomingMessage, response: ServerResponse): unknown;
 }
 

@@ -26,14 +26,18 @@ class Entry(Generic[S]):
     __slots__ = ("_assignment", "_locator", "_patience", "_request", "epoch", "lease", "shard", "state")
 
     state: S
+    """What `on_assigned` or `on_promoted` returned. All calls on the shard share it."""
     epoch: int
+    """The fencing token for this call's writes."""
     lease: Lease
+    """The lease under which the call was admitted."""
     _assignment: Assignment
     _request: Request | None
 
     def __init__(self, locator: Locator, shard: int, patience: float) -> None:
         self._locator = locator
         self.shard = shard
+        """The shard's number."""
         self._patience = patience
 
     async def __aenter__(self) -> Self:

@@ -8,12 +8,14 @@ MAX_NUMBER = 2**63 - 1
 
 
 class LeaseholdError(Exception):
-    """The base of this package's errors. `code` is the holder's, such as `UNREACHABLE` or `REJECTED`."""
+    """The base of this package's errors."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(code, message)
         self.code = code
+        """What went wrong, for programs: a code such as `UNREACHABLE` or `REJECTED`."""
         self.message = message
+        """What went wrong, for people."""
 
     def __str__(self) -> str:
         return self.message
@@ -27,11 +29,12 @@ class InvalidOption(LeaseholdError, ValueError):
 
 
 class QuotaError(LeaseholdError):
-    """A reservation failed or was lost. `retry_after` is in seconds, or `None` if waiting does not help."""
+    """A reservation failed or was lost."""
 
     def __init__(self, code: str, message: str, retry_after: float | None = None) -> None:
         super().__init__(code, message)
         self.retry_after = retry_after
+        """How many seconds to wait before you try again, or `None` if waiting does not help."""
 
 
 class Fenced(LeaseholdError):
@@ -43,17 +46,24 @@ class Fenced(LeaseholdError):
     def __init__(self, recorded: int) -> None:
         super().__init__("FENCED", f"storage has recorded epoch {recorded} for another writer")
         self.recorded = whole_number("recorded", recorded)
+        """The epoch that storage has recorded."""
 
 
 class Lost(StrEnum):
     """Why a shard went without an orderly hand-over."""
 
     LEASE_ENDED = "LEASE_ENDED"
+    """The lease was not renewed in time, or the event loop was blocked for too long."""
     GRACE_OVER = "GRACE_OVER"
+    """The hand-over took longer than the grace."""
     MOVED_WHILE_LOADING = "MOVED_WHILE_LOADING"
+    """The shard moved before it had loaded."""
     EPOCH_CHANGED = "EPOCH_CHANGED"
+    """The manager assigned the shard again under another epoch."""
     FENCED = "FENCED"
+    """Storage has recorded another owner."""
     CALLBACK_FAILED = "CALLBACK_FAILED"
+    """A callback of the handler failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +71,9 @@ class Over:
     """How a lease ended: lost, refused with a reason, or else handed over."""
 
     lost: Lost | None = None
+    """Why the shard was lost, if it was."""
     refused: str | None = None
+    """Why the shard was refused, if it was."""
 
     @property
     def handed_over(self) -> bool:
@@ -80,6 +92,7 @@ class LeaseOver(LeaseholdError):
     def __init__(self, over: Over) -> None:
         super().__init__("LEASE_OVER", str(over))
         self.over = over
+        """How the lease ended."""
 
 
 def reason_text(why: object) -> str:

@@ -15,28 +15,40 @@ PROBLEM_TYPE = "https://github.com/leasehold/leasehold/blob/main/docs/errors.md#
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The process that owns a shard. If `tunnelled`, `address` is its gateway's, which needs `Leasehold-Key`."""
+    """The process that owns a shard."""
 
     name: str
+    """Its name in the cluster."""
     address: str
+    """The `host:port` that it gave for callers."""
     epoch: int
+    """The epoch under which it owns the shard."""
     tunnelled: bool = False
+    """Whether `address` is that of its gateway. Then a request needs the header `Leasehold-Key`."""
 
 
 class NotMine(LeaseholdError):
-    """A shard is not served here now. Its HTTP response promises that nothing of the request ran.
-
-    `reason` is `WRONG_OWNER` (421; go to `owner`), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED` or `SHARDING_NOT_READY`
-    (503; wait and retry), or `INVALID_FIELD` (400; there is no such shard). `shard` is -1 from `new_key`.
-    """
+    """A shard is not served here now. Its HTTP response promises that nothing of the request ran."""
 
     def __init__(
         self, shard: int, reason: str, message: str, owner: Owner | None = None, details: dict[str, str] | None = None
     ) -> None:
+        """Makes a refusal.
+
+        Args:
+            details: More fields for `body`.
+        """
         super().__init__(reason, message)
         self.shard = shard
+        """The shard's number, or -1 if `new_key` found no shard."""
         self.reason = reason
+        """Why the shard is not served here.
+
+        It is `WRONG_OWNER` (421; go to `owner`), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED` or `SHARDING_NOT_READY`
+        (503; wait and retry), or `INVALID_FIELD` (400; there is no such shard).
+        """
         self.owner = owner
+        """The process to redirect to. Without one, wait and retry."""
         self._details = details or {}
 
     @property

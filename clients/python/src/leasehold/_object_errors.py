@@ -25,7 +25,12 @@ class ObjectError(LeaseholdError):
     """
 
     def __init__(self, code: str, message: str, detail: str | None = None) -> None:
-        """`message` is for the log. `detail` is for the HTTP response, which otherwise explains only the code."""
+        """Makes an error with the HTTP response for `code`.
+
+        Args:
+            message: For the log.
+            detail: For the HTTP response, which otherwise explains only the code.
+        """
         super().__init__(code, message)
         self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
         self._detail = detail or general

@@ -44,8 +44,9 @@ class Objects(Generic[T]):
         Leaving the block commits, and returns when the change is durable. If the block raises, nothing is stored.
         It is cancelled at half the grace of a hand-over, and at a loss.
 
-        With an `idempotency_key` of 1 to 256 bytes, the turn's `result` is kept for a day. Another turn under that
-        key is `repeated`.
+        Args:
+            key: The object's key.
+            idempotency_key: Keeps the turn's `result` for a day. Another turn under it is `repeated`. 1 to 256 bytes.
         """
         return TurnContext(self._shards._store, self._kind, key, idempotency_key)
 

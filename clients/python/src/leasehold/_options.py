@@ -21,32 +21,101 @@ PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
 
 
 class Options(TypedDict, total=False):
-    """Durations are in seconds. `None` selects the default. docs/holder.md and docs/library.md say more."""
+    """The keyword arguments of `join`. Durations are in seconds. `None` selects the default."""
 
     address: str | None
+    """The `host:port` at which gateways and callers reach this process.
+
+    Your own server must listen there. A process without callers sets only `name`.
+    """
     name: str | None
+    """Identifies this process in the cluster, also across restarts.
+
+    It has 1 to 128 letters, digits, `.`, `_` or `-`. A new process replaces the member of its name. Default: from the
+    address, as in `10.0.0.7-8080`.
+    """
     via: Addresses | None
+    """The tunnel ports of gateways that lead to the managers, as `host:port`.
+
+    Default: the managers are dialled directly.
+    """
     socket: FilePath | None
+    """The Unix socket of a holder that runs as a sidecar. Default: the package starts its own holder."""
     service: str | None
+    """Which service this process is a copy of.
+
+    A manager whose `cluster.service` is another refuses it. Default: the name of the main script.
+    """
     cluster: str | None
+    """The managers' `cluster.name`. Those of another cluster refuse this process. Default: `leasehold`."""
     zone: str | None
+    """This process's failure domain. It does not affect placement. Default: none."""
     weight: int | None
+    """This process's share of the shards relative to the others', 1 to 1,000. Default: 100."""
     shard_count: int | None
+    """Refuses to join a cluster with another count. Set it if you store data by shard. Default: any count."""
     max_preparing: int | None
+    """How many shards are prepared at a time, 0 to 1,024. Default: 8 if the handler has `on_prepare`, else 0."""
     clock_allowance_ppm: int | None
+    """How much slower than the manager's this machine's clock may run, in parts per million.
+
+    The lease is shortened by that much. At most 100,000. Default: 1,000.
+    """
     grace: float | None
+    """How long a hand-over waits for calls, tasks and `on_revoked` together.
+
+    After that the shard is lost without its flush. At most an hour. Default: 10.
+    """
     stall_timeout: float | None
+    """How long the event loop may be blocked before the shards go to others, 0.1 to 3,600.
+
+    They go sooner if the lease is shorter. Default: 10.
+    """
     stop_drain: float | None
+    """How long a stopping process serves on while its shards move.
+
+    It then hands over the rest at once. At most an hour. Default: 10, or under pm2 a quarter of its kill timeout if
+    that is less.
+    """
     prepare_timeout: float | None
+    """How long `on_prepare` may take.
+
+    After that, a move for balance is tried later with twice the time, and a drain goes on without preparing. At most an
+    hour. Default: 60.
+    """
     join_timeout: float | None
+    """How long joining waits for a manager, the store, or an earlier process that is leaving.
+
+    At most an hour. Default: 60.
+    """
     call_timeout: float | None
+    """How long one call to a manager may take.
+
+    A renewal gets at least a sixth of the lease. At most an hour. Default: 1.
+    """
     proxy_from_env: bool | None
+    """Dials the gateways in `via` through `HTTPS_PROXY`, except those in `NO_PROXY`. Default: `False`."""
     identity_file: FilePath | None
+    """A file through which a restarted process frees its earlier shards without waiting for their lease.
+
+    Use a local disk, and one file for each member. Default: in a temporary folder, or beside a sidecar's socket.
+    """
     join_token_file: FilePath | None
+    """A file whose first line is the cluster's join token. It is read again when it changes. Default: no token."""
     tls_ca_file: FilePath | None
+    """Reaches the managers over TLS, trusting the authorities in this PEM file.
+
+    It does not secure your own server. Default: no TLS.
+    """
     tls_cert_file: FilePath | None
+    """This process's certificate in PEM, for mutual TLS.
+
+    It needs `tls_key_file` and `tls_ca_file`. All three are read again when they change. Default: no certificate.
+    """
     tls_key_file: FilePath | None
+    """The private key of `tls_cert_file`, in PEM."""
     tls_server_name: str | None
+    """The name that the managers' certificates must have. Default: the host that is dialled."""
     store: str | None
     """The database of objects: a PostgreSQL URL, or `sqlite:FILE` for the processes of one machine."""
     namespace: str | None

@@ -160,7 +160,10 @@ class Quotas:
     def reserve(self, name: str, amount: int = 1, timeout: float | None = None) -> PendingReservation:
         """Reserves `amount` of the quota `name`, or raises `QuotaError`. Use it with `await` or `async with`.
 
-        It waits for `timeout` seconds at most. Without one, it waits as the quota says, until the lease ends.
+        Args:
+            name: A quota that the manager defines.
+            amount: The most units or slots that the work can use.
+            timeout: How many seconds to wait at most. Without one, it waits as the quota says, until the lease ends.
         """
         if not isinstance(name, str) or not name.isprintable():
             raise ValueError(f"name must be the name of a quota, not {name!r}")

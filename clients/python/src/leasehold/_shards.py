@@ -58,11 +58,13 @@ def join(
 ) -> Shards[Any]:
     """Checks the options, and returns shards that join the cluster in an `async with`, and leave it at its end.
 
-    `managers` are `host:port`, in a list or separated by commas. Give `address`, where callers reach this process, or
-    `name`. Give `store` for `objects`, a `handler` to hear when shards come and go, or both.
-
     Raises `InvalidOption`. The `async with` raises `LeaseholdError` if the process cannot join.
     After its end the same shards can join again, as a new member.
+
+    Args:
+        managers: Each as `host:port`, in a list or separated by commas. With the option `via`, you may leave it out.
+        handler: Hears when shards come and go. Objects need none.
+        **options: See [`Options`][leasehold.Options]. Give at least `address` or `name`, and `store` for objects.
     """
     handler = checked_handler(handler)
     checked = for_holder({"managers": managers, **options}, handler)
@@ -76,6 +78,7 @@ class Shards(Generic[S]):
         self, handler: Handler[S], options: dict[str, Any], connect: Callable[[Member, Store], Connector]
     ) -> None:
         self.handler = handler
+        """The handler that `join` got, or one that does nothing."""
         self._options, self._connect = options, connect
         self._member = Member(self, handler)
         self._locator = Locator(self._member, options.get("name") or options["address"])
@@ -95,11 +98,14 @@ class Shards(Generic[S]):
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
-        `kind` names the rows: 1 to 128 letters, digits, `.`, `_` or `-`. `initial()` is the state of a key without a
-        row. A JSON value, bytes, a dataclass or a Pydantic model needs no `codec`; `initial` is called now to find out.
-
-        `on_alarm(key)` is called at least once for a due alarm, outside a turn, and again after a pause if it raises.
-        A plain `def` runs in a thread. At most `max_alarms`, 1 to 4,096, run at a time in this process.
+        Args:
+            kind: Names the rows: 1 to 128 letters, digits, `.`, `_` or `-`.
+            initial: Makes the state of a key without a row.
+            codec: How states are stored. A JSON value, bytes, a dataclass or a Pydantic model needs none; `initial` is
+                called now to find out.
+            on_alarm: Called with the key at least once for a due alarm, outside a turn, and again after a pause if it
+                raises. A plain `def` runs in a thread.
+            max_alarms: How many calls of `on_alarm` run at a time in this process, 1 to 4,096.
         """
         if "store" not in self._options:
             raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
@@ -113,14 +119,23 @@ class Shards(Generic[S]):
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
         """Admits one call for `key`, in an `async with`, or raises `NotMine`. A shard that is served here costs no I/O.
 
-        It waits up to `patience` seconds while the shard is loading, moving or without an owner. In a thread, use a
-        plain `with`. Under `ShardMiddleware`, a request may enter a shard that it holds again, also in a hand-over.
+        In a thread, use a plain `with`. Under `ShardMiddleware`, a request may enter a shard that it holds again, also
+        in a hand-over.
+
+        Args:
+            key: Decides the shard. Behind a gateway, it must be the key that the request was routed by.
+            patience: How many seconds to wait while the shard is loading, moving or without an owner.
         """
         shard = xxh3_64_intdigest(key.encode()) % (self._member.shard_count or self.shard_count)
         return Entry(self._locator, shard, patience)
 
     def enter_shard(self, shard: int, patience: float = 0.0) -> Entry[S]:
-        """Like `enter`, by shard number: for work on a whole shard."""
+        """Like `enter`, by shard number: for work on a whole shard.
+
+        Args:
+            shard: From 0 to `shard_count - 1`.
+            patience: How many seconds to wait while the shard is loading, moving or without an owner.
+        """
         return Entry(self._locator, shard, patience)
 
     def new_key(self) -> str:

@@ -27,7 +27,11 @@ class _BadKey(ValueError):
 
 
 def key_from_header(name: str = "Leasehold-Key") -> KeyFunction:
-    """Takes the key from a header, in percent-encoded UTF-8."""
+    """Takes the key from a header, in percent-encoded UTF-8.
+
+    Args:
+        name: The header. A gateway sets `Leasehold-Key` wherever it found the key.
+    """
     wanted = name.lower().encode()
 
     def key(scope: Scope) -> str | None:
@@ -88,6 +92,17 @@ class ShardMiddleware:
     def __init__(
         self, app: App, shards: Shards[Any], key: KeyFunction | None = None, patience: float = 2, linger: float = 1
     ) -> None:
+        """Wraps an application.
+
+        Args:
+            app: The ASGI application. `add_middleware` passes it for you.
+            shards: What `leasehold.join` returned.
+            key: Finds a request's key in its ASGI scope, as `key_from_header()` does. Without it, the middleware enters
+                no shard.
+            patience: How many seconds a request waits for a shard that is loading or moving. A gateway's request waits
+                0.5 at most, and is sent again.
+            linger: For how many seconds a stopping server redirects callers after its last shard has gone.
+        """
         self._app, self._shards, self._key, self._patience, self._linger = app, shards, key, patience, linger
         _django.watch_exceptions()
 

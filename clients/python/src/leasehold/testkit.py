@@ -1,11 +1,11 @@
 """Test a service without a manager or a holder. The test plays the cluster; the rest is the production code.
 
-async with TestShards(Carts(), 16) as test:
-    shard = test.shards.shard_of("tenant-42")
-    await test.assign(shard)
-    async with test.shards.enter("tenant-42") as cart:
-        ...
-    assert (await test.revoke(shard)).handed_over
+    async with TestShards(Carts(), 16) as test:
+        shard = test.shards.shard_of("tenant-42")
+        await test.assign(shard)
+        async with test.shards.enter("tenant-42") as cart:
+            ...
+        assert (await test.revoke(shard)).handed_over
 
 `without_manager` does the same for a whole application. Objects are kept in memory, across moves.
 """
@@ -49,6 +49,14 @@ class TestShards(Generic[S]):
     def __init__(
         self, handler: Handler[Any] | None = None, shard_count: int = 16, *, grace: float = 10, timeout: float = 30
     ) -> None:
+        """Makes a process without shards, which joins in an `async with`.
+
+        Args:
+            handler: The handler under test. Objects need none.
+            shard_count: How many shards the cluster has, 1 to 65,536.
+            grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
+            timeout: How many seconds a step may take.
+        """
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
@@ -95,7 +103,12 @@ class TestShards(Generic[S]):
         return await self._released(assignment)
 
     async def lose(self, shard: int, why: Lost = Lost.LEASE_ENDED) -> None:
-        """Takes `shard` away without warning. Waits for `on_lost` and running calls, for at most the grace."""
+        """Takes `shard` away without warning. Waits for `on_lost` and running calls, for at most the grace.
+
+        Args:
+            shard: A shard that was assigned.
+            why: What `on_lost` is told.
+        """
         assignment = self._assignment(shard)
         self._holder.take_away(shard, why)
         await self._released(assignment)
@@ -145,14 +158,21 @@ class TestShards(Generic[S]):
     def define_quota(self, name: str, limit: int, *, slots: bool = False, reject: bool = False) -> None:
         """Defines or changes a budget that does not renew, or with `slots` a limit of concurrency.
 
-        A reservation waits while too little is left. With `reject` it fails instead.
+        Args:
+            name: The name to reserve from.
+            limit: How many units or slots there are.
+            slots: Whether what is reserved becomes free again when it is released.
+            reject: Whether a reservation fails when too little is left. Otherwise it waits.
         """
         self._holder.define_quota(name, PretendQuota(limit, slots, reject))
 
     async def advance(self, by: timedelta | float = 0) -> None:
         """Moves `Objects.now()` on in one step, and returns when the due alarms of the assigned shards have run.
 
-        A number is in seconds. Stored results and the pauses of failed alarms also go by this clock; leases do not.
+        Stored results and the pauses of failed alarms also go by this clock; leases do not.
+
+        Args:
+            by: How far. A number is in seconds, and 0 runs the alarms that are due now.
         """
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
@@ -163,7 +183,11 @@ class TestShards(Generic[S]):
         await self._until(database.alarms_are_done, "running the due alarms")
 
     def fail_next_commit(self, *, stored: bool) -> None:
-        """Makes the next commit of any object raise `OutcomeUnknown`. `stored` says whether it lands all the same."""
+        """Makes the next commit of any object raise `OutcomeUnknown`.
+
+        Args:
+            stored: Whether the commit lands all the same.
+        """
         self._holder.database.unknown_commits.append(stored)
 
     def load_of(self, shard: int) -> int:
@@ -209,7 +233,10 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
             client.portal.call(test.revoke, 3)
 
     Run the steps of `test` on the application's event loop. If nothing else joins, `async with test` does.
-    `shard_count` defaults to the option of `join`, or 16.
+
+    Args:
+        shards: What `leasehold.join` returned. They must not have joined yet.
+        shard_count: How many shards the cluster has. By default it is the option of `join`, or 16.
     """
     if not isinstance(shards, Shards):
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")

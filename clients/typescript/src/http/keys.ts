@@ -11,7 +11,10 @@ export class InvalidKey extends URIError {
   readonly status = 400;
 }
 
-/** Takes the key from a header. `Leasehold-Key`, which a gateway sends with every key, is percent-decoded. */
+/**
+ * Takes the key from a header.
+ * @param name The header. The default, `Leasehold-Key`, comes with every key from a gateway, and is percent-decoded.
+ */
 export function keyFromHeader(name = "Leasehold-Key"): KeyFunction {
   checkName(name, /^[\w!#$%&'*+.^`|~-]+$/, "a header");
   const wanted = name.toLowerCase();

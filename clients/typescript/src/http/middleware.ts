@@ -28,9 +28,11 @@ const attached = new WeakSet<Server>();
 
 /** The entry that the middleware holds for a request. */
 export interface RequestEntry<State> extends Entry<State> {
+  /** What the option `key` found in the request. */
   readonly key: string;
 }
 
+/** The options of {@link ShardMiddleware}. */
 export interface MiddlewareOptions {
   /** If it returns a key, that key's shard is entered before your code sees the request. Default: none is entered. */
   key?: KeyFunction;

@@ -10,10 +10,11 @@ export interface Codec<T, Stored = unknown> {
   decode(stored: Stored): T;
 }
 
+/** The options of {@link Shards.objects}. */
 export interface KindOptions<T, Stored = unknown> {
   /** Makes the state of a key that has no row. It is stored once a turn changes it or sets the alarm. */
   initial: () => T;
-  /** Default: the state must be a JSON value. A property that is `undefined` is left out. */
+  /** How states are stored. Default: a state must be a JSON value, and an `undefined` property is left out. */
   codec?: Codec<T, Stored>;
   /**
    * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has set
@@ -26,6 +27,7 @@ export interface KindOptions<T, Stored = unknown> {
 
 /** One object during one turn. Changing it after the block has no effect. */
 export interface Turn<T> {
+  /** The object's key. */
   readonly key: string;
   /** This turn's copy. Change it, or replace it. */
   state: T;
@@ -37,6 +39,7 @@ export interface Turn<T> {
   delete(): void;
 }
 
+/** The options of {@link Objects.open}. */
 export interface OpenOptions {
   /**
    * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not run.
@@ -45,6 +48,7 @@ export interface OpenOptions {
   idempotencyKey?: string | null;
 }
 
+/** The options of {@link Objects.watch}. */
 export interface WatchOptions {
   /** Ends the iteration without an error, also while it waits for a commit. */
   signal?: AbortSignal;
@@ -67,9 +71,9 @@ export interface Objects<T> {
 
 /** Bounds the objects in the memory of a process. Objects in use always stay. */
 export interface CacheOptions {
-  /** The most objects. Default: 100,000. */
+  /** The most objects in memory. Default: 100,000. */
   cacheObjects?: number;
-  /** The most bytes of encoded state. Default: 256 MiB. */
+  /** The most bytes of encoded state in memory. Default: 256 MiB. */
   cacheBytes?: number;
   /** An object that is not used for this long leaves memory. Default: 300,000. */
   cacheIdleMs?: number;

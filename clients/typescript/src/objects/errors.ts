@@ -23,23 +23,31 @@ const RESPONSES = {
   OUTCOME_UNKNOWN: [504, "its commit got no answer"],
 } as const;
 
-/** docs/objects.md explains each. */
+/**
+ * Why a turn, read or watch failed. docs/objects.md explains each.
+ * @useDeclaredType
+ */
 export type ObjectErrorCode = keyof typeof RESPONSES;
 
 /** A turn, read or watch failed. It stored nothing, unless the error is an `OutcomeUnknown`. */
 export class ObjectError extends LeaseholdError {
+  /** The name of the class. */
   override name = "ObjectError";
+  /** Why the call failed. */
   declare readonly code: ObjectErrorCode;
 
+  /** @param options.cause The error that led to this one. */
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {
     super(code, message, code === "OVERLOADED" || code === "STORE_UNAVAILABLE" ? RETRY_AFTER_MS : undefined);
     if (options) this.cause = options.cause;
   }
 
+  /** The HTTP status. */
   get status(): number {
     return RESPONSES[this.code][0];
   }
 
+  /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
     return { ...this.problem.headers, [ERROR_HEADER]: this.code };
   }
@@ -78,6 +86,7 @@ export class ObjectError extends LeaseholdError {
 
 /** A commit was sent, and may have been stored. Retry under the same idempotency key. */
 export class OutcomeUnknown extends ObjectError {
+  /** The name of the class. */
   override name = "OutcomeUnknown";
 
   constructor(message: string) {
