@@ -1,0 +1,102 @@
+// `scripts/site.sh --test`: the site works in Chromium, and its build fails on each kind of fault.
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { test } from "node:test";
+import { pathToFileURL } from "node:url";
+
+const TOOLS = resolve("target/site-tools");
+const COMMAND = { encoding: "utf8", timeout: 600_000 };
+
+/** Opens a page of the site. The test fails if it throws, or asks for anything but a file. */
+async function open(t, path) {
+  const { chromium } = createRequire(`${TOOLS}/`)("playwright-core");
+  const browser = await chromium.launch({
+    executablePath: process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], COMMAND).trim(),
+    args: ["--disable-gpu", "--disable-quic", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND"],
+  });
+  const faults = [];
+  t.after(async () => {
+    await browser.close();
+    assert.deepEqual(faults, []);
+  });
+  const page = await browser.newPage();
+  page.setDefaultTimeout(120_000);
+  page.on("pageerror", (error) => faults.push(error.message));
+  page.on("request", (request) => request.url().startsWith("http") && faults.push(request.url()));
+  await page.goto(pathToFileURL(`target/site/${path}`).href);
+  return page;
+}
+
+/** Builds a copy of the checkout after `edits`, each `[file, text, what to add after it]`. It must fail with `faults`. */
+function assertRefused(t, edits, faults) {
+  const copy = mkdtempSync(join(tmpdir(), "leasehold-site-"));
+  t.after(() => rmSync(copy, { recursive: true }));
+  const files = execFileSync("git", ["ls-files", "-z", "--cached", "--others", "--exclude-standard"], COMMAND);
+  for (const file of files.split("\0").filter(existsSync)) cpSync(file, join(copy, file));
+  symlinkSync(resolve("clients/typescript/node_modules"), join(copy, "clients/typescript/node_modules"));
+  for (const [file, text, addition] of edits) {
+    const before = readFileSync(join(copy, file), "utf8");
+    assert.ok(before.includes(text), `${file} lacks ${text}`);
+    writeFileSync(join(copy, file), before.replace(text, text + addition));
+  }
+  const built = spawnSync(`${TOOLS}/python/bin/python`, ["-B", "scripts/site/build_site.py", copy, TOOLS], COMMAND);
+  const output = built.stdout + built.stderr;
+  assert.equal(built.status, 1, output);
+  for (const fault of faults) assert.ok(output.includes(fault), `expected "${fault}" in: ${output}`);
+  assert.ok(!existsSync(join(copy, "target/site")));
+}
+
+for (const [words, target] of [
+  ["rollout halts", "docs/troubleshooting.html"],
+  ["stall_timeout", "api/python/leasehold.html"],
+  ["stallTimeoutMs", "interfaces/JoinOptions.html"],
+]) {
+  test(`a search for "${words}" leads to ${target}`, async (t) => {
+    const page = await open(t, "index.html");
+    await page.locator(".md-search__button").click();
+    await page.getByRole("combobox").fill(words);
+    await page.locator(`a[href*="${target}?h="]`).first().click();
+    await page.waitForURL((url) => url.pathname.endsWith(target));
+    assert.ok((await page.locator("article").innerText()).includes(words));
+  });
+}
+
+test("a link to a source file shows its whole text", async (t) => {
+  const page = await open(t, "docs/library.html");
+  await page.getByRole("link", { name: "examples/carts.rs" }).click();
+  await page.waitForURL(/carts\.rs\.html/);
+  assert.equal(await page.locator("article pre code").textContent(), readFileSync("examples/carts.rs", "utf8"));
+});
+
+test("a link to a missing page or source file fails the build", (t) => {
+  const edit = ["docs/concepts.md", "\n\n", "[a](gone.md) [b](../examples/gone.rs)\n\n"];
+  assertRefused(t, [edit], ["broken link: gone.md", "broken link: ../examples/gone.rs"]);
+});
+
+test("a missing anchor, or a script from another host, fails the build", (t) => {
+  const text = '[a](holder.md#gone) <a href="gone.html">b</a> <script src="https://other.invalid/a.js"></script>\n\n';
+  const faults = ["broken anchor: holder.html#gone", "broken link: gone.html", "loads from another host"];
+  assertRefused(t, [["docs/concepts.md", "\n\n", text]], faults);
+});
+
+test("a Python option without an explanation fails the build", (t) => {
+  const edits = [
+    ["clients/python/src/leasehold/_options.py", 'selects the default."""\n', "    colour: str\n"],
+    ["clients/python/src/leasehold/asgi.py", "def key_from_query(name: str", ", strict: bool = True"],
+  ];
+  assertRefused(t, edits, ["Options.colour is not explained", "key_from_query(strict) is not explained"]);
+});
+
+test("a TypeScript option without an explanation fails the build", (t) => {
+  const edit = ["clients/typescript/src/objects/api.ts", "export interface OpenOptions {", "colour?: string;"];
+  assertRefused(t, [edit], ["OpenOptions.colour"]);
+});
+
+test("an optional TypeScript parameter without an explanation fails the build", (t) => {
+  const edit = ["clients/typescript/src/objects/api.ts", "read(key: string", ", fresh?: boolean"];
+  assertRefused(t, [edit], ["read.fresh is not explained"]);
+});
