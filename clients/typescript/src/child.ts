@@ -6,7 +6,7 @@ import { lstatSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, LeaseholdError } from "./errors.js";
-import { packagedExecutor } from "./installed.js";
+import { installAdvice, packagedBinary } from "./installed.js";
 import { within } from "./waiting.js";
 
 /** The path of a Unix socket may have about 100 bytes. */
@@ -31,8 +31,11 @@ export class ChildHolder {
   /** Starts a holder, unless one is running. */
   async start(): Promise<void> {
     if (this.#process && this.exit === undefined) return;
+    if (process.platform === "win32") {
+      throw new LeaseholdError("NO_EXECUTOR", "cannot start shard-executor: Windows has none. Use WSL or a container");
+    }
     this.#restoreFolder();
-    const program = process.env.LEASEHOLD_EXECUTOR || packagedExecutor() || "shard-executor";
+    const program = process.env.LEASEHOLD_EXECUTOR || packagedBinary("shard-executor") || "shard-executor";
     const args = ["hold", "--child", "--socket", this.socket];
     try {
       const child = spawn(program, args, { detached: true, stdio: ["ignore", "ignore", "inherit"] });
@@ -41,8 +44,8 @@ export class ChildHolder {
       child.unref();
     } catch (error) {
       const advice =
-        "Install the package that `make npm` builds, or set LEASEHOLD_EXECUTOR to the path of shard-executor. " +
-        "A bundle does not contain it: copy it from node_modules/leasehold/libexec";
+        `${installAdvice()}, or set LEASEHOLD_EXECUTOR to the path of shard-executor. ` +
+        "A bundle does not contain it: copy it from node_modules/leasehold*/libexec";
       throw new LeaseholdError("NO_EXECUTOR", `cannot start ${program}: ${describe(error)}. ${advice}`);
     }
   }

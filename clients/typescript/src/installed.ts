@@ -2,6 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
+import { machine } from "node:os";
 import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 
@@ -20,13 +21,35 @@ function find(name: string, from: string): string | undefined {
 /** A file in the package's `dist`, or else the bundle. */
 const installed = find("leasehold", here) ?? here;
 
-export function packagedExecutor(): string | undefined {
-  const path = resolve(installed, "../../libexec/shard-executor");
-  return existsSync(path) ? path : undefined;
+/** The packages of binaries for this platform, the best first. Those for musl are static, and run on any Linux. */
+function binaryPackages(): string[] {
+  const name = `leasehold-${process.platform}-${process.arch}`;
+  if (process.platform !== "linux") return [name];
+  const names = [`${name}-gnu`, `${name}-musl`];
+  return existsSync(`/lib/ld-musl-${machine()}.so.1`) ? names.reverse() : names;
+}
+
+/** The path of a binary: in this package if `make npm` built it, or else in the platform's package. */
+export function packagedBinary(name: string): string | undefined {
+  const inside = resolve(installed, "../../libexec", name);
+  if (existsSync(inside)) return inside;
+  return binaryPackages()
+    .map((it) => find(`${it}/libexec/${name}`, installed))
+    .find((path) => path !== undefined);
+}
+
+export function installAdvice(): string {
+  return `Install the package ${binaryPackages()[0]} from the same release as leasehold, if it has one`;
 }
 
 /** A bundler would follow an `import`, and fail at the addon. */
 export function nativeXxh3(): ((key: string) => bigint) | undefined {
   const path = find("@node-rs/xxhash", installed);
-  return path === undefined ? undefined : createRequire(installed)(path).xxh3.xxh64;
+  if (path === undefined) return undefined;
+  try {
+    return createRequire(installed)(path).xxh3.xxh64;
+  } catch {
+    // The addon has no binary that loads on this platform. The hash in JavaScript gives the same values.
+    return undefined;
+  }
 }

@@ -8,6 +8,8 @@ from functools import partial
 
 def choose(platform: str) -> Callable[[], float]:
     """Returns the best clock of `platform`, in seconds."""
+    if not hasattr(time, "clock_gettime"):  # Windows, which runs only the testkit
+        return time.monotonic
     if platform == "linux" and hasattr(time, "CLOCK_BOOTTIME"):
         return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     # On macOS this clock counts sleep, and time.monotonic() does not.

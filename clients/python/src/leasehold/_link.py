@@ -37,7 +37,8 @@ def _after_fork() -> None:
         _links.pop().after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+if hasattr(os, "register_at_fork"):  # Windows has no fork, but runs the testkit.
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 class Link:

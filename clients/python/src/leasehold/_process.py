@@ -5,6 +5,7 @@ import logging
 import os
 import shutil
 import subprocess
+import sysconfig
 import tempfile
 from collections.abc import Callable
 from importlib import metadata
@@ -35,7 +36,11 @@ def find_executor() -> str:
         return os.path.abspath(chosen)
     if found := _from_wheel() or shutil.which("shard-executor"):
         return os.path.abspath(found)
-    message = "shard-executor was not found: install the leasehold wheel, put it on PATH, or set LEASEHOLD_EXECUTOR"
+    message = (
+        "shard-executor was not found: this installation of leasehold has no binaries. "
+        f"Install the wheel for {sysconfig.get_platform()} if there is one, "
+        "put shard-executor on PATH, or set LEASEHOLD_EXECUTOR to its path"
+    )
     raise LeaseholdError("FAILED", message)
 
 
