@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs tools that Debian lacks into target/tools. Each argument is PACKAGE:COMMAND; commands on the PATH are kept.
+# TOOLS names another folder to install into.
 set -eu
-prefix=$PWD/target/tools
+prefix=${TOOLS:-$PWD/target/tools}
 missing=
 for item in "$@"; do
   PATH="$prefix/bin:$PATH" command -v "${item#*:}" >/dev/null || missing="$missing ${item%%:*}"

@@ -6,20 +6,24 @@ cd "$(dirname "$0")/.."
 certificates=/etc/ssl/certs/ca-certificates.crt
 scripts/install.sh buildah:buildah "ca-certificates:$certificates"
 limit_mb=${IMAGE_LIMIT_MB:-60}
+too_large=
 list=localhost/leasehold-multiarch:$version
 
 if buildah manifest exists "$list"; then buildah manifest rm "$list" >/dev/null; fi
 buildah manifest create "$list" >/dev/null
 
+# shellcheck disable=SC2048 # words are architectures
 for arch in ${*:-amd64 arm64}; do
   root=$stage/$arch/root
-  stage_binaries "$arch" "$root"
+  require_glibc "$arch"
+  stage_binaries "$arch" "$root/usr/bin"
 
-  # The loader and the libraries that the binaries name, from the toolchain that linked them.
+  # The loader and the libraries that the binaries name. They are Debian's, which get security updates.
+  use_system_tools "$arch"
   loader=$(readelf -l "$root/usr/bin/shard-manager" | sed -n 's/.*interpreter: \(.*\)]/\1/p')
-  install -D "$("$gnu-gcc" -print-file-name="${loader##*/}")" "$root$loader"
-  for library in $(readelf -d "$root"/usr/bin/* | sed -n '/\[ld-/d; s/.*NEEDED.*\[\(.*\)]/\1/p' | sort -u); do
-    install -D "$("$gnu-gcc" -print-file-name="$library")" "$root/lib/$gnu/$library"
+  install -D "$("${tools}gcc" -print-file-name="${loader##*/}")" "$root$loader"
+  for library in $(needed_libraries "$root"/usr/bin/*); do
+    install -D "$("${tools}gcc" -print-file-name="$library")" "$root/lib/$gnu/$library"
   done
 
   # Only the public authorities. The system's bundle also has those that the build machine trusts privately.
@@ -41,10 +45,8 @@ for arch in ${*:-amd64 arm64}; do
   rm -f "$archive"
   buildah push --quiet "$image" "docker-archive:$archive:localhost/leasehold:$version"
   report "$archive"
-  if [ "$(stat -c %s "$archive")" -gt $((limit_mb * 1000000)) ]; then
-    echo "the image for $arch is above $limit_mb MB" >&2
-    exit 1
-  fi
+  [ "$(stat -c %s "$archive")" -le $((limit_mb * 1000000)) ] || too_large="$too_large $arch"
   buildah manifest add "$list" "containers-storage:$image" >/dev/null
 done
+[ -z "$too_large" ] || fail "$TOO_LARGE" "the image is above $limit_mb MB for:$too_large"
 echo "to publish: buildah manifest push --all $list docker://REGISTRY/leasehold:$version"

@@ -1,34 +1,69 @@
 #!/usr/bin/env bash
-# Packs clients/typescript and both binaries into target/dist/leasehold-VERSION.tgz, for this machine's platform.
-# It takes the binaries from the folder BIN if that is set, and makes a release build otherwise.
+# Packs clients/typescript into target/dist. See docs/releasing.md.
+#   npm-pack.sh                         one package with this machine's binaries inside
+#   npm-pack.sh --release PLATFORM...   the portable package, and a package of binaries for each platform
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
-umask 022
-
-if [[ -z ${BIN:-} ]]; then
-  make --no-print-directory protoc
-  "${CARGO:-cargo}" build --locked --release --bin shard-manager --bin shard-executor
-  BIN=${CARGO_TARGET_DIR:-target}/release
-fi
+. scripts/dist-common.sh
 scripts/node-env.sh
 PATH=$PWD/target/node/bin:$PATH
-stage=$(mktemp -d)
-trap 'rm -rf "$stage"' EXIT
-mkdir -p "$stage/bin" "$stage/libexec" target/dist
-dist=$PWD/target/dist
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -1)
+readonly main=$stage/leasehold repository=https://github.com/leasehold/leasehold
 
-# A fresh build, so that the output of a source file that is gone is not packed.
-clients/typescript/node_modules/.bin/tsc -p clients/typescript --outDir "$stage/dist"
-cp clients/typescript/package.json LICENSE "$stage"
-cp docs/typescript.md "$stage/README.md"
-for binary in shard-manager shard-executor; do
-  install -s "$BIN/$binary" "$stage/libexec"
-  install clients/typescript/launch.sh "$stage/bin/$binary"
-done
+# edit FOLDER ARGUMENT...: changes a manifest.
+edit() { (cd "$1" && npm pkg "${@:2}"); }
 
-cd "$stage"
-npm pkg set "version=$version" bin.shard-manager=bin/shard-manager bin.shard-executor=bin/shard-executor \
-  "os[0]=$(node -p process.platform)" "cpu[0]=$(node -p process.arch)"
-npm pkg delete devDependencies imports
-echo "target/dist/$(npm pack --loglevel=error --pack-destination "$dist")"
+pack() {
+  local file
+  cp LICENSE "$1"
+  edit "$1" set "version=$version" repository.type=git "repository.url=git+$repository.git"
+  file=$(cd "$1" && npm pack --loglevel=error --pack-destination "$dist")
+  report "$dist/$file"
+}
+
+stage_library() {
+  mkdir -p "$main/bin"
+  # A fresh build, so that the output of a source file that is gone is not packed.
+  clients/typescript/node_modules/.bin/tsc -p clients/typescript --outDir "$main/dist"
+  cp clients/typescript/package.json "$main"
+  install clients/typescript/launch.sh "$main/bin/shard-manager"
+  install clients/typescript/launch.sh "$main/bin/shard-executor"
+  edit "$main" set bin.shard-manager=bin/shard-manager bin.shard-executor=bin/shard-executor
+  edit "$main" delete devDependencies imports
+}
+
+# With the manual in the package, the README's links work in node_modules. A registry resolves them in the repository.
+stage_manual() {
+  local page
+  sed 's#](\.\./\.\./docs/#](docs/#g' clients/typescript/README.md >"$main/README.md"
+  cp -R docs "$main"
+  for page in docs/*.md; do sed "s#](\.\./#]($repository/blob/main/#g" "$page" >"$main/$page"; done
+  for page in docs/*/*.md; do sed "s#](\.\./\.\./#]($repository/blob/main/#g" "$page" >"$main/$page"; done
+}
+
+# add_binaries PLATFORM FOLDER
+add_binaries() {
+  stage_binaries "$1" "$2/libexec"
+  edit "$2" set "os[0]=$os" "cpu[0]=$npm_cpu"
+}
+
+pack_binaries() {
+  local folder=$stage/$1 about="The $1 binaries of the package leasehold"
+  mkdir "$folder"
+  # Yarn must unpack a package whose files are executed.
+  echo '{"license": "Apache-2.0", "preferUnplugged": true}' >"$folder/package.json"
+  add_binaries "$1" "$folder"
+  edit "$folder" set "name=$npm_name" "description=$about" ${libc:+"libc[0]=$libc"}
+  printf '# %s\n\n%s. Install the same version of both.\n' "$npm_name" "$about" >"$folder/README.md"
+  pack "$folder"
+  # npm fetches each optional dependency by name, from whoever owns that name in the registry.
+  [[ ${NPM_NAMES_OWNED:-} != 1 ]] || edit "$main" set "optionalDependencies.$npm_name=$version"
+}
+
+stage_library
+stage_manual
+if [[ ${1:-} == --release ]]; then
+  for platform in "${@:2}"; do pack_binaries "$platform"; done
+else
+  add_binaries "$native" "$main"
+fi
+pack "$main"

@@ -4,11 +4,13 @@ set -eu
 cd "$(dirname "$0")/.."
 . scripts/dist-common.sh
 
+# shellcheck disable=SC2048 # words are architectures
 for arch in ${*:-$native}; do
   root=$stage/$arch
   doc=$root/usr/share/doc/leasehold
   share=$root/usr/share/leasehold
-  stage_binaries "$arch" "$root"
+  require_glibc "$arch"
+  stage_binaries "$arch" "$root/usr/bin"
   install -d "$root/etc/leasehold" "$doc"
   install -D -m 644 -t "$root/lib/systemd/system" deploy/systemd/*.service
   install -D -m 644 -t "$share/samples" deploy/systemd/*.toml config/samples/*.toml
@@ -21,7 +23,7 @@ for arch in ${*:-$native}; do
   install -m 644 LICENSE "$doc/copyright"
 
   size=$(du -sk "$root" | cut -f1)
-  glibc=$(readelf --version-info "$root"/usr/bin/* | sed -n 's/.*Name: GLIBC_\([0-9][0-9.]*\).*/\1/p' | sort -V | tail -1)
+  glibc=$(needed_glibc "$root"/usr/bin/*)
   install -D -t "$root/DEBIAN" deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm
   sed "s/@VERSION@/$version/; s/@ARCH@/$arch/; s/@SIZE@/$size/; s/@GLIBC@/$glibc/" deploy/debian/control >"$root/DEBIAN/control"
   (cd "$root" && find lib usr -type f -exec md5sum {} + >DEBIAN/md5sums)

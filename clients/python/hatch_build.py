@@ -1,6 +1,7 @@
 """Puts shard-manager and shard-executor into the wheel, and tags it for the platforms on which they run.
 
-They come from the folder LEASEHOLD_BIN_DIR if that is set, and else from a release build of the checkout.
+They come from the folder LEASEHOLD_BIN_DIR if that is set, and else from a release build of the checkout. The sdist
+has no Rust source, so its wheel is pure Python. LEASEHOLD_WHEEL_PLATFORM sets the platform tag.
 """
 
 import os
@@ -27,15 +28,24 @@ OLDEST_GLIBC_MINOR = 17
 
 class ProgramsHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        checkout = Path(self.root).parent.parent
-        given = os.environ.get("LEASEHOLD_BIN_DIR")
-        built = Path(given) if given else build(checkout)
         self._stage = tempfile.TemporaryDirectory()
+        root = Path(self.root)
+        checkout = None if (root / "PKG-INFO").exists() else root.parent.parent
+        if checkout:
+            section = "force_include" if self.target_name == "sdist" else "extra_metadata"
+            build_data[section][str(checkout / "LICENSE")] = "LICENSE"
+        if self.target_name == "sdist":
+            return
+        if given := os.environ.get("LEASEHOLD_BIN_DIR"):
+            self._add_programs(Path(given), build_data)
+        elif checkout:
+            self._add_programs(build(checkout), build_data)
+
+    def _add_programs(self, built: Path, build_data: dict[str, Any]) -> None:
         programs = [stripped_copy(built / name, Path(self._stage.name)) for name in PROGRAMS]
         build_data["shared_scripts"] = {str(program): program.name for program in programs}
-        build_data["extra_metadata"] = {str(checkout / "LICENSE"): "LICENSE"}
         build_data["pure_python"] = False
-        build_data["tag"] = f"py3-none-{platform_tag(programs)}"
+        build_data["tag"] = f"py3-none-{os.environ.get('LEASEHOLD_WHEEL_PLATFORM') or platform_tag(programs)}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._stage.cleanup()
@@ -60,9 +70,16 @@ def stripped_copy(program: Path, folder: Path) -> Path:
         sys.exit(f"leasehold: there is no {program}")
     copy = Path(shutil.copyfile(program, folder / program.name))
     copy.chmod(0o755)
-    if not shutil.which("strip") or subprocess.run(["strip", copy], check=False).returncode:
+    if needs_strip(copy) and (not shutil.which("strip") or subprocess.run(["strip", copy], check=False).returncode):
         print(f"leasehold: {program.name} could not be stripped, and keeps its symbols", file=sys.stderr)
     return copy
+
+
+def needs_strip(program: Path) -> bool:
+    with program.open("rb") as file:
+        if file.read(4) != b"\x7fELF":
+            return sys.platform == "darwin"
+        return ELFFile(file).has_section(".symtab")
 
 
 def platform_tag(programs: list[Path]) -> str:

@@ -1,6 +1,6 @@
 """Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
 
-`make test-wheel` runs it. Only the addresses differ from what is printed there.
+`make test-wheel` runs it. Only the addresses differ from what is printed there. An argument names another wheel.
 """
 
 import json
@@ -21,6 +21,7 @@ from itertools import takewhile
 from pathlib import Path
 
 CHECKOUT = Path(__file__).resolve().parents[3]
+DOCUMENTED_WHEEL = "CHECKOUT/target/dist/leasehold-*.whl"
 PATIENCE_S = 60
 KEYS = [f"visitor-{number}" for number in range(200)]
 HIDDEN_PROGRAMS = ("cargo", "rustc", "shard-executor")
@@ -122,10 +123,11 @@ def check(page, folder, environment, processes):
     print(f"{page}: after SIGTERM it ended with 0")
 
 
-def main(folder):
+def main(folder, wheel=DOCUMENTED_WHEEL):
     environment = new_users_environment(folder)
-    install = takewhile(lambda it: "shard-manager" not in it, first_example("docs/python.md")[1])
-    shell("\n".join(install).replace("CHECKOUT", f"'{CHECKOUT}'"), folder, environment)
+    install = "\n".join(takewhile(lambda it: "shard-manager" not in it, first_example("docs/python.md")[1]))
+    assert DOCUMENTED_WHEEL in install, install
+    shell(install.replace(DOCUMENTED_WHEEL, wheel).replace("CHECKOUT", f"'{CHECKOUT}'"), folder, environment)
     with ExitStack() as processes:
         check("docs/python.md", folder, environment, processes)
     (folder / "readme").mkdir()
@@ -136,4 +138,4 @@ def main(folder):
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        main(Path(scratch))
+        main(Path(scratch), *map(shlex.quote, sys.argv[1:]))

@@ -1,4 +1,4 @@
-// A new user's first minutes with the tarball that `make npm` builds.
+// A new user's first minutes with the tarball that `make npm` builds, or with those in TARBALLS, separated by colons.
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { freePort, Processes } from "./processes.mjs";
 
 const [, version] = readFileSync("Cargo.toml", "utf8").match(/^version = "(.*)"/m);
-const tarball = resolve(`target/dist/leasehold-${version}.tgz`);
+const tarballs = process.env.TARBALLS?.split(":") ?? [resolve(`target/dist/leasehold-${version}.tgz`)];
 const KEYS = [...Array.from({ length: 200 }, (_, index) => `user-${index}`), "zoë", "東京", "a/b c"];
 
 function withoutRust() {
@@ -32,7 +32,7 @@ async function visitAll(gateway, round) {
 test("the manual's service runs from the tarball, and every count survives a kill of one copy", async (t) => {
   const project = new Processes(t, withoutRust());
   project.run("npm", "init", "-y");
-  project.run("npm", "install", "--no-audit", "--no-fund", tarball);
+  project.run("npm", "install", "--no-audit", "--no-fund", ...tarballs);
   const [, example] = readFileSync("docs/typescript.md", "utf8").match(/```js\n(.*?)```/s);
   writeFileSync(join(project.folder, "visits.mjs"), example);
 
