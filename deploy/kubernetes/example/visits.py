@@ -43,6 +43,7 @@ app.add_middleware(ShardMiddleware, shards=shards)  # Joins before the port open
 
 
 @app.get("/visits/{name}")
+@app.post("/visits/{name}")
 async def visit(name: str) -> dict[str, int | str]:
     async with shards.enter(name, PATIENCE_S) as entry:
         entry.state[name] += 1

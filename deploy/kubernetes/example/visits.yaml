@@ -18,6 +18,9 @@ spec:
     spec:
       # STOP_DRAIN_SECONDS, plus the library's `grace` of 10 s, plus 25 s.
       terminationGracePeriodSeconds: 95
+      # Otherwise the program is process 1, which loses a SIGTERM that comes before it has a handler. It would then
+      # join, take shards, and be killed with them.
+      shareProcessNamespace: true
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
@@ -33,7 +36,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: visits}
       containers:
         - name: visits
-          image: registry.example/visits:1  # yours, with visits.py and the packages that it needs
+          image: registry.example/visits:1  # built from the Dockerfile beside this file
           command: [python3, /app/visits.py]  # no shell in between, so that SIGTERM reaches it
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
