@@ -1,6 +1,5 @@
 """A podman with its own storage and network, and Debian hosts that run systemd in it."""
 
-import json
 import os
 import subprocess
 
@@ -32,12 +31,6 @@ def start_podman(check):
     podman("network", "create", "--subnet=10.0.0.0/24", "--gateway=10.0.0.254", NETWORK)
     check.callback(remove_containers)
     check.on_failure(show_logs)
-
-
-def pin_bridge_address():
-    """Keeps the bridge's MAC address. By default it follows the ports, and a change cuts off DNS for 30 s."""
-    [bridge] = json.loads(run("ip", "-json", "link", "show", "type", "bridge"))
-    run("ip", "link", "set", bridge["ifname"], "address", bridge["address"])
 
 
 def remove_containers():

@@ -1,0 +1,105 @@
+"""Callers of the gateways' Service. They never retry, so every failure shows."""
+
+import contextlib
+import http.client
+import json
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from cluster import shell, step
+from support import Failed, eventually, expect, say
+
+SERVICE = "leasehold-gateway"
+VISITORS = 40
+PAUSE_S = 0.5
+# Above route.call_deadline, so that the gateway gives up first.
+CALL_TIMEOUT_S = 35
+
+
+class Gateway:
+    def __init__(self) -> None:
+        step("> caller.token")
+        namespace = shell("kubectl config view --minify --output=jsonpath={..namespace}")
+        self._host = f"{SERVICE}.{namespace}.svc.cluster.local"
+        self._tls = ssl.create_default_context(cafile="ca.crt")
+        self._headers = {"Authorization": f"Bearer {Path('caller.token').read_text().strip()}"}
+
+    def call(self, path: str, method: str = "GET", port: int = 7491) -> Any:
+        """Each call has a new connection, so the Service chooses a pod each time."""
+        connection = http.client.HTTPConnection(SERVICE, port)
+        try:
+            # The short name, which the manual gives to callers, resolves only in a pod.
+            plain = socket.create_connection((self._host, port), CALL_TIMEOUT_S)
+            connection.sock = self._tls.wrap_socket(plain, server_hostname=SERVICE)
+            connection.request(method, path, headers=self._headers)
+            response = connection.getresponse()
+            body = response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            raise Failed(f"{path}: {error!r}") from error
+        finally:
+            connection.close()
+        expect(response.status == 200, f"{path}: {response.status} {body}")
+        return json.loads(body) if body.startswith("{") else body
+
+
+@dataclass
+class Visitor:
+    """Calls one key of the example, one call after the other. It uses POST, because a gateway repeats a broken GET."""
+
+    key: str
+    pod: str = ""
+    answered_at: list[float] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+
+    def visit(self, gateway: Gateway, ended: threading.Event) -> None:
+        while not ended.wait(PAUSE_S):
+            try:
+                self.pod = gateway.call(f"/visits/{self.key}", "POST")["pod"]
+                self.answered_at.append(time.monotonic())
+            except Failed as error:
+                self.failures.append(f"{time.strftime('%T')}, last served by {self.pod}: {error}")
+
+    def longest_gap_s(self) -> float:
+        return max(later - earlier for earlier, later in pairwise(self.answered_at))
+
+
+def await_answers(visitors: list[Visitor]) -> None:
+    """Waits until each has had one more answer."""
+    now = time.monotonic()
+
+    def all_answered() -> None:
+        for visitor in visitors:
+            expect(max(visitor.answered_at, default=0) > now, f"no answer for {visitor.key}: {visitor.failures[-1:]}")
+
+    eventually(all_answered, every_s=0.1)
+
+
+@contextlib.contextmanager
+def calls(may_fail_at: str | None = None) -> Iterator[list[Visitor]]:
+    """Calls the example from before the block until after it. Only the keys of the pod `may_fail_at` may fail."""
+    gateway, ended = Gateway(), threading.Event()
+    visitors = [Visitor(f"visitor-{index}") for index in range(VISITORS)]
+    with ThreadPoolExecutor(VISITORS) as pool:
+        running = [pool.submit(visitor.visit, gateway, ended) for visitor in visitors]
+        try:
+            await_answers(visitors)
+            protected = [visitor for visitor in visitors if visitor.pod != may_fail_at]
+            yield visitors
+            await_answers(visitors)
+        finally:
+            ended.set()
+            for task in running:
+                task.result()
+    answered, failed = sum(len(it.answered_at) for it in visitors), sum(len(it.failures) for it in visitors)
+    gap_s = max(visitor.longest_gap_s() for visitor in visitors)
+    say(f"{answered} calls answered, {failed} failed; at most {gap_s:.1f} s between two answers for a key")
+    failures = [failure for visitor in protected for failure in visitor.failures]
+    assert not failures, "\n".join(sorted(failures)[:20])
