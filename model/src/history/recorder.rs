@@ -228,17 +228,17 @@ impl Recorder {
             Cause::EpochFloor if lapsed_at.is_some() => (LAPSED.to_owned(), None),
             Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
             Cause::Assign | Cause::Rebalance | Cause::Released => {
-                let cause = match word.and_then(|word| word.unfit.as_ref()) {
-                    Some(why) => format!("{UNFIT}: {why}"),
-                    None if row.superseded => "superseded".to_owned(),
-                    None if let Some(cause) = planned => cause.to_owned(),
-                    None if row.draining => {
+                let cause = match (word.and_then(|word| word.unfit.as_ref()), planned) {
+                    (Some(why), _) => format!("{UNFIT}: {why}"),
+                    _ if row.superseded => "superseded".to_owned(),
+                    (_, Some(cause)) => cause.to_owned(),
+                    _ if row.draining => {
                         asked_by = self.requesters.get(&id).cloned().flatten();
                         "drained".to_owned()
                     }
-                    None if stopping == Some(true) => "stopped".to_owned(),
-                    None if known.refused => "refused".to_owned(),
-                    None => "rebalanced".to_owned(),
+                    _ if stopping == Some(true) => "stopped".to_owned(),
+                    _ if known.refused => "refused".to_owned(),
+                    _ => "rebalanced".to_owned(),
                 };
                 let since = word.and_then(|word| word.failed_at).unwrap_or(now);
                 (if cold { format!("{cause}, cold: preparing took too long") } else { cause }, Some(since))
