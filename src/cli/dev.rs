@@ -149,18 +149,21 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     }
     let (banner, manager) = (banner(&plan, &cluster, &transport, began), cluster.manager.grpc);
     let cluster = Arc::new(Mutex::new(Some(cluster)));
-    let _control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await?;
-    say(&banner)?;
-    let signal = signals.recv().await;
-    // The terminal may be gone. The cluster still stops in order.
-    let said = say(&format!("{signal}: stopping"));
+    let control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await;
+    // The control port may have failed, or the terminal be gone. The cluster still stops in order.
+    let served = async {
+        let control = control?;
+        say(&banner)?;
+        say(&format!("{}: stopping", signals.recv().await)).map(|()| control)
+    };
+    let served = served.await;
     let stopping = async {
         if let Some(cluster) = cluster.lock().await.take() {
             cluster.stop().await;
         }
     };
     signals.unless_forced(stopping).await?;
-    said.map(|()| Exit::Fine)
+    served.map(|_| Exit::Fine)
 }
 
 fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
