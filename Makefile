@@ -30,7 +30,7 @@ help: ## list what can be run
 	    print "\nDemos, longer checks and releases (docs/testing.md):"; \
 	    for (i = 1; i <= count; i++) if (all[i] in line) print line[all[i]] }' $(MAKEFILE_LIST)
 
-.PHONY: example check setup test-root site
+.PHONY: example check setup test-root site test-site
 example: $(if $(BIN),,protoc) ## run two copies of the README's service, and print what to try
 	$(if $(BIN),,$(CARGO) build --locked --bins)
 	scripts/python-env.sh
@@ -49,6 +49,9 @@ setup: tools ## install all that `make check` and `make test` need; apt needs ro
 
 site: ## build the manual and the API references, with search; a broken link fails
 	scripts/site.sh
+
+test-site: ## see the site's checks find planted faults, and search it in Chromium
+	scripts/site.sh --test
 
 demo: protoc ## real processes killed, frozen and restarted under load; every word counted exactly
 	tests/demos/run.sh demo
@@ -328,12 +331,11 @@ test-manual: package target/release-tests/debian ## run the manual's commands on
 	$(ISOLATED) tests/release/manual.py
 
 test-image: image target/release-tests/debian ## run the image under Compose (root)
-	@scripts/install.sh $(CONTAINERS) $(YAML) qemu-user-static:qemu-aarch64-static
-	@scripts/conda-tool.sh kubernetes-helm:helm docker-compose:$(CURDIR)/target/tools/bin/docker-compose
-	@scripts/python-env.sh
+	@scripts/install.sh $(CONTAINERS) qemu-user-static:qemu-aarch64-static
+	@scripts/conda-tool.sh docker-compose:$(CURDIR)/target/tools/bin/docker-compose
 	$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64)
 
-test-chart: package ## validate the Helm chart and the plain manifests against a real API server (root)
+test-chart: ## validate the Helm chart and the plain manifests against a real API server (root)
 	@scripts/install.sh $(YAML) etcd-server:etcd openssl:openssl iproute2:ip
 	@scripts/conda-tool.sh kubernetes-helm:helm kubernetes-server:kube-apiserver kubernetes-client:$(CURDIR)/target/tools/bin/kubectl
 	$(ISOLATED) tests/release/chart.py

@@ -49,7 +49,17 @@ fn every_rule_that_is_built_names_an_owner_that_exists() {
 fn every_rule_and_case_has_one_row() {
     let text = read("tests/invariants.md") + &read("tests/cases.md");
     let rows = rows(&text);
-    let rules = [("S", 1..=7), ("L", 1..=3), ("R", 1..=46), ("F", 1..=7), ("E", 1..=11), ("P", 1..=9), ("K", 1..=10)];
+    let rules = [
+        ("S", 1..=7),
+        ("L", 1..=3),
+        ("R", 1..=46),
+        ("F", 1..=7),
+        ("E", 1..=11),
+        ("P", 1..=9),
+        ("K", 1..=10),
+        ("O", 1..=6),
+        ("T", 1..=9),
+    ];
     let cases = [("", 1..=48), ("", 65..=69), ("", 72..=91)];
     for (prefix, numbers) in rules.into_iter().chain(cases) {
         for id in numbers.map(|number| format!("{prefix}{number}")) {

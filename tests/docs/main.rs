@@ -5,6 +5,7 @@
 mod bugs;
 mod indexes;
 mod links;
+mod manual;
 mod metrics;
 
 use std::fs;

@@ -1,0 +1,60 @@
+//! The manual's steps fit together, and the messages and rule ids that are quoted exist.
+
+use crate::{files, is_word, quoted, read};
+
+#[test]
+fn the_deployment_starts_etcd_with_pre_vote() {
+    assert!(read("docs/deployment.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));
+}
+
+#[test]
+fn the_deployments_passfile_has_a_line_for_each_host_of_its_urls() {
+    let page = read("docs/deployment.md");
+    let urls = page.split("postgres://leasehold@").skip(1);
+    let hosts: Vec<_> = urls.flat_map(|rest| rest.split('/').next().unwrap().split(',')).collect();
+    assert!(hosts.len() > 1, "{hosts:?}");
+    for host in hosts {
+        assert!(page.contains(&format!("{host}:leasehold:leasehold:")), "no line for {host}");
+    }
+}
+
+#[test]
+fn no_page_imports_generated_code_that_the_python_package_shadows() {
+    let mut pages = files(&[".md"]);
+    pages.retain(|page| ["\nfrom leasehold.v1", "\nimport leasehold.v1"].iter().any(|line| read(page).contains(line)));
+    assert!(pages.is_empty(), "{pages:?}");
+}
+
+#[test]
+fn the_page_on_agents_passes_its_type_to_an_executor() {
+    let page = read("docs/agents.md");
+    assert!(page.contains("Arc::new(Door)") && page.contains("ExecutorProcess::from_loaded("));
+}
+
+#[test]
+fn every_rule_that_a_comment_cites_is_defined() {
+    let rules = read("tests/invariants.md").replace("| Requests ", "| ");
+    let is_id =
+        |word: &&str| word.strip_prefix(|c| "CEFGKLOPQRSTW".contains(c)).is_some_and(|n| n.parse::<u8>().is_ok());
+    let mut undefined = Vec::new();
+    for file in files(&[".rs", ".py", ".ts", ".proto"]) {
+        let text = read(&file);
+        let comments =
+            text.lines().filter(|line| ["//", "/*", "* ", "# ", "\"\"\""].iter().any(|it| line.contains(it)));
+        let ids = comments.flat_map(|line| line.split(|c| !is_word(c))).filter(is_id);
+        undefined.extend(ids.filter(|id| !rules.contains(&format!("\n| {id} |"))).map(|id| format!("{file}: {id}")));
+    }
+    assert!(undefined.is_empty(), "{undefined:#?}");
+}
+
+#[test]
+fn every_message_in_the_tables_of_troubleshooting_is_in_the_source() {
+    let sources = files(&[".rs", ".py", ".ts"]);
+    let source: String = sources.iter().filter(|file| !file.contains("tests")).map(|file| read(file)).collect();
+    let page = read("docs/troubleshooting.md");
+    let rows = page.split("\n\n").filter(|part| part.starts_with("| The message has |")).flat_map(str::lines);
+    let mut messages: Vec<_> = rows.flat_map(|row| quoted(row.split(" | ").next().unwrap())).collect();
+    assert!(messages.len() > 20, "{messages:?}");
+    messages.retain(|message| !source.contains(message));
+    assert!(messages.is_empty(), "{messages:#?}");
+}
