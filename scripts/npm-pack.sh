@@ -17,7 +17,8 @@ pack() {
   cp LICENSE "$1"
   edit "$1" set "version=$version" repository.type=git "repository.url=git+$repository.git"
   file=$(cd "$1" && npm pack --loglevel=error --pack-destination "$dist")
-  report "$dist/$file"
+  # Scripts read the path from the last line.
+  echo "${dist#"$PWD"/}/$file"
 }
 
 stage_library() {
