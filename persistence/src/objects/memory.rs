@@ -36,7 +36,6 @@ struct Namespace {
 #[derive(Default)]
 struct State {
     namespaces: BTreeMap<String, Namespace>,
-    is_away: bool,
     /// With whether the read after it fails.
     fault: Option<(Fault, bool)>,
     fails_next_read: bool,
@@ -48,11 +47,6 @@ struct State {
 pub struct MemoryObjectStore(Mutex<State>);
 
 impl MemoryObjectStore {
-    /// While it is away, every call fails.
-    pub fn set_away(&self, is_away: bool) {
-        self.state().is_away = is_away;
-    }
-
     /// Lets the next batch of writes go wrong. With `hides_outcome`, the read that looks it up is refused.
     pub fn fail_next_write(&self, fault: Fault, hides_outcome: bool) {
         self.state().fault = Some((fault, hides_outcome));
@@ -77,11 +71,7 @@ impl MemoryObjectStore {
     }
 
     fn within<T>(&self, namespace: &str, work: impl FnOnce(&mut Namespace) -> T) -> Result<T, Error> {
-        let mut state = self.state();
-        if state.is_away {
-            return Err(Error::Unavailable("the store is away".to_owned()));
-        }
-        Ok(work(state.namespaces.entry(namespace.to_owned()).or_default()))
+        Ok(work(self.state().namespaces.entry(namespace.to_owned()).or_default()))
     }
 }
 
