@@ -66,7 +66,8 @@ fn at_debug_level_each_shard_has_its_own_line_ownership_changed() {
 #[test]
 fn log_fields_that_are_numbers_are_never_logged_as_text() {
     let numbers = "(shards?|epoch|revision|applied|held|recorded|floor|failed|agents|executors|limit|bytes|code)";
-    let pattern = format!(r"(^|[(,]) *([%?]{numbers},|{numbers} = [%?])");
+    // `?4` is a parameter in SQL.
+    let pattern = format!(r"(^|[(,]) *([%?]{numbers},|{numbers} = [%?]([^0-9]|$))");
     let found = Command::new("grep")
         .args([
             "-rnE",
