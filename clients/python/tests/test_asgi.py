@@ -162,6 +162,29 @@ async def a_failed_join_fails_the_start_after_the_shutdown_code_has_run():
     assert closed
 
 
+async def a_server_that_was_stopped_during_its_start_up_code_does_not_join():
+    class Server:
+        should_exit = False
+
+        def handle_exit(self, *_):
+            self.should_exit = True
+
+    @asynccontextmanager
+    async def lifespan(_):
+        signal.raise_signal(signal.SIGTERM)
+        yield
+
+    previous = signal.signal(signal.SIGTERM, Server().handle_exit)
+    try:
+        async with scripted() as holder:
+            holder.lets_go = True
+            answers = await lifespan_answers(application(join(holder), lifespan))
+            assert not holder.lines
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+    assert [answer["message"] for answer in answers] == ["leasehold cannot join: FAILED: the process was stopped"]
+
+
 async def an_application_without_a_lifespan_joins_and_leaves_too():
     async def bare(scope, receive, send):
         assert scope["type"] == "http"

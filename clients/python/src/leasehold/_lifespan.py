@@ -97,6 +97,9 @@ class Lifespan:
 
     async def _join(self, stop: Stop) -> bool:
         """Joining may take a minute, so a signal breaks it off. Returns whether it has joined."""
+        server = uvicorn_of(stop.previous.get(signal.SIGTERM))
+        if server is not None and server.should_exit:
+            return False  # The signal came during the application's start-up code.
         joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
         asked = asyncio.create_task(stop.asked.wait())
         asked.add_done_callback(lambda _: joining.cancel())
