@@ -156,6 +156,8 @@ build() {
     use_system_tools "$1"
     run_cargo_with_tools
   fi
+  # Scripts expect this machine's binaries where a plain release build leaves them.
+  [ "$1" != "$native" ] || install "$built/shard-manager" "$built/shard-executor" "${CARGO_TARGET_DIR:-target}/release"
 }
 
 run_cargo_with_tools() {
