@@ -117,7 +117,6 @@ class TestService:
             with processes.frozen(*(processes.of_pod(victim) if state == "frozen" else ())):
                 shell(f"kubectl delete pod {victim} --force --grace-period=0")
                 eventually(lambda: expect(all(it.pod != victim for it in visitors), "some keys have not moved"))
-                eventually(lambda: step("shard-manager forget", POD=victim))  # It is refused until the lease ends.
                 settle()
         assert max(visitor.longest_gap_s() for visitor in visitors) <= FAILOVER_S
         assert max(visitor.longest_gap_s() for visitor in others) <= FAILOVER_S / 3

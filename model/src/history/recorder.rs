@@ -17,6 +17,8 @@ const CATCH_UP: usize = 4;
 
 /// The cause of a gap in which an owner had no lease by its own clock.
 const LAPSED: &str = "its owner had no answer from a manager";
+/// The cause when an owner was asked to stop.
+pub(super) const STOPPED: &str = "stopped";
 /// The causes after a failure.
 pub(super) const LEASE_LAPSED: &str = "lease lapsed";
 pub(super) const RESTARTED: &str = "restarted";
@@ -224,7 +226,7 @@ impl Recorder {
             Cause::Reaped => (LEASE_LAPSED.to_owned(), heard_at),
             Cause::Replaced => (RESTARTED.to_owned(), heard_at),
             Cause::Deregistered if stopping == Some(false) => (RESTARTED.to_owned(), heard_at),
-            Cause::Deregistered => ("stopped".to_owned(), Some(now)),
+            Cause::Deregistered => (STOPPED.to_owned(), Some(now)),
             Cause::EpochFloor if lapsed_at.is_some() => (LAPSED.to_owned(), None),
             Cause::EpochFloor => ("its owner needed a higher epoch".to_owned(), None),
             Cause::Assign | Cause::Rebalance | Cause::Released => {
@@ -236,7 +238,7 @@ impl Recorder {
                         asked_by = self.requesters.get(&id).cloned().flatten();
                         "drained".to_owned()
                     }
-                    _ if stopping == Some(true) => "stopped".to_owned(),
+                    _ if stopping == Some(true) => STOPPED.to_owned(),
                     _ if known.refused => "refused".to_owned(),
                     _ => "rebalanced".to_owned(),
                 };

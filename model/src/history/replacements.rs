@@ -1,14 +1,15 @@
 //! Which of the names that left were replaced by new names, as in a rollout. Nobody waits for those.
 //!
-//! Each new name replaces one that left at most, so a fleet that has shrunk always misses somebody.
+//! Each new name replaces one that left at most, so a fleet that has shrunk always misses somebody, until
+//! the operator forgets that name.
 //!
 //! | The new name came | It replaces the one that left |
 //! | --- | --- |
 //! | after that one's last sign of life | always |
-//! | before | if that one stopped in order and they did not start together, or if the whole fleet has been exchanged |
+//! | before | if that one was asked to stop and they did not start together, or if the whole fleet has been exchanged |
 
 use super::History;
-use super::recorder::{LEASE_LAPSED, RESTARTED, UNFIT};
+use super::recorder::{LEASE_LAPSED, RESTARTED, STOPPED, UNFIT};
 use crate::ids::ExecutorName;
 use crate::state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,10 @@ struct Stay {
     left: Option<i64>,
     /// When it last served, if it lost its last shards by a failure.
     failed: Option<i64>,
+    /// Whether it has begun to hand its shards over for a stop.
+    is_stopping: bool,
+    /// Whether the operator has said that it needs no replacement.
+    is_forgotten: bool,
 }
 
 impl History {
@@ -37,7 +42,8 @@ impl History {
         let stays = self.stays(state);
         let came = |stay: &Stay| stay.came.filter(|_| !stay.is_old);
         let mut arrivals = BTreeSet::from_iter(stays.iter().filter_map(|(name, it)| Some((came(it)?, Some(*name)))));
-        let departures = BTreeSet::from_iter(stays.iter().filter_map(|(name, it)| Some((it.left?, *name))));
+        let awaited = stays.iter().filter(|(_, it)| !it.is_forgotten);
+        let departures = BTreeSet::from_iter(awaited.filter_map(|(name, it)| Some((it.left?, *name))));
         let oldest_present = state.executors().map(|(_, row)| came(&stays[&row.name])).min().flatten();
         let is_of_old_fleet = |stay: &Stay| came(stay) < oldest_present && oldest_present <= stay.left;
         let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(came));
@@ -51,7 +57,7 @@ impl History {
             let after_start = |ms| came(stay).map_or(i64::MIN, |came| came.saturating_add(ms));
             let earliest = match oldest_present {
                 Some(oldest) if is_exchanged && is_of_old_fleet(stay) => oldest,
-                _ if stay.failed.is_some() || (stay.came.is_none() && !stay.is_old) => left,
+                _ if (stay.failed.is_some() && !stay.is_stopping) || (stay.came.is_none() && !stay.is_old) => left,
                 _ => after_start(TOGETHER_MS).min(left),
             };
             let earliest = earliest.max(after_start(1)).max(left.saturating_sub(WITHIN_MS));
@@ -72,15 +78,17 @@ impl History {
                     let stay = stays.entry(from).or_insert(Stay { is_old: true, ..Stay::default() });
                     let failed = [LEASE_LAPSED, RESTARTED, UNFIT].iter().any(|cause| transfer.cause.starts_with(cause));
                     stay.failed = failed.then(|| transfer.since_ms.unwrap_or(entry.at_ms));
+                    stay.is_stopping |= transfer.cause.starts_with(STOPPED);
                 }
                 if let Some(to) = &transfer.to {
                     let stay = stays.entry(to).or_default();
-                    (stay.came, stay.failed) = (stay.came.or(Some(entry.at_ms)), None);
+                    (stay.came, stay.failed, stay.is_stopping) = (stay.came.or(Some(entry.at_ms)), None, false);
                 }
             }
             for name in &entry.left {
                 let stay = stays.entry(name).or_default();
                 stay.left = stay.failed.or(Some(entry.at_ms));
+                stay.is_forgotten = state.is_forgotten(name, entry.revision);
             }
         }
         for (_, row) in state.executors() {
@@ -90,5 +98,54 @@ impl History {
             stay.came = Some(stay.came.map_or(row.registered_at_ms, |came| came.min(row.registered_at_ms)));
         }
         stays
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{Entry, Recorder, Transfer};
+    use crate::{Revision, ShardCount};
+
+    /// Each step is a second and a transfer: from whom, to whom, why, and whether the giver leaves.
+    fn replaced(steps: &[(&str, &str, &str, bool)], forgotten: &[&str]) -> Vec<String> {
+        let name = |name: &str| ExecutorName::new(name).unwrap();
+        let entries = steps.iter().zip(1_u32..).map(|(&(from, to, cause, leaves), second)| Entry {
+            revision: Revision(second.into()),
+            at_ms: i64::from(second) * 1000,
+            transfers: vec![Transfer {
+                count: 1,
+                from: Some(name(from)),
+                to: Some(name(to)),
+                cause: cause.to_owned(),
+                ..Transfer::default()
+            }],
+            left: Vec::from_iter(leaves.then(|| name(from))),
+        });
+        let mut recorder = Recorder::default();
+        recorder.restore(entries.collect());
+        let mut state = ClusterState::empty("test".parse().unwrap(), ShardCount::new(1).unwrap());
+        for gone in forgotten {
+            state.forget(&name(gone), Revision(100)).unwrap();
+        }
+        recorder.history().replaced(&state).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_host_that_is_killed_while_it_stops_is_replaced_by_one_that_came_meanwhile() {
+        let after = |cause| replaced(&[("old", "new", cause, false), ("old", "new", LEASE_LAPSED, true)], &[]);
+        assert_eq!(after(STOPPED), ["old"]);
+        assert!(after("rebalanced").is_empty());
+    }
+
+    #[test]
+    fn a_forgotten_name_leaves_the_next_new_name_to_a_host_that_failed() {
+        let steps = [
+            ("failed", "surplus", "rebalanced", false),
+            ("surplus", "failed", STOPPED, true),
+            ("failed", "new", LEASE_LAPSED, true),
+        ];
+        assert_eq!(replaced(&steps, &[]), ["surplus"]);
+        assert_eq!(replaced(&steps, &["surplus"]), ["failed"]);
     }
 }
