@@ -167,6 +167,7 @@ run_cargo_with_tools() {
 
 # run_cargo [VARIABLE=VALUE...]. Another Rust may be slightly older than rust-version: distributions lag behind.
 run_cargo() {
+  # Optimising the whole program at once takes longer, but keeps the image within its size limit.
   env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --release --bins --target "$target" \
-    ${rust:+--ignore-rust-version}
+    --config 'profile.release.lto="fat"' ${rust:+--ignore-rust-version}
 }
