@@ -48,7 +48,8 @@ export interface MiddlewareOptions {
  */
 export class ShardMiddleware<State> {
   readonly #options: MiddlewareOptions;
-  readonly #exchanges = new WeakMap<object, Exchange<State>>();
+  /** The property of a request that holds its exchange. A `WeakMap` would make garbage collection much slower. */
+  readonly #property = Symbol("leasehold");
   #member: Member<State> | undefined;
 
   /** If the server listens while the process joins, pass the promise of `join`, and await it as well. */
@@ -78,7 +79,7 @@ export class ShardMiddleware<State> {
       const isRequest = event === "request" || event === "checkContinue" || event === "upgrade";
       if (!isRequest || !(request instanceof IncomingMessage)) return emit(...args);
       observeListeners(server, event, this.#observe);
-      if (this.#exchanges.has(request)) return emit(...args);
+      if (this.#exchangeOf(request)) return emit(...args);
       const exchange = this.#open(request, output);
       keepUntilClosed(open, exchange, output);
       exchange.scope.run(() => this.#serve(exchange, () => emit(...args))).catch((error) => exchange.fail(error));
@@ -92,7 +93,7 @@ export class ShardMiddleware<State> {
     // Without a listener, Node.js would ask for the body before the request can be refused.
     return server.on("checkContinue", (request, response) => {
       if (server.listenerCount("checkContinue") > 1) return;
-      if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
+      if (this.#exchangeOf(request)?.scope.entered) response.writeContinue();
       else deferContinue(request, response);
       server.emit("request", request, response);
     });
@@ -104,14 +105,18 @@ export class ShardMiddleware<State> {
    * @throws Error with the `status` 400 if the request has no key.
    */
   entry(request: IncomingMessage | { raw: IncomingMessage }): RequestEntry<State> {
-    const exchange = this.#exchanges.get(request instanceof IncomingMessage ? request : request?.raw);
+    const exchange = this.#exchangeOf(request instanceof IncomingMessage ? request : request?.raw);
     if (!exchange) throw new TypeError("request: it did not come through a server that was given to attach");
     const entry = exchange.entry();
     if (!entry) throw new InvalidKey("key: the request has none");
     return entry;
   }
 
-  readonly #observe: Method = (result, request) => this.#exchanges.get(request as object)?.waitFor(result);
+  readonly #observe: Method = (result, request) => this.#exchangeOf(request)?.waitFor(result);
+
+  #exchangeOf(request: unknown): Exchange<State> | undefined {
+    return (request as Record<symbol, Exchange<State>> | undefined)?.[this.#property];
+  }
 
   #open(request: IncomingMessage, output: ServerResponse | Duplex): Exchange<State> {
     const member = this.#member;
@@ -122,7 +127,7 @@ export class ShardMiddleware<State> {
       output instanceof ServerResponse
         ? new PlainExchange<State>(request, output, receiver)
         : new UpgradeExchange<State>(request, output, receiver);
-    this.#exchanges.set(request, exchange);
+    Object.defineProperty(request, this.#property, { value: exchange });
     return exchange;
   }
 

@@ -177,13 +177,14 @@ function aborted(): Error {
 /** Sets headers in any form that `writeHead` takes: an object, pairs, or a flat list in which a name may repeat. */
 function setHeaders(response: ServerResponse, headers: unknown): void {
   if (!headers) return;
-  const list = Array.isArray(headers) ? headers : Object.entries(headers);
-  const flat = Array.isArray(list[0]) ? list.flat() : list;
   const seen = new Set<string>();
-  for (let at = 0; at < flat.length; at += 2) {
-    const name = String(flat[at]).toLowerCase();
-    if (seen.has(name)) response.appendHeader(flat[at], flat[at + 1]);
-    else response.setHeader(flat[at], flat[at + 1]);
-    seen.add(name);
-  }
+  const set = (name: string, value: string): void => {
+    const lowerCase = String(name).toLowerCase();
+    if (seen.has(lowerCase)) response.appendHeader(name, value);
+    else response.setHeader(name, value);
+    seen.add(lowerCase);
+  };
+  if (!Array.isArray(headers)) for (const name of Object.keys(headers)) set(name, Reflect.get(headers, name));
+  else if (Array.isArray(headers[0])) for (const [name, value] of headers) set(name, value);
+  else for (let at = 0; at < headers.length; at += 2) set(headers[at], headers[at + 1]);
 }

@@ -1,4 +1,4 @@
-/** Counts the objects in memory, and evicts those that were used longest ago (K8). */
+/** Holds the objects in memory, and evicts those that were used longest ago (K8). */
 
 import type { Clock } from "../clock.js";
 import { unscoped } from "../scope.js";
@@ -13,6 +13,8 @@ export class Cache {
   evictions = 0;
   readonly #limits: Required<CacheOptions>;
   readonly #clock: Clock;
+  /** By kind and key. */
+  readonly #objects = new Map<string, Map<string, CachedObject>>();
   /** The ends of the list of objects that are not in use. A `Set` gets slow when its first item is removed often. */
   #oldest: CachedObject | undefined;
   #newest: CachedObject | undefined;
@@ -22,6 +24,22 @@ export class Cache {
     const { cacheObjects = 100_000, cacheBytes = 256 * 1024 * 1024, cacheIdleMs = 300_000 } = options;
     this.#limits = { cacheObjects, cacheBytes, cacheIdleMs };
     this.#clock = clock;
+  }
+
+  find(kind: string, key: string): CachedObject | undefined {
+    return this.#objects.get(kind)?.get(key);
+  }
+
+  add(object: CachedObject): void {
+    const { kind, key } = object.address;
+    this.#objects.set(kind, (this.#objects.get(kind) ?? new Map()).set(key, object));
+    this.count++;
+  }
+
+  delete(object: CachedObject): void {
+    this.#objects.get(object.address.kind)?.delete(object.address.key);
+    this.unlist(object);
+    this.count--;
   }
 
   /** Keeps `object` from being evicted. */

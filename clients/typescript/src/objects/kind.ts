@@ -93,11 +93,13 @@ export class Kind<T> implements Objects<T> {
 
   /** Checks the key and the lease (K2). A running block may read its own shard during a hand-over. */
   #find(key: string): CachedObject | undefined {
-    checkKey("key", key);
-    const { member } = this.#runtime;
-    const shard = member.shards.shardOf(key);
+    const { member, cache } = this.#runtime;
+    // The key of a cached object has been checked and hashed.
+    const cached = cache.find(this.#name, key);
+    if (!cached) checkKey("key", key);
+    const shard = cached?.shard.assignment.lease.shard ?? member.shards.shardOf(key);
     const assignment = admitting(member, shard) ?? ifHeldByBlock(member.host.assignments.get(shard));
-    return assignment && this.#runtime.objectsOf(assignment).object(this.#name, key);
+    return assignment && (cached ?? this.#runtime.objectsOf(assignment).object(this.#name, key));
   }
 
   #admitTurn(key: string): Access | undefined {

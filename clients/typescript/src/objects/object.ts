@@ -36,7 +36,8 @@ export class CachedObject {
   constructor(shard: ShardObjects, kind: string, key: string) {
     this.shard = shard;
     this.address = { kind, key, epoch: shard.assignment.offered };
-    shard.runtime.cache.count++;
+    shard.objects.add(this);
+    shard.runtime.cache.add(this);
   }
 
   /** Keeps the object in memory until `unpin`, or the end of its assignment. */
@@ -57,12 +58,10 @@ export class CachedObject {
   }
 
   remove(): void {
-    const { cache } = this.shard.runtime;
     this.#set(undefined);
     this.#removed = true;
-    this.shard.forget(this);
-    cache.unlist(this);
-    cache.count--;
+    this.shard.objects.delete(this);
+    this.shard.runtime.cache.delete(this);
   }
 
   /** All callers share one load. The holder answers in order, so its answer cannot replace a later commit. */

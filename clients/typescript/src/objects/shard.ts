@@ -9,8 +9,7 @@ export class ShardObjects {
   readonly runtime: Runtime;
   readonly assignment: Assignment<unknown>;
   readonly accesses = new Set<Access>();
-  /** By kind and key. */
-  readonly #objects = new Map<string, Map<string, CachedObject>>();
+  readonly objects = new Set<CachedObject>();
 
   constructor(runtime: Runtime, assignment: Assignment<unknown>) {
     this.runtime = runtime;
@@ -21,22 +20,13 @@ export class ShardObjects {
       });
     }
     assignment.over.signal.addEventListener("abort", () => {
-      for (const objects of this.#objects.values()) for (const object of objects.values()) object.remove();
+      for (const object of this.objects) object.remove();
     });
   }
 
   /** Finds or adds an object. The caller must pin it at once. */
   object(kind: string, key: string): CachedObject {
-    const objects = this.#objects.get(kind) ?? new Map<string, CachedObject>();
-    let object = objects.get(key);
-    if (!object) {
-      object = new CachedObject(this, kind, key);
-      this.#objects.set(kind, objects.set(key, object));
-    }
-    return object;
-  }
-
-  forget({ address: { kind, key } }: CachedObject): void {
-    this.#objects.get(kind)?.delete(key);
+    // A shard has one assignment at a time, so a cached object belongs to this one.
+    return this.runtime.cache.find(kind, key) ?? new CachedObject(this, kind, key);
   }
 }
