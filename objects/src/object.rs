@@ -1,15 +1,19 @@
 //! One object in memory: its committed row, and the queue of its turns.
 
 use crate::storage::{Change, Commit, ObjectId, Row, Storage};
-use crate::{Error, State, error};
+use crate::{Error, State, error, lock};
 use leasehold_shards::Lease;
 use prometheus_client::metrics::gauge::Gauge;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::Instant;
 
 const MAX_WAITING_TURNS: usize = 1024;
+/// A turn that has run this long is logged when another has to wait for it.
+const LONG_TURN: Duration = Duration::from_secs(10);
 
 /// The right to change an object.
 pub(crate) type TurnGuard = OwnedMutexGuard<()>;
@@ -24,6 +28,8 @@ pub(crate) struct Object {
     row: watch::Sender<Option<Row>>,
     loading: Mutex<()>,
     turns: Arc<Mutex<()>>,
+    /// When the last turn began, unless it has been logged.
+    turn_began: std::sync::Mutex<Option<Instant>>,
     waiting: AtomicUsize,
 }
 
@@ -47,6 +53,7 @@ impl Object {
             row: watch::Sender::new(None),
             loading: Mutex::default(),
             turns: Arc::default(),
+            turn_began: std::sync::Mutex::default(),
             waiting: AtomicUsize::new(0),
         }
     }
@@ -64,7 +71,18 @@ impl Object {
         if ahead >= MAX_WAITING_TURNS {
             return Err(Error::Overloaded(self.about(format!("{MAX_WAITING_TURNS} turns wait already; try again"))));
         }
-        Ok(Arc::clone(&self.turns).lock_owned().await)
+        if self.turns.try_lock().is_err() {
+            self.log_long_turn();
+        }
+        let turn = Arc::clone(&self.turns).lock_owned().await;
+        *lock(&self.turn_began) = Some(Instant::now());
+        Ok(turn)
+    }
+
+    fn log_long_turn(&self) {
+        let Some(began) = lock(&self.turn_began).take_if(|began| began.elapsed() >= LONG_TURN) else { return };
+        let (kind, key, seconds) = (&*self.id.kind, &*self.id.key, began.elapsed().as_secs());
+        tracing::warn!(kind, key, seconds, "a turn holds up others; give its waits a timeout");
     }
 
     /// The committed row. No commit runs while it is loaded, because a turn needs the row first.

@@ -137,3 +137,16 @@ async fn k10_a_state_that_could_not_be_read_again_is_not_stored() {
     assert_eq!(refused.unwrap_err().code(), "INVALID_STATE");
     assert_eq!(numbers.read("a").await, Ok(0.0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_that_keeps_others_waiting_for_long_is_logged_once() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let _logging =
+        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish());
+    let (_cluster, _test, counts) = start().await;
+    let _stuck = hold(&counts, pending()).await;
+    for warnings in [0, 1, 1] {
+        tokio::time::timeout(Duration::from_secs(10), add(&counts, "1")).await.unwrap_err();
+        assert_eq!(std::fs::read_to_string(&log).unwrap().matches("a turn holds up others").count(), warnings);
+    }
+}

@@ -265,3 +265,35 @@ async def turns_are_counted_by_outcome_and_as_load():
             assert await shop.metric(f'turns_total{{kind="cart",outcome="{outcome}"}}') == 1
         assert shop.test.load_of(0) == 5
         assert (await shop.shards.metrics()).endswith("\n# EOF\n")
+
+
+async def a_turn_that_keeps_others_waiting_for_long_is_logged_once(caplog, monkeypatch):
+    async def hang():
+        async with shop.carts.open("a"):
+            await forever()
+
+    async with opened() as shop:
+        stuck = await started(hang())
+        waiting = [await started(shop.add())]
+        assert "holds up" not in caplog.text
+        monkeypatch.setattr("leasehold._access.LONG_TURN_S", 0)
+        waiting += [await started(shop.add()), await started(shop.add())]
+        assert caplog.text.count("cart 'a': a turn holds up others") == 1
+        stuck.cancel()
+        assert await asyncio.gather(*waiting) == [1, 2, 3]
+
+
+async def a_result_is_checked_without_an_idempotency_key_too():
+    async with opened() as shop:
+        with fails("INVALID_STATE", "result"):
+            async with shop.carts.open("a") as cart:
+                cart.state["n"], cart.result = 1, {1}
+        assert shop.row() is None
+
+
+async def after_a_repeated_turn_the_state_is_the_stored_one():
+    async with opened() as shop:
+        for n in (1, 2):
+            async with shop.carts.open("a", idempotency_key="1") as cart:
+                cart.state["n"] = n
+            assert cart.state == {"n": 1}

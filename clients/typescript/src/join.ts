@@ -20,7 +20,7 @@ export async function join<State = undefined>(
   const wire = wireOptions(managers, options);
   const { handler, logger = console, address = "" } = options;
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
-  const objects = options.store ? { ...options, wallClock: Date.now, idleClock: () => performance.now() } : undefined;
+  const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
   const member = new Member({ name, handler, logger, clock: bootClock, objects });
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {

@@ -73,7 +73,7 @@ export class TestShards<State = undefined> {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
     const now = (): number => this.#store.now;
-    const objects = { ...options, wallClock: now, idleClock: now };
+    const objects = { ...options, wallClock: now, steadyClock: now };
     const member = new Member({ name: "test", handler, logger, clock: () => bootClock() + this.#sleptMs, objects });
     this.#store = new TestStore(member.objects as Runtime);
     this.#member = member;

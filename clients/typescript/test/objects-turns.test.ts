@@ -139,3 +139,21 @@ test("K9: open fails inside a turn and its tasks, but only while the block runs"
   open();
   assert.equal(await later, 1);
 });
+
+test("a turn that keeps others waiting for long is logged once", async () => {
+  const { objects, cluster, logs } = await counters();
+  const { finish } = await slowTurn(objects);
+  const warnings = () => logs.filter((line) => line.includes('counter "a": a turn holds up others')).length;
+  const waiting = [objects.open("a", add)];
+  assert.equal(warnings(), 0);
+  await cluster.advance(10_000);
+  waiting.push(objects.open("a", add), objects.open("a", add));
+  finish();
+  assert.deepEqual([await Promise.all(waiting), warnings()], [[2, 3, 4], 1]);
+});
+
+test("an invalid state names its object", async () => {
+  const { objects } = await counters();
+  const turn = objects.open("a", ({ state }) => Object.assign(state, { extra: new Date() }));
+  await assert.rejects(turn, { code: "INVALID_STATE", object: 'counter "a"' });
+});

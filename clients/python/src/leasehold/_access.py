@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from ._assignment import Assignment
 from ._channel import Message
+from ._clock import now
 from ._kind import Encoded, Kind
 from ._object_errors import ObjectError, object_error
 from ._options import in_our_names
@@ -17,6 +20,10 @@ from ._options import in_our_names
 if TYPE_CHECKING:
     from ._store import Store
 
+log = logging.getLogger("leasehold")
+
+# A turn that has run this long is logged when another has to wait for it.
+LONG_TURN_S = 10
 # After a commit that failed with another code, the row may differ from the cached state.
 ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE")
 
@@ -58,6 +65,8 @@ class Access:
     # The task that runs the service's block or callback now.
     task: asyncio.Task[object] | None = None
     _queued = _committing = False
+    # When it got the turn. Infinite before that, and once it has been logged.
+    _began = math.inf
     _woken: asyncio.Future[None] | None = None
     _load_failure: Message | None = None
 
@@ -110,7 +119,9 @@ class Access:
     async def take_turn(self) -> None:
         """Returns when this is the first in the key's queue, and the object is loaded."""
         cached = self.cached
-        self._store.waiting_turns += bool(cached.turns)
+        if cached.turns:
+            self._store.waiting_turns += 1
+            cached.turns[0]._log_if_long()
         cached.turns.append(self)
         self._queued = True
         # Those who arrive during a load share its failure. One by one, each would wait for store_timeout.
@@ -121,6 +132,13 @@ class Access:
         # No commit begins during a load, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
+        self._began = now()
+
+    def _log_if_long(self) -> None:
+        if (seconds := now() - self._began) >= LONG_TURN_S:
+            self._began = math.inf
+            message = "%s: a turn holds up others, and has run for %d s; give its waits a timeout"
+            log.warning(message, self.cached, seconds)
 
     def leave_queue(self) -> None:
         if self._queued:

@@ -163,12 +163,14 @@ class TurnContext(Generic[T]):
         """K4: stores state, alarm and result together. Returns the outcome for the metrics."""
         kind, key, turn, cached = self._kind, self._key, self._turn, self._access.cached
         if self._first_result is not None:
-            turn.result = kind.decode_result(key, self._first_result)
+            turn.state, turn.result = cached.decode(), kind.decode_result(key, self._first_result)
             return "repeated"
         change = Change(deletes=cached.data is not None) if turn._deletes else self._change()
+        # A bad result must fail in tests too, and not only for the callers that send a key.
+        result = "null" if turn.result is None else kind.encode_result(key, turn.result)
         if self._idempotency_key is not None:
-            change.idempotency_key, change.result = self._idempotency_key, kind.encode_result(key, turn.result)
-            turn.result = kind.decode_result(key, change.result)
+            change.idempotency_key, change.result = self._idempotency_key, result
+            turn.result = kind.decode_result(key, result)
         elif change.data is None and not change.deletes and (not change.sets_alarm or change.alarm == cached.alarm):
             cached.alarm_sets += change.sets_alarm
             return "unchanged"

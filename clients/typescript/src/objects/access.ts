@@ -5,6 +5,9 @@ import { ObjectError } from "./errors.js";
 import type { CachedObject, Row } from "./object.js";
 import type { Change } from "./wire.js";
 
+/** A turn that has run this long is logged when another has to wait for it. */
+const LONG_TURN_MS = 10_000;
+
 export class Access {
   readonly object: CachedObject;
   readonly scope = currentScope();
@@ -14,6 +17,8 @@ export class Access {
   #controller: AbortController | undefined;
   #stopWaiting: ((error: ObjectError) => void) | undefined;
   #onTurn: (() => void) | undefined;
+  /** When it got the turn. Infinite before that, and once it has been logged. */
+  #began = Infinity;
 
   /** `end` must follow. */
   constructor(object: CachedObject) {
@@ -59,12 +64,15 @@ export class Access {
   /** Waits for the object's turn, and for its row. */
   takeTurn(): Row | Promise<Row> {
     const { queue, shard } = this.object;
-    if (queue.push(this) === 1) return this.#row();
+    const [first] = queue;
+    queue.push(this);
+    if (!first) return this.#begin();
+    first.#logIfLong();
     shard.runtime.metrics.waitingTurns++;
     const turn = new Promise<void>((resolve) => {
       this.#onTurn = resolve;
     });
-    return this.wait(turn).then(() => this.#row());
+    return this.wait(turn).then(() => this.#begin());
   }
 
   /** Passes the turn on, or leaves the queue. */
@@ -98,8 +106,18 @@ export class Access {
     object.shard.assignment.calls.end();
   }
 
-  #row(): Row | Promise<Row> {
-    const { row, loading } = this.object;
+  #logIfLong(): void {
+    const { address, shard } = this.object;
+    const ms = shard.runtime.steadyClock() - this.#began;
+    if (ms < LONG_TURN_MS) return;
+    this.#began = Infinity;
+    const what = `a turn holds up others, and has run for ${Math.floor(ms / 1000)} s; give its waits a timeout`;
+    shard.runtime.member.host.logger.warn(`leasehold: ${address.kind} ${JSON.stringify(address.key)}: ${what}`);
+  }
+
+  #begin(): Row | Promise<Row> {
+    const { row, loading, shard } = this.object;
+    this.#began = shard.runtime.steadyClock();
     return row && !loading ? row : this.wait(this.object.load());
   }
 

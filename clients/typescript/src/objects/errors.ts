@@ -35,6 +35,8 @@ export class ObjectError extends LeaseholdError {
   override name = "ObjectError";
   /** Why the call failed. */
   declare readonly code: ObjectErrorCode;
+  /** With `INVALID_STATE`: the kind and the key, such as `cart "alice"`. */
+  declare object?: string;
 
   /** @param options.cause The error that led to this one. */
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {

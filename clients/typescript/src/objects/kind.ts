@@ -53,7 +53,7 @@ export class Kind<T> implements Objects<T> {
       return await this.#commit(access, draft, value, idempotencyKey);
     } catch (error) {
       this.#turns[call ? "failed" : "refused"]++;
-      if (call || currentScope()?.entered) throw noted(error);
+      if (call || currentScope()?.entered) throw this.#noted(key, error);
       return this.#fail(key, error);
     } finally {
       call?.release();
@@ -143,7 +143,16 @@ export class Kind<T> implements Objects<T> {
 
   /** Fails a call of which no block has run. If its shard has left, the caller may repeat it elsewhere. */
   #fail(key: string, error: unknown): Promise<never> {
-    return hasCode(error, "TURN_CANCELLED") ? this.#refuse(key) : Promise.reject(noted(error));
+    return hasCode(error, "TURN_CANCELLED") ? this.#refuse(key) : Promise.reject(this.#noted(key, error));
+  }
+
+  /** Lets the middleware send the error's own response, even if a framework catches the error. */
+  #noted(key: string, error: unknown): unknown {
+    if (!(error instanceof ObjectError)) return error;
+    if (error.code === "INVALID_STATE") error.object ??= `${this.#name} ${JSON.stringify(key)}`;
+    const scope = currentScope();
+    if (scope) scope.failures = (scope.failures ?? new Map()).set(error.code, error);
+    return error;
   }
 
   async #refuse(key: string): Promise<never> {
@@ -167,11 +176,4 @@ async function load(object: CachedObject): Promise<Row> {
   } finally {
     access.end();
   }
-}
-
-/** Lets the middleware send the error's own response, even if a framework catches the error. */
-function noted(error: unknown): unknown {
-  const scope = currentScope();
-  if (scope && error instanceof ObjectError) scope.failures = (scope.failures ?? new Map()).set(error.code, error);
-  return error;
 }

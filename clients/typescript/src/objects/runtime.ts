@@ -19,8 +19,8 @@ export interface ObjectsSetup extends CacheOptions {
   readonly storeTimeoutMs?: number;
   /** Unix milliseconds, for alarms. */
   readonly wallClock: () => number;
-  /** Measures how long an object is idle. */
-  readonly idleClock: Clock;
+  /** Measures how long an object is idle, or a turn runs. */
+  readonly steadyClock: Clock;
 }
 
 export class Runtime {
@@ -29,6 +29,7 @@ export class Runtime {
   readonly cache: Cache;
   readonly metrics: Metrics;
   readonly wallClock: () => number;
+  readonly steadyClock: Clock;
   readonly #alarms = new Alarms(this);
   readonly #kinds = new Set<string>();
   readonly #shards = new WeakMap<Assignment<unknown>, ShardObjects>();
@@ -36,9 +37,10 @@ export class Runtime {
   constructor(member: Member<unknown>, setup: ObjectsSetup) {
     this.member = member;
     this.store = new Store(member.host.logger, setup.storeTimeoutMs);
-    this.cache = new Cache(setup, setup.idleClock);
+    this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);
     this.wallClock = setup.wallClock;
+    this.steadyClock = setup.steadyClock;
   }
 
   declare<T>(kind: string, options: KindOptions<T>): Objects<T> {
