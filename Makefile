@@ -21,7 +21,7 @@ BINARIES = $(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/debug)
 
 .PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
-EVERYDAY = example dev check fix test test-root setup site
+EVERYDAY = example dev check fix test test-root setup site wheel npm
 help: ## list what can be run
 	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" ' \
 	  /^[a-z-]+:.*## / { line[$$1] = sprintf("  make %-20s %s", $$1, $$2); all[++count] = $$1 } \
@@ -144,7 +144,7 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint test-python test-node build-tests ## formatting, clippy, doc tests and the tests that need no root; writes nothing to the tree
+verify: lint test-python test-node build-tests ## `make test` without its first step, which installs the servers
 	$(CARGO) test --locked --workspace --doc --quiet
 	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
 
