@@ -126,7 +126,7 @@ mod tests {
         recorder.restore(entries.collect());
         let mut state = ClusterState::empty("test".parse().unwrap(), ShardCount::new(1).unwrap());
         for gone in forgotten {
-            state.forget(&name(gone), Revision(100)).unwrap();
+            assert!(state.forget(&name(gone), Revision(100)).is_ok());
         }
         recorder.history().replaced(&state).iter().map(ToString::to_string).collect()
     }
