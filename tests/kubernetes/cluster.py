@@ -65,6 +65,12 @@ def names(prefix: str = "") -> set[str]:
     return {pod.name for pod in pods(prefix)}
 
 
+def delete_pods(arguments: str) -> None:
+    """Waits until they have gone. kubectl itself can wait for ever if a StatefulSet makes a pod of the same name."""
+    shell(f"kubectl delete pods --wait=false {arguments}")
+    eventually(lambda: expect(not any(pod.stopping for pod in pods()), "pods are stopping"))
+
+
 def scale(replicas: int) -> None:
     step("kubectl scale", REPLICAS=replicas)
 

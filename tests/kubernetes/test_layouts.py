@@ -9,6 +9,7 @@ from callers import Gateway, calls
 from cluster import (
     SMALL_REQUESTS,
     await_pods,
+    delete_pods,
     expect_not_ready,
     names,
     owners,
@@ -52,10 +53,10 @@ def test_sqlite_volumes_outlast_their_pods() -> None:
     deploy("values.yaml")
     settle()
     assert increment() == 1
-    shell("kubectl delete pods --selector=app.kubernetes.io/component=executor")
+    delete_pods("--selector=app.kubernetes.io/component=executor")
     settle()
     before = shards()
-    shell("kubectl delete pod leasehold-manager-0")
+    delete_pods("leasehold-manager-0")
     settle()
     assert shards() == before
     assert owners() == names("leasehold-executor")
@@ -74,7 +75,7 @@ def test_standbys_are_added_take_over_and_are_removed_without_a_move() -> None:
 
     old = eventually(leader)
     with processes.frozen(*processes.of_pod(old)):  # It is killed before it can resign.
-        shell(f"kubectl delete pod {old} --now")
+        delete_pods(f"{old} --now")
     await_pods()  # `status` goes on reporting the killed manager's address.
     assert (shards(), increment()) == (before, 3)
 

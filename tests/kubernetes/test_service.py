@@ -10,6 +10,7 @@ from callers import Gateway, await_answers, calls
 from cluster import (
     MANUAL,
     SMALL_REQUESTS,
+    delete_pods,
     expect_not_ready,
     items,
     manager,
@@ -131,7 +132,7 @@ class TestService:
         with calls() as visitors:
             with processes.frozen(database), processes.frozen(*processes.children(database)):
                 eventually(extends_leases)
-                shell("kubectl delete pod leasehold-manager-1")
+                delete_pods("leasehold-manager-1")
                 eventually(extends_leases)
                 await_answers(visitors)
             settle()
