@@ -85,10 +85,11 @@ fn the_history_has_the_time_of_a_lapse_that_cost_no_lease_at_the_manager() {
     cluster(1, async |world| {
         let a = world.start_with("a", cold(SECOND), |it| it.clock_allowance_ppm(100_000)).await.unwrap();
         a.settles().await;
-        a.cut.send_replace(true);
+        // A cut could hold back the report of the lapse, and the leader cannot know for how long.
+        a.frozen.send_replace(true);
         a.holds(0, LEASE).await;
         sleep(Duration::from_millis(100)).await;
-        a.cut.send_replace(false);
+        a.frozen.send_replace(false);
         a.holds(1, LEASE).await;
         sleep(MOMENT).await;
         let (cause, gap) = world.causes().await.pop().unwrap();
