@@ -129,7 +129,7 @@ protoc:
 
 test: tools verify ## install what is missing, then run the linters and every test that needs no root
 
-# They make network namespaces or mount small disks.
+# They make network namespaces, filter packets or mount small disks.
 ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 test-root: tools ## the tests that need root: cut networks and full disks
 	@[ "$$(id -u)" = 0 ] || { echo "make test-root needs root; see CONTRIBUTING.md" >&2; exit 77; }

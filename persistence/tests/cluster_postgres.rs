@@ -714,8 +714,8 @@ async fn relay_keeping_sockets(
 
 /// A machine that loses power closes no socket and answers no packet. By default the server would wait for two hours.
 #[tokio::test]
-async fn the_server_gives_up_a_vanished_manager_and_a_successor_takes_over() {
-    // The BPF program `ret 0`.
+async fn as_root_the_server_gives_up_a_vanished_manager_and_a_successor_takes_over() {
+    // The BPF program `ret 0`. Attaching it to a TCP socket can need root.
     const DROP_EVERY_PACKET: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
     let server = Postgres::start();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
