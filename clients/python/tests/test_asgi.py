@@ -182,7 +182,7 @@ async def a_server_that_was_stopped_during_its_start_up_code_does_not_join():
             assert not holder.lines
     finally:
         signal.signal(signal.SIGTERM, previous)
-    assert [answer["message"] for answer in answers] == ["leasehold cannot join: FAILED: the process was stopped"]
+    assert [answer["type"] for answer in answers] == ["lifespan.startup.complete", "lifespan.shutdown.complete"]
 
 
 async def an_application_without_a_lifespan_joins_and_leaves_too():

@@ -81,10 +81,13 @@ class Lifespan:
     async def _begin(self) -> None:
         stop = self._membership.enter_context(catching_stop())
         self._stop_worker = self._membership.enter_context(delaying_shutdown(stop.asked))
-        if stop.previous and uvicorn_of(stop.previous[signal.SIGTERM]) is None:
+        server = uvicorn_of(stop.previous.get(signal.SIGTERM))
+        if stop.previous and server is None:
             self._membership.enter_context(stop.hiding_from_loop())
         self._joins = not self._shards._in_use
         if self._joins:
+            if server is not None and server.should_exit:
+                return  # The signal came during the application's start-up code, and the server ends by itself.
             if not await self._join(stop):
                 return _stop_before_joining(stop)
         elif self._shards._member.ended:
@@ -97,9 +100,6 @@ class Lifespan:
 
     async def _join(self, stop: Stop) -> bool:
         """Joining may take a minute, so a signal breaks it off. Returns whether it has joined."""
-        server = uvicorn_of(stop.previous.get(signal.SIGTERM))
-        if server is not None and server.should_exit:
-            return False  # The signal came during the application's start-up code.
         joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
         asked = asyncio.create_task(stop.asked.wait())
         asked.add_done_callback(lambda _: joining.cancel())

@@ -48,7 +48,7 @@ export interface MiddlewareOptions {
  */
 export class ShardMiddleware<State> {
   readonly #options: MiddlewareOptions;
-  /** The property of a request that holds its exchange. A `WeakMap` would make garbage collection much slower. */
+  /** The property of a request that holds its exchange. A `WeakMap` would cost more for each request. */
   readonly #property = Symbol("leasehold");
   #member: Member<State> | undefined;
 
