@@ -153,6 +153,7 @@ test-compat: tools ## open the stores and run the programs of earlier releases; 
 	$(CARGO) nextest run --locked --workspace --test process compat::
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients/test_released.py
+	target/python/bin/python -B -m pytest -q tests/objects/test_released_rows.py
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients
@@ -185,8 +186,8 @@ test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restar
 	target/apps/python/bin/python -B -m pytest -q tests/apps $(if $(SHORT),-m short)
 
 .PHONY: test-upgrade
-# The release that `make test-upgrade` starts from: 0.1.1. b796a97 is 0.1.0.
-UPGRADE_FROM = b1b0871
+# The release that `make test-upgrade` starts from: 0.1.2. b1b0871 is 0.1.1, and b796a97 is 0.1.0.
+UPGRADE_FROM = ef044e5
 test-upgrade: tools ## build an earlier release from git, upgrade its running clusters and switch witnesses on and off, under load; no caller may see an error
 	tests/upgrade/build-release.sh $(UPGRADE_FROM)
 	$(CARGO) build --locked --bins --example carts

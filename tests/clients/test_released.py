@@ -1,4 +1,4 @@
-"""Programs and scripts written against b1b0871 work with today's packages and binaries. Its files are in tests/compat."""
+"""Programs and scripts written against a release work with today's packages and binaries. See tests/compat."""
 
 import json
 import os
@@ -7,17 +7,22 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
-from world import BIN, HERE, NODE, PATIENCE, Child, World, request
+from world import BIN, HERE, NODE, PATIENCE, Child, World, request, wait_for
 
 pytestmark = pytest.mark.short
 once = pytest.mark.parametrize("world", ["python"], indirect=True)
 
-RELEASE = HERE.parent / "compat/b1b0871"
+COMPAT = HERE.parent / "compat"
+each_release = pytest.mark.parametrize("release", ["b1b0871", "ef044e5"])
+# Its surface includes those of the earlier releases.
+LATEST = COMPAT / "ef044e5"
 PACKAGE = HERE.parents[1] / "clients/typescript"
-SURFACE = json.loads((RELEASE / "surface.json").read_text())
+SURFACE = json.loads((LATEST / "surface.json").read_text())
+POST = ("curl", "-sS", "--noproxy", "*", "-X", "POST")
 KINDS = {dict: "object", list: "list", str: "text", int: "number", float: "number", bool: "bool"}
 # Names in surface.json, and the commands of shard-manager that print them, in the order in which they run.
 COMMANDS = {
@@ -37,6 +42,8 @@ COMMANDS = {
     "unpin": "unpin 0",
     "rebalance resume": "rebalance resume",
     "undrain": "undrain ada",
+    "park": "park 0",
+    "unpark": "unpark 0",
 }
 
 
@@ -56,14 +63,16 @@ def run_client(world: World, *command: Any) -> None:
 
 
 @once
+@each_release
 @pytest.mark.parametrize("program", ["service.py", "holder.py"])
-def test_a_released_python_program_runs(world: World, program: str) -> None:
-    run_client(world, sys.executable, "-B", RELEASE / "clients" / program)
+def test_a_released_python_program_runs(world: World, release: str, program: str) -> None:
+    run_client(world, sys.executable, "-B", COMPAT / release / "clients" / program)
 
 
 @pytest.mark.parametrize("world", ["node"], indirect=True)
-def test_the_released_typescript_service_compiles_and_runs(world: World) -> None:
-    shutil.copy(RELEASE / "clients/service.mts", world.folder)
+@each_release
+def test_the_released_typescript_service_compiles_and_runs(world: World, release: str) -> None:
+    shutil.copy(COMPAT / release / "clients/service.mts", world.folder)
     (world.folder / "node_modules/@types").mkdir(parents=True)
     (world.folder / "node_modules/leasehold").symlink_to(PACKAGE)
     (world.folder / "node_modules/@types/node").symlink_to(PACKAGE / "node_modules/@types/node")
@@ -79,6 +88,22 @@ def test_every_released_flag_is_accepted() -> None:
         # A flag may be given only once. The flags before --help are parsed.
         distinct = {flag[0]: flag for flag in flags}.values()
         output_of(BIN / binary, *words, *(word for flag in distinct for word in flag), "--help")
+
+
+def test_every_released_configuration_key_is_accepted(tmp_path: Path) -> None:
+    for words in (["ca"], ["cert", "cert", "compat"]):
+        output_of(BIN / "shard-manager", "tls", *words, "--dir", tmp_path)
+    (tmp_path / "cert.key").rename(tmp_path / "key.pem")
+    for name in ("password", "join.token", "admin.token", "caller.token"):
+        (tmp_path / name).write_text(name * 8)
+    (tmp_path / "credentials").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
+    for role, keys in json.loads((LATEST / "every-key.json").read_text()).items():
+        binary, *flags = role.partition("#")[0].split()
+        values = keys | {key: "FILES/ca.pem" for key in keys if key.endswith("ca_file")}
+        settings = [f"--set={key}={value.replace('FILES', str(tmp_path))}" for key, value in values.items()]
+        output_of(BIN / binary, *settings, "config", *flags, "check")
+        shown = json.loads(output_of(BIN / binary, *settings, "config", *flags, "show", "--json"))
+        assert [*differences(shown, SURFACE[f"{role} config show"]), *keys.keys() - {it["key"] for it in shown}] == []
 
 
 def differences(value: Any, shape: dict[str, list[str]], path: str = "") -> Iterator[str]:
@@ -105,9 +130,26 @@ def test_json_keeps_its_released_fields(world: World) -> None:
     for name, *words in (["invoke", "counter/a", "increment"], ["agents"], ["delete", "counter/a"]):
         texts[name] = output_of(BIN / "shard-executor", name, *words, "--json", "--manager", world.manager)
     texts["GET /v1/status"] = request(world.manager_http, "/v1/status")[2]
-    route = ("curl", "-sS", "--noproxy", "*", "-X", "POST")
-    texts["a routed problem"] = output_of(*route, f"http://{gateway}/v1/agents/counter/a/absent")
+    texts["a routed problem"] = output_of(*POST, f"http://{gateway}/v1/agents/counter/a/absent")
     texts["GET /v1/where"] = request(gateway, "/v1/where/a")[2]
     texts |= {name: world.run(*line.split(), "--json").stdout for name, line in COMMANDS.items()}
-    texts["a reservation"] = output_of(*route, f"http://{gateway}/v1/quotas/mails/reservations")
+    texts["a reservation"] = output_of(*POST, f"http://{gateway}/v1/quotas/mails/reservations")
     assert [f"{name}: {it}" for name, text in texts.items() for it in differences(json.loads(text), SURFACE[name])] == []
+
+
+@once
+def test_the_access_log_and_the_problem_of_a_parked_shard_keep_their_released_fields(world: World) -> None:
+    world.cluster(1)
+    world.start("ada").holds(1)
+    origin = "https://app.example.com"
+    gateway = world.gateway("route.access_log=true", f"route.cors_origins={origin}")
+    log = world.processes[-1].log
+    assert request(gateway, "/keys/a")[0] == 200
+    line = wait_for("the access log", lambda: re.search(r"(.*leasehold::access.*)\n", log.read_text()))[1]
+    assert list(differences(json.loads(line), SURFACE["a line of the access log"])) == []
+    world.admin("park", 0)
+    wait_for("the gateway to know", lambda: "parked" in request(gateway, "/keys/a")[2])
+    status, headers, _ = request(gateway, "/keys/a", Origin=origin)
+    assert (status, headers["Access-Control-Allow-Origin"]) == (503, origin)
+    problem = output_of(*POST, f"http://{gateway}/v1/agents/counter/a/get")
+    assert list(differences(json.loads(problem), SURFACE["a parked shard's problem"])) == []

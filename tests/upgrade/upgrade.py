@@ -3,8 +3,9 @@
 
 `agents` has three managers on etcd, three executors and two gateways. `library` has one manager on SQLite and three
 copies of examples/carts.rs on PostgreSQL. `library-ha` has those copies and three managers. Where there are three,
-witnesses are switched on and off while old and new hosts run. Exit code 0: every process ran the old release and then
-the new one, no caller saw an error, and every acknowledged write is there once. The logs are kept if something failed.
+they are upgraded as witnesses if the old release has those, and witnesses are switched on and off while old and new
+hosts run. Exit code 0: every process ran the old release and then the new one, no caller saw an error, and every
+acknowledged write is there once. The logs are kept if something failed.
 """
 
 import argparse
@@ -34,6 +35,9 @@ LEASE_MS = 12_000  # of the profile `lan`
 WITNESS_LEASE_MS = 6_000
 WHOLE_S = 1500.0
 
+# Runs an action under a name, and judges what callers saw.
+Step = Callable[[str, Callable[[], None]], None]
+
 
 class Upgradable(Cluster):
     """A cluster that starts with the old binaries. Each process keeps its settings and addresses when it restarts."""
@@ -46,6 +50,7 @@ class Upgradable(Cluster):
         self.bin = self.old
         self.servers: dict[str, tuple[str, ...]] = {}
         self.upgraded: set[str] = set()
+        self.old_has_witnesses = "witness.managers" in self.attempt("shard-manager", "config", "show").stdout
 
     def serve(self, name: str, binary: str, command: str, *settings: str) -> str:
         if name not in self.servers:
@@ -110,7 +115,7 @@ class Upgradable(Cluster):
             self.executor(name)
         status = ("shard-manager", "status", "--manager", self.manager_grpc)
         wait_for(f"`status` to exit with 0 after {name}", lambda: self.attempt(*status).returncode == 0, pause=0.2)
-        self.must_run(name, self.new)
+        self.must_run(name, self.bin)
 
     def status(self) -> dict[str, Any]:
         """What the leader says of the cluster; empty if none answers."""
@@ -152,8 +157,9 @@ class EtcdCluster(Upgradable, HaCluster):
             self.servers[name] = (*others, setting) if on else others
             self.restart(name)
         self.outlast_a_lease()
-        # A plain lease is renewed when 8 s are left. Old hosts always have one.
-        plain = self.executors.keys() - (self.upgraded if on else set())
+        # A plain lease is renewed when 8 s are left. Hosts that know no witnesses always have one.
+        witnessed = self.executors.keys() if self.old_has_witnesses else self.upgraded
+        plain = self.executors.keys() - (witnessed if on else set())
         expected = {address: name in plain for name, address in self.executors.items()}
 
         def long_leases() -> dict[str, bool]:
@@ -171,9 +177,17 @@ class EtcdCluster(Upgradable, HaCluster):
             self.signal(member, signal.SIGCONT)
         wait_for("a leader", self.leader)
 
-    def try_witnesses(self, step: Callable[[str, Callable[[], None]], None], upgrade_rest: Callable[[], None]) -> None:
+    def use_old_witnesses(self, step: Step) -> None:
+        """Before the upgrade, so that old and new managers are each other's witnesses."""
+        if self.old_has_witnesses:
+            step("old witnesses on", lambda: self.switch_witnesses(on=True))
+
+    def try_witnesses(self, step: Step, upgrade_rest: Callable[[], None]) -> None:
         """Switches with old and new hosts, and ends the upgrade under witnesses. No `step` may move a shard."""
-        step("witnesses on", lambda: self.switch_witnesses(on=True))
+        if self.old_has_witnesses:
+            step("frozen, mixed hosts", self.freeze_store)
+        else:
+            step("witnesses on", lambda: self.switch_witnesses(on=True))
         step("witnesses off", lambda: self.switch_witnesses(on=False))
         step("on again", lambda: self.switch_witnesses(on=True))
         upgrade_rest()
@@ -243,6 +257,7 @@ class AgentUpgrade(Story):
 
     def tell(self) -> None:
         self.during("old release", self.count_more, len(EXECUTORS), 0, None)
+        self.cluster.use_old_witnesses(self.without_moves)
         self.cluster.install()
         self.upgrade_each(MANAGERS)
         self.without_moves("old executors renew", self.cluster.outlast_a_lease)
@@ -278,7 +293,7 @@ class LibraryUpgrade(Demo):
     def run(self, services: int) -> None:
         self.settle(services)
         began = time.monotonic()
-        self.cluster.install()
+        self.install()
         for manager in self.cluster.servers:
             self.without_moves(f"upgrade {manager}", self.cluster.upgrade, manager)
         self.without_moves("old hosts renew", self.cluster.outlast_a_lease)
@@ -293,6 +308,9 @@ class LibraryUpgrade(Demo):
         if errors := outcomes - {421, 503}:
             raise Failed(f"callers saw {errors}")
         self.check_database()
+
+    def install(self) -> None:
+        self.cluster.install()
 
     def upgrade_hosts(self) -> None:
         self.upgrade_each(self.cluster.executors)
@@ -326,6 +344,10 @@ class HaLibraryUpgrade(LibraryUpgrade):
 
     def start_managers(self) -> str:
         return self.cluster.start_managers()
+
+    def install(self) -> None:
+        self.cluster.use_old_witnesses(self.without_moves)
+        super().install()
 
     def upgrade_hosts(self) -> None:
         first, *others = self.cluster.executors
