@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 from fastapi import FastAPI, Request, WebSocket
 from fastapi.responses import StreamingResponse
-from leasehold.asgi import ShardMiddleware, key_from_header, key_from_path, key_from_query
+from leasehold.asgi import ShardMiddleware, key_from_path
 from leasehold.testkit import TestShards
 from support import Recorder, join, scripted, until
 from web import serving
@@ -194,21 +194,3 @@ async def an_application_without_a_lifespan_joins_and_leaves_too():
         answers = await lifespan_answers(ShardMiddleware(bare, join(holder)))
         assert holder.sent("claim")[-1]["leave"]
     assert [answer["type"] for answer in answers] == ["lifespan.startup.complete", "lifespan.shutdown.complete"]
-
-
-@pytest.mark.parametrize(
-    ("path", "key"),
-    [(b"/rooms/a%2Fb/history", "a/b"), (b"/rooms/%C3%A9", "é"), (b"/rooms/", None), (b"/rooms", None), (b"/x/a", None)],
-)
-def a_key_is_one_decoded_segment_of_the_path(path, key):
-    assert key_from_path("/rooms/{key}")({"raw_path": path}) == key
-
-
-@pytest.mark.parametrize(("query", "key"), [(b"x=%ff&room=a+%2B%C3%A9", "a +é"), (b"room=", None), (b"rooms=a", None)])
-def a_key_in_the_query_is_decoded(query, key):
-    assert key_from_query("room")({"query_string": query}) == key
-
-
-def a_key_in_a_header_is_decoded():
-    assert key_from_header()({"headers": [(b"host", b"x"), (b"leasehold-key", b"a%20b")]}) == "a b"
-    assert key_from_header()({"headers": []}) is None

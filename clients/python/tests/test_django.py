@@ -1,6 +1,7 @@
 """The middleware around a Django project, of which this module is the URL configuration."""
 
 import asyncio
+import threading
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -11,7 +12,7 @@ from django.urls import path
 from leasehold import NotMine
 from leasehold.asgi import ShardMiddleware, key_from_query
 from leasehold.testkit import TestShards
-from support import Recorder, forever, until
+from support import PATIENCE_S, Recorder, forever, until
 from web import assert_failure, assert_unknown, calling, key_on
 
 
@@ -57,8 +58,28 @@ async def turning(request):
     return HttpResponse()
 
 
+def late(request):
+    settings.SHARDS.handler.events.append("view")
+    return HttpResponse()
+
+
+def slow_middleware(get_response):
+    """It is a plain function, so Django runs it in a thread."""
+
+    def call(request):
+        events = settings.SHARDS.handler.events
+        events.append("waiting")
+        settings.GO_ON.wait(PATIENCE_S)
+        try:
+            return get_response(request)
+        finally:
+            events.append("returned")
+
+    return call
+
+
 urlpatterns = [path(f"{view.__name__}/<numbers>", view) for view in (blocking, awaiting)]
-urlpatterns += [path(view.__name__, view) for view in (failing, hanging, events, turning)]
+urlpatterns += [path(view.__name__, view) for view in (failing, hanging, events, turning, late)]
 settings.configure(
     ROOT_URLCONF=__name__,
     ALLOWED_HOSTS=["127.0.0.1"],
@@ -108,6 +129,24 @@ async def a_loss_cancels_the_view_though_it_has_its_own_task():
         await test.lose(0)
         assert_unknown(await waiting)
         await until(lambda: "cancelled" in test.shards.handler.events)
+
+
+@pytest.mark.parametrize("paused", [False, True])
+async def a_view_behind_slow_middleware_in_a_thread_does_not_begin_after_the_lease(paused, monkeypatch):
+    monkeypatch.setattr(settings, "MIDDLEWARE", [f"{__name__}.slow_middleware"])
+    settings.GO_ON = threading.Event()
+    async with project() as (test, client):
+        events = test.shards.handler.events
+        waiting = asyncio.create_task(client.post("/late", params={"key": key_on(test.shards, 0)}))
+        await until(lambda: "waiting" in events)
+        if paused:
+            test.freeze()
+        else:
+            await test.lose(0)
+        settings.GO_ON.set()
+        assert_unknown(await waiting)
+        await until(lambda: "returned" in events)
+    assert "view" not in events
 
 
 async def an_event_stream_ends_cleanly_before_the_flush():

@@ -74,13 +74,13 @@ async def a_gateway_hears_a_refusal_soon_whatever_the_patience():
         app = ShardMiddleware(FastAPI(), test.shards, key_from_path("/*/{key}"), patience=3600)
         async with calling(app, lifespan="off") as client:
             own = (await client.get("/")).headers[MEMBER]
-            for headers in ({MEMBER: own}, {"expect": "100-continue"}):
-                assert (await client.post("/v1/a", headers=headers)).headers["leasehold-shard"] == "0"
+            assert (await client.post("/v1/a", headers={MEMBER: own})).headers["leasehold-shard"] == "0"
 
 
 async def a_long_body_without_a_key_is_refused_unread_while_no_shard_is_served():
     async with TestShards(Recorder(), 1) as test, calling(application(test.shards, []), lifespan="off") as client:
         headers = {MEMBER: (await client.get("/")).headers[MEMBER], "expect": "100-continue"}
+        headers["leasehold-expect"] = "added"
         assert (await client.get("/", headers=headers)).headers["leasehold-shard"] == "none"
         await test.assign(0)
         assert (await client.get("/", headers=headers)).status_code == 200

@@ -105,6 +105,23 @@ async def an_entry_in_a_thread_without_a_context_counts_too(test, first, status)
     assert (await post(test, endpoint)).status_code == status
 
 
+@pytest.mark.parametrize(("first", "status"), [(0, 500), (1, 421)])
+async def an_entry_in_a_shared_task_counts_too(test, first, status):
+    asked = asyncio.Event()
+
+    async def work():
+        await asked.wait()
+        for shard in (first, 1):
+            await visit(test.shards, shard)
+
+    async def endpoint():
+        asked.set()
+        await worker
+
+    worker = asyncio.create_task(work())
+    assert (await post(test, endpoint)).status_code == status
+
+
 @pytest.mark.parametrize("way", ["returned", "raised", "grouped"])
 async def another_failure_after_a_caught_refusal_stays_a_failure(test, way):
     async def endpoint():

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 import anyio
 import httpx2
 import pytest
-from fastapi import BackgroundTasks, FastAPI, Request, WebSocket
+from fastapi import BackgroundTasks, Depends, FastAPI, Request, WebSocket
 from fastapi.responses import StreamingResponse
 from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
@@ -18,17 +18,17 @@ from web import assert_unknown, begin_move, calling
 from websockets.asyncio.client import connect
 
 FLUSHED = ("revoked", 0, [1])
-# For tests in which the grace runs out. Its last quarter must be enough for a flush on a busy machine.
+# For tests in which the grace runs out. A quarter of it must be enough for a flush on a busy machine.
 SHORT_GRACE_S = 4
 
 
 @asynccontextmanager
-async def entering(app, grace=600):
+async def entering(app, grace=600, **options):
     """Every request to `app` enters the only shard."""
     async with TestShards(Recorder(), 1, grace=grace) as test:
         test.lease, test.events = await test.assign(0), test.shards.handler.events
         test.events.clear()
-        async with calling(ShardMiddleware(app, test.shards, lambda _: "a", patience=0)) as client:
+        async with calling(ShardMiddleware(app, test.shards, lambda _: "a", patience=0, **options)) as client:
             yield test, client
 
 
@@ -144,7 +144,7 @@ async def subscriptions_end_at_once_and_their_handlers_clean_up(step, caplog):
     assert (socket.close_code, caplog.text) == (1012, "")
 
 
-async def a_stalled_upload_is_ended_and_one_that_moves_is_not():
+async def with_max_upload_pause_a_stalled_upload_is_ended_and_one_that_moves_is_not():
     app = FastAPI()
 
     @app.post("/")
@@ -154,7 +154,11 @@ async def a_stalled_upload_is_ended_and_one_that_moves_is_not():
             pass
         test.events.append("stored")
 
-    async with entering(app) as (test, client), upload(client) as (stalled, _), upload(client) as (steady, writer):
+    async with (
+        entering(app, max_upload_pause=1) as (test, client),
+        upload(client) as (stalled, _),
+        upload(client) as (steady, writer),
+    ):
         assert (await stalled(), await steady()) == (100, 100)
         moving = await begin_move(test, test.lease)
         async with upload(client) as (late, _):
@@ -208,6 +212,58 @@ async def an_endpoint_that_waited_for_a_thread_does_not_begin_after_the_lease(in
         for answer in await answers:
             assert_unknown(answer)
     assert len(begun) == 1
+
+
+@pytest.mark.parametrize("paused", [False, True])
+@pytest.mark.parametrize("place", ["dependency", "middleware", "middleware in its own task"])
+async def an_endpoint_behind_slow_middleware_does_not_begin_after_the_lease(place, paused):
+    app, done, steps = FastAPI(), asyncio.Event(), []
+
+    async def wait():
+        steps.append("waiting")
+        await done.wait()
+
+    @app.post("/", dependencies=[Depends(wait)] if place == "dependency" else [])
+    async def work():
+        steps.append("endpoint")
+
+    def slow(app):
+        async def call(scope, receive, send):
+            if scope["type"] == "http":
+                await wait()
+            await app(scope, receive, send)
+
+        return call
+
+    if place != "dependency":
+        app.add_middleware(slow)
+    if place == "middleware in its own task":
+        app.middleware("http")(lambda request, call_next: call_next(request))
+
+    async with entering(app) as (test, client):
+        answer = asyncio.create_task(client.post("/"))
+        await until(lambda: steps)
+        if paused:
+            test.freeze()
+        else:
+            await test.lose(0)
+        done.set()
+        assert_unknown(await answer)
+    assert steps == ["waiting"]
+
+
+@pytest.mark.parametrize(("more", "seen"), [("leasehold-expect: added\r\n", []), ("", [b"expect"])])
+async def an_expect_that_the_gateway_added_is_hidden_and_the_body_is_still_asked_for(more, seen):
+    app = FastAPI()
+
+    @app.post("/")
+    async def store(request: Request):
+        test.events.append(([name for name, _ in request.headers.raw if b"expect" in name], await request.body()))
+
+    async with entering(app) as (test, client), upload(client, more) as (status, writer):
+        assert await status() == 100
+        writer.write(b"x" * 30)
+        assert (await status(), test.events) == (200, [(seen, b"x" * 30)])
 
 
 async def a_success_is_withheld_if_the_lease_ran_out_before_its_head_or_its_end():

@@ -48,6 +48,8 @@ class Assignment(Scope):
         self.over: Over | None = None
         self.ending = False
         self.ending_since = self.grace_end = math.inf
+        # The seconds that the holder allows beyond `grace_end`.
+        self.reserve = member.reserve
         # One item for each call that runs. Threads can append and pop atomically, but not add to a number.
         self.running: list[None] = []
         # Called when a hand-over begins, when its grace gets shorter, and at the end.
@@ -176,7 +178,7 @@ class Assignment(Scope):
     def give_back(self, why: object) -> None:
         if self.alive() and not self.ending:
             self.member.refusals[self.shard] = (self.epoch, reason_text(why))
-            self.revoke(now() + self.member.grace)
+            self.revoke(now() + self.member.grace + self.reserve)
             self.begin_hand_over()
             self.member.changed()
 
@@ -188,11 +190,15 @@ class Assignment(Scope):
         """Admits no more calls, and takes the end of the grace that was named last. `begin_hand_over` must follow."""
         if self.ended:
             return
-        self.grace_end = grace_end
+        self.grace_end = grace_end - self.reserve
         if self.stage is Stage.LOADING:
             self.lose(Lost.MOVED_WHILE_LOADING)
         elif not self.ending:
             self._stop_admitting()
+
+    def use_reserve(self) -> None:
+        """Lengthens the hand-over, so that the flush can follow a request that takes the whole grace."""
+        self.grace_end, self.reserve = self.grace_end + self.reserve, 0.0
 
     def begin_hand_over(self) -> bool:
         """Wakes the work of a revoked shard, and sets its timers. Returns whether there was anything to do."""

@@ -1,17 +1,33 @@
-"""Django turns every exception into a 500, and does not raise it again. Its signal tells which are ours."""
+"""Hooks into Django, which hides our errors in a 500, and runs plain middleware in threads that cannot be cancelled."""
 
+import functools
 import logging
 import sys
+from typing import Any
 
 from ._object_errors import ObjectError, answerable_in
-from ._request import current
+from ._request import current, stop_if_ended
 
 
-def watch_exceptions() -> None:
+def install_hooks() -> None:
     """Does nothing unless the application has imported Django. It may be called again."""
     if signals := sys.modules.get("django.core.signals"):
         signals.got_request_exception.connect(_note_exception)
         logging.getLogger("django.request").addFilter(_is_failure)
+    if handlers := sys.modules.get("django.core.handlers.base"):
+        _guard_views(handlers.BaseHandler)
+
+
+@functools.cache
+def _guard_views(handler: Any) -> None:
+    """Django calls this method just before each view."""
+    make_view_atomic = handler.make_view_atomic
+
+    def checked(self: object, view: object) -> object:
+        stop_if_ended()
+        return make_view_atomic(self, view)
+
+    handler.make_view_atomic = checked
 
 
 def _note_exception(**_: object) -> None:

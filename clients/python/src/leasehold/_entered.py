@@ -11,7 +11,7 @@ from . import _scope
 from ._clock import now
 from ._entry import Entry
 from ._errors import LeaseholdError, LeaseOver
-from ._handler import callback
+from ._grace import after_requests_ms
 from ._lifespan import App, Event, Receive, Scope
 from ._not_mine import PROBLEM_HEADERS, problem_body
 from ._reply import Reply, SocketClosed
@@ -19,7 +19,7 @@ from ._reply import Reply, SocketClosed
 log = logging.getLogger("leasehold")
 
 SERVICE_RESTART = 1012
-# How long a hand-over waits for a silent client.
+# How long a hand-over waits for the silent client of a subscription.
 SILENCE_S = 1.0
 # How long a cancelled request may take to unwind before its entry is released anyway.
 UNWIND_S = 0.05
@@ -33,20 +33,25 @@ class EnteredRequest(_scope.Scope):
 
     _task: asyncio.Task[None]
 
-    def __init__(self, entry: Entry[Any], receive: Receive, reply: Reply) -> None:
+    def __init__(self, entry: Entry[Any], receive: Receive, reply: Reply, max_upload_pause: float) -> None:
         """Takes over `entry`, which `run` releases."""
         super().__init__()
         self._entry, self._assignment, self._server_receive, self._reply = entry, entry._assignment, receive, reply
-        self._uploading = not reply.is_websocket
+        self._uploading, self._max_upload_pause = not reply.is_websocket, max_upload_pause
         # The calls of `receive` that wait, and since when.
         self._receiving: dict[asyncio.Timeout, float] = {}
         self._disconnected = self._released = False
         self._timer: asyncio.TimerHandle | None = None
+        self._reserve_timer: asyncio.TimerHandle | None = None
         self._why = ""
 
     def alive(self) -> bool:
         self._assignment.alive()  # A loss calls `_review`.
         return not self.ended
+
+    def may_go_on(self) -> bool:
+        """Like `alive`, for any thread."""
+        return self.alive() if self._assignment.member.is_loop_thread() else not self.ended
 
     def error(self) -> Exception:
         return self._assignment.error() if self._assignment.ended else LeaseholdError("OUTCOME_UNKNOWN", self._why)
@@ -129,6 +134,10 @@ class EnteredRequest(_scope.Scope):
             return
         if self._timer is not None:
             self._timer.cancel()
+        if self._reserve_timer is None and not assignment.ended:
+            # Only a request that runs into the last quarter lengthens the hand-over.
+            last_quarter = assignment.grace_end - self._grace() / 4
+            self._reserve_timer = assignment.member.loop.call_later(last_quarter - now(), assignment.use_reserve)
         if reply.is_subscription and not reply.complete:
             self._end_subscription()
         elif assignment.ended:
@@ -148,10 +157,11 @@ class EnteredRequest(_scope.Scope):
         return assignment.member.grace if assignment.ended else assignment.grace_end - assignment.ending_since
 
     def _limit(self) -> float:
-        """When the request is cancelled. Without a flush it needs only the time to unwind within the lease."""
-        grace = self._grace()
-        spare = grace / 4 if callback(self._assignment.member.handler, "on_revoked") else min(2 * UNWIND_S, grace / 4)
-        return self._assignment.ending_since + grace - spare
+        """When the request is cancelled: at the end of the grace, or sooner if the reserve is too short for a flush."""
+        assignment, member = self._assignment, self._assignment.member
+        whole = self._grace() + (0 if assignment.ended else assignment.reserve)
+        spare = min(after_requests_ms(member.grace * 1000, member.handler) / 1000, whole / 4)
+        return assignment.ending_since + whole - spare
 
     def _silence(self) -> float:
         return min(SILENCE_S, self._grace() / 4)
@@ -160,7 +170,7 @@ class EnteredRequest(_scope.Scope):
         # Once the answer has begun, frameworks call `receive` only to hear of a disconnect.
         if not self._receiving or not self._uploading or self._reply.begun:
             return math.inf
-        return max(self._assignment.ending_since, *self._receiving.values()) + self._silence()
+        return max(self._assignment.ending_since, *self._receiving.values()) + self._max_upload_pause
 
     def _cut(self, why: str) -> None:
         log.warning("%s on %s is broken off: %s", self._reply, self._assignment.lease, why)
@@ -214,8 +224,8 @@ class EnteredRequest(_scope.Scope):
         if not self._released:
             self._released = True
             self._assignment.watchers.remove(self._review)
-            if self._timer is not None:
-                self._timer.cancel()
+            for timer in filter(None, (self._timer, self._reserve_timer)):
+                timer.cancel()
             self._entry._release()
             self.changes.notify()
 

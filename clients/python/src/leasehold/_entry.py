@@ -12,7 +12,7 @@ from ._clock import now
 from ._lease import Lease
 from ._locating import Locator
 from ._not_mine import NotMine
-from ._request import Request, current, noted
+from ._request import Latest, Request, current, noted
 
 S = TypeVar("S")
 
@@ -85,7 +85,8 @@ class Entry(Generic[S]):
                 return False
         # Count first, then check. A hand-over does the reverse, so threads need no lock.
         assignment.running.append(None)
-        if now() >= member.deadline or assignment.ending and not _may_enter_again(request, assignment):
+        moment = now()
+        if moment >= member.deadline or assignment.ending and not _may_enter_again(request, assignment):
             assignment.end_call()
             return False
         if request is not None:
@@ -95,6 +96,7 @@ class Entry(Generic[S]):
                 raise self._locator.not_ready(self.shard, "this request was refused already, and may be repeated")
             request.held.append(assignment)
         assignment.calls += 1
+        Latest.entry = moment
         member.called.add(self.shard)
         self._assignment, self._request = assignment, request
         self.state, self.epoch, self.lease = assignment.state, assignment.epoch, assignment.lease

@@ -15,6 +15,7 @@ from ._assignment import Assignment
 from ._channel import Channel, Message, ShardNumbers
 from ._clock import now
 from ._errors import MAX_NUMBER, LeaseholdError, Lost
+from ._grace import grace_and_reserve
 from ._handler import Handler, callback
 from ._preparing import Preparing
 from ._quotas import Ledger, Quotas
@@ -55,7 +56,7 @@ class Member:
 
         # What the holder has said.
         self.holder: str | None = None
-        self.grace = 0.0
+        self.grace = self.reserve = 0.0
         self.deadline = -math.inf
         self.shard_count = 0
         self.writer = ""
@@ -122,7 +123,8 @@ class Member:
         """Takes the holder's `hello`. Another holder knows nothing of what the last one granted."""
         if hello["holder"] != self.holder:
             self.forget_holder()
-        self.holder, self.grace, self.channel.write = hello["holder"], hello["grace_ms"] / 1000, write
+        self.holder, self.channel.write = hello["holder"], write
+        self.grace, self.reserve = grace_and_reserve(hello["grace_ms"], self.shards._options, self.handler)
         self.ledger.send_settlements()
         self._send_claim()
 

@@ -64,7 +64,8 @@ class Options(TypedDict, total=False):
     grace: float | None
     """How long a hand-over waits for calls, tasks and `on_revoked` together.
 
-    After that the shard is lost without its flush. At most an hour. Default: 10.
+    After that the shard is lost without its flush. If a request of `ShardMiddleware` runs into its last quarter,
+    `on_revoked` gets a quarter more, but at most 15 s. At most an hour. Default: 10.
     """
     stall_timeout: float | None
     """How long the event loop may be blocked before the shards go to others, 0.1 to 3,600.

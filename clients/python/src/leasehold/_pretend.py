@@ -33,8 +33,8 @@ class PretendHolder:
     _member: Member
     _store: Store
 
-    def __init__(self, shard_count: int, grace: float) -> None:
-        self._shard_count, self._grace = shard_count, grace
+    def __init__(self, shard_count: int, grace_ms: float) -> None:
+        self._shard_count, self._grace_ms = shard_count, grace_ms
         self.database = PretendStore()
         self._epochs: dict[int, int] = {}
         self._quotas: dict[str, PretendQuota] = {}
@@ -65,7 +65,7 @@ class PretendHolder:
         return self
 
     async def run(self) -> None:
-        self._member.connected({"holder": "test", "grace_ms": self._grace * 1000}, self._read)
+        self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
         self.database.connect(self._store)
         await asyncio.Future()
 
@@ -112,7 +112,7 @@ class PretendHolder:
 
     def _begin_leaving(self, shard: int) -> None:
         if self._own.pop(shard, None):
-            self._leaving[shard] = now() + self._grace
+            self._leaving[shard] = now() + self._grace_ms / 1000
 
     def _drop(self, shard: int) -> None:
         self._own.pop(shard, None)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from contextvars import Context, ContextVar, copy_context
 from typing import TYPE_CHECKING, TypeVar
 
@@ -20,12 +22,20 @@ E = TypeVar("E", bound=BaseException)
 BARRED_S = 10.0
 
 
+class Latest:
+    """When this process last admitted a call and last refused one, in whatever context."""
+
+    entry = refusal = 0.0
+
+
 class Request:
     """Tasks and threads of the request share it through `current`."""
 
     def __init__(self, member: Member) -> None:
         self._member, self._began = member, now()
-        self.entered = False
+        self.entered = self.is_from_gateway = False
+        # It turns false when the middleware has ended the request.
+        self.may_go_on: Callable[[], bool] = lambda: True
         self.held: list[Assignment] = []
         self.new_key_shards: set[int] = set()
         self.saw_refusal = self.saw_object_error = False
@@ -37,12 +47,19 @@ class Request:
         """F1: returns whether a refusal of `shard` may promise that nothing ran. If so, later entries are barred."""
         # Set before `entered` is read. A thread that enters does the reverse, so one sees the other.
         self.barred_until = now() + BARRED_S
-        # A thread without a context may have worked for this request, all the more if the refusal came from one.
-        times = self._member.untracked_entries
-        untracked = times.get(shard, 0.0) if self.saw_refusal else max(times.copy().values(), default=0.0)
-        if self.entered or untracked >= self._began:
+        if self.entered or self._last_possible_entry(shard) >= self._began:
             self.barred_until = 0.0
         return bool(self.barred_until)
+
+    def _last_possible_entry(self, shard: int) -> float:
+        """The time of the last entry that work outside this request's context may have made for it."""
+        in_threads = self._member.untracked_entries
+        if self.saw_refusal:
+            return in_threads.get(shard, 0.0)
+        if Latest.refusal >= self._began:
+            # The refusal came from a shared task or thread, which has no context or that of another request.
+            return Latest.entry
+        return max(in_threads.copy().values(), default=0.0)
 
 
 current: ContextVar[Request | None] = ContextVar("leasehold.request", default=None)
@@ -55,8 +72,16 @@ def outside_request() -> Context:
     return context
 
 
+def stop_if_ended() -> None:
+    """F5: called before an endpoint, so that none begins once the middleware has ended its request."""
+    if (request := current.get()) and not request.may_go_on():
+        raise asyncio.CancelledError  # A framework would log an ordinary exception as a failure.
+
+
 def noted(error: E) -> E:
     """Tells the current request that `error` is about to be raised in it."""
+    if isinstance(error, NotMine):
+        Latest.refusal = now()
     if request := current.get():
         request.saw_refusal |= isinstance(error, NotMine)
         request.saw_object_error |= isinstance(error, ObjectError)

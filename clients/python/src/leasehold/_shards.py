@@ -15,6 +15,7 @@ from ._clock import now
 from ._codec import Codec
 from ._entry import Entry
 from ._errors import InvalidOption, LeaseholdError, reason_text
+from ._grace import with_reserve
 from ._handler import Handler, checked_handler
 from ._kind import Kind
 from ._lease import Lease
@@ -68,7 +69,7 @@ def join(
     """
     handler = checked_handler(handler)
     checked = for_holder({"managers": managers, **options}, handler)
-    return Shards(handler, checked, lambda member, store: Link(member, store, checked))
+    return Shards(handler, checked, lambda member, store: Link(member, store, with_reserve(checked, handler)))
 
 
 class Shards(Generic[S]):

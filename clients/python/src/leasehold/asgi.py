@@ -1,61 +1,69 @@
 """ASGI middleware: it joins at start-up, enters the shard of each request, and drains before the server closes."""
 
+import math
 from collections.abc import Callable
 from typing import Any
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
-from . import _django
+from . import _django, _starlette
 from ._entered import EnteredRequest
+from ._keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
 from ._lifespan import App, Lifespan, Receive, Scope, Send
 from ._not_mine import PROBLEM_HEADERS, NotMine, no_shard, problem_body
 from ._object_errors import answerable_in
+from ._options import milliseconds
 from ._reply import MEMBER_HEADER, Reply
 from ._request import Request, current
 from ._shards import Shards
 
-__all__ = ["ShardMiddleware", "key_from_header", "key_from_path", "key_from_query"]
+__all__ = ["ShardMiddleware", "key_from_cookie", "key_from_header", "key_from_path", "key_from_query"]
 
 KeyFunction = Callable[[Scope], str | None]
 
 PROBE_PATH = "/.well-known/leasehold-member"
+# With the value `added`, the request's `Expect` is the gateway's own.
+EXPECT_HEADER = b"leasehold-expect"
 # A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
 MAX_GATEWAY_PATIENCE_S = 0.5
 
 
-class _BadKey(ValueError):
-    """The request is answered with 400 and this message."""
-
-
-def key_from_header(name: str = "Leasehold-Key") -> KeyFunction:
-    """Takes the key from a header, in percent-encoded UTF-8.
+def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyFunction:
+    """Takes the key from a header. A request that has it twice gets 400.
 
     Args:
-        name: The header. A gateway sets `Leasehold-Key` wherever it found the key.
+        name: The header. A gateway sets `Leasehold-Key` wherever it found the key, in percent-encoded UTF-8.
+        decode: Whether another header is percent-decoded for a direct caller. A gateway does not decode it, and a
+            request that a gateway has routed by it keeps the gateway's key. With `False`, both get the same key.
     """
-    wanted = name.lower().encode()
+    wanted = name.lower()
+    if wanted == KEY_HEADER:
+        return gateway_key
 
     def key(scope: Scope) -> str | None:
-        return next((unquote(value, errors="strict") for found, value in scope["headers"] if found == wanted), None)
+        values = header_values(scope, wanted)
+        plain = one_key(wanted, values, decode=False)
+        return one_key(wanted, values) if decode and plain and "%" in plain and plain != gateway_key(scope) else plain
 
     return key
 
 
 def key_from_path(pattern: str) -> KeyFunction:
-    """Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment."""
+    """Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment.
+
+    The pattern may leave out the server's `root_path`, or the path at which the application is mounted.
+    """
     wanted = pattern.rstrip("/").split("/")
     if wanted[0] or wanted.count("{key}") != 1:
         raise ValueError(f"pattern must be a path with one segment {{key}}, such as /rooms/{{key}}, not {pattern!r}")
     index = wanted.index("{key}")
 
     def key(scope: Scope) -> str | None:
-        # In the raw path, a slash within the key is still encoded.
-        path = scope.get("raw_path") or quote(scope["path"]).encode()
-        found = path.split(b"/")[: len(wanted)]
-        if len(found) < len(wanted) or any(
-            wanted[at] not in ("*", unquote(found[at])) for at in range(len(wanted)) if at != index
-        ):
-            return None
-        return unquote(found[index], errors="strict") or None
+        for found in paths(scope):
+            if len(found) >= len(wanted) and all(
+                part in ("*", "{key}", unquote(segment)) for part, segment in zip(wanted, found, strict=False)
+            ):
+                return one_key("path", [found[index]])
+        return None
 
     return key
 
@@ -67,10 +75,21 @@ def key_from_query(name: str) -> KeyFunction:
 
     def key(scope: Scope) -> str | None:
         pairs = (pair.partition(b"=") for pair in scope.get("query_string", b"").replace(b"+", b" ").split(b"&"))
-        values = [value for found, _, value in pairs if unquote(found) == name]
-        if len(values) > 1:
-            raise _BadKey(f"the query has {len(values)} values of {name}; expected one key")
-        return unquote(values[0], errors="strict") if any(values) else None
+        return one_key(name, [value for found, _, value in pairs if unquote(found) == name])
+
+    return key
+
+
+def key_from_cookie(name: str) -> KeyFunction:
+    """Takes the key from the first cookie that is called `name`, in percent-encoded UTF-8."""
+    if not name:
+        raise ValueError("name must be the name of a cookie")
+    start = f"{name}=".encode()
+
+    def key(scope: Scope) -> str | None:
+        pairs = (pair.strip() for line in header_values(scope, "cookie") for pair in line.split(b";"))
+        value = next((pair.removeprefix(start) for pair in pairs if pair.startswith(start)), b"")
+        return one_key(name, [value[1:-1] if len(value) > 1 and value[:1] == value[-1:] == b'"' else value])
 
     return key
 
@@ -85,12 +104,19 @@ class ShardMiddleware:
 
     If `key` returns a key for a request, its shard is entered with `patience` until the application returns, and the
     entry is `request.state.entry`. At a hand-over or a loss, such a WebSocket is closed with code 1012, and the event
-    stream of a GET ends. Any other request gets the grace, less a quarter for `on_revoked`. Then, or at a loss, it is
-    cancelled, and its caller gets a 504 or a broken connection.
+    stream of a GET ends. Any other request gets the whole grace. Then, or at a loss, it is cancelled, and its caller
+    gets a 504 or a broken connection. A request that a gateway has routed by another key gets 400.
     """
 
     def __init__(
-        self, app: App, shards: Shards[Any], key: KeyFunction | None = None, patience: float = 2, linger: float = 1
+        self,
+        app: App,
+        shards: Shards[Any],
+        key: KeyFunction | None = None,
+        patience: float = 2,
+        linger: float = 1,
+        *,
+        max_upload_pause: float | None = None,
     ) -> None:
         """Wraps an application.
 
@@ -102,9 +128,15 @@ class ShardMiddleware:
             patience: How many seconds a request waits for a shard that is loading or moving. A gateway's request waits
                 0.5 at most, and is sent again.
             linger: For how many seconds a stopping server redirects callers after its last shard has gone.
+            max_upload_pause: For how many seconds an upload may pause during a hand-over before it is broken off. By
+                default it has the whole grace.
         """
+        self._max_upload_pause = (
+            math.inf if max_upload_pause is None else milliseconds("max_upload_pause", max_upload_pause) / 1000
+        )
         self._app, self._shards, self._key, self._patience, self._linger = app, shards, key, patience, linger
-        _django.watch_exceptions()
+        _django.install_hooks()
+        _starlette.install_hooks()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
@@ -116,15 +148,16 @@ class ShardMiddleware:
         request = scope.setdefault("leasehold.request", Request(member))
         reply = Reply(scope, send, request, member.id)
         names = {name for name, _ in scope.get("headers", ())}
-        from_gateway = MEMBER_HEADER in names or b"expect" in names
-        patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if from_gateway else self._patience
+        request.is_from_gateway |= MEMBER_HEADER in names
         token = current.set(request)
         try:
             if await self._check_member(scope, reply):
                 # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
                 if not member.serving and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")
-                await self._serve(scope, receive, reply, patience)
+                if MEMBER_HEADER in names or EXPECT_HEADER in names:
+                    _hide_gateway_headers(scope)
+                await self._serve(scope, receive, reply, request)
         except Exception as error:
             ours = answerable_in(error)
             if ours is None or reply.begun and not reply.is_websocket:
@@ -149,20 +182,26 @@ class ShardMiddleware:
             await reply.answer(421, PROBLEM_HEADERS | {"leasehold-member": member.id or "none"}, body)
         elif scope.get("method") == "GET" and scope["path"] in (PROBE_PATH, scope.get("root_path", "") + PROBE_PATH):
             await reply.answer(204, {}, b"")
-        else:
-            scope["headers"] = [field for field in scope["headers"] if field[0] != MEMBER_HEADER]
         return not reply.begun
 
-    async def _serve(self, scope: Scope, receive: Receive, reply: Reply, patience: float) -> None:
+    def _key_of(self, scope: Scope, request: Request) -> str | None:
+        """F9: the application must not get a request with two keys, of which a check may have seen the other."""
+        key = self._key(scope) if self._key else None
+        if key is not None and request.is_from_gateway and gateway_key(scope) not in (None, key):
+            raise BadKey("leasehold-key: it differs from the key that the service reads; expected the same key")
+        return key
+
+    async def _serve(self, scope: Scope, receive: Receive, reply: Reply, request: Request) -> None:
         try:
-            key = self._key(scope) if self._key else None
-        except (UnicodeDecodeError, _BadKey) as error:
-            why = error if isinstance(error, _BadKey) else "the key is not percent-encoded UTF-8"
+            key = self._key_of(scope, request)
+        except (UnicodeDecodeError, BadKey) as error:
+            why = error if isinstance(error, BadKey) else "the key is not percent-encoded UTF-8"
             await reply.answer(400, {"content-type": "text/plain"}, f"{why}\n".encode())
             return
         if key is None:
             await self._app(scope, receive, reply.send)
             return
+        patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if request.is_from_gateway else self._patience
         try:
             if not self._shards._member.shard_count:
                 raise no_shard("this process has not joined; ShardMiddleware joins in the server's lifespan")
@@ -171,4 +210,13 @@ class ShardMiddleware:
             await reply.answer(refusal.status, refusal.headers, refusal.body)
             return
         scope["state"] = {**scope.get("state", {}), "entry": entry}
-        await EnteredRequest(entry, receive, reply).run(self._app, scope)
+        entered = EnteredRequest(entry, receive, reply, self._max_upload_pause)
+        request.may_go_on = entered.may_go_on
+        await entered.run(self._app, scope)
+
+
+def _hide_gateway_headers(scope: Scope) -> None:
+    """F10: the server has noted `Expect` by now, and sends `100 Continue` when the body is first read."""
+    fields = [(name, value) for name, value in scope["headers"]]
+    hidden = {MEMBER_HEADER, EXPECT_HEADER} | ({b"expect"} if (EXPECT_HEADER, b"added") in fields else set())
+    scope["headers"] = [field for field in fields if field[0] not in hidden]

@@ -18,6 +18,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from ._assignment import Assignment, Stage
 from ._errors import LeaseholdError, LeaseOver, Lost, Over
+from ._grace import with_reserve
 from ._handler import Handler, checked_handler
 from ._kind import MILLISECOND
 from ._lease import Lease
@@ -60,8 +61,9 @@ class TestShards(Generic[S]):
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
-        self._holder = PretendHolder(shard_count, grace)
-        self.shards: Shards[S] = Shards(handler, {"name": "test", "store": "memory"}, self._holder.attach)
+        options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
+        self._holder = PretendHolder(shard_count, with_reserve(options, handler)["grace_ms"])
+        self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
         self._timeout = timeout
 
