@@ -5,7 +5,7 @@ import type { Lease } from "./handler.js";
 import type { Member } from "./member.js";
 import type { NotMine } from "./not-mine.js";
 import { noShard, noSuchShard, whyNotMine } from "./routing.js";
-import { currentScope, type Scope } from "./scope.js";
+import { currentScope, noteEntry, noteRefusal, type Scope } from "./scope.js";
 import type { OpenEntry } from "./shards.js";
 
 /** How often a patient call asks the holder whether the shard has found another owner. */
@@ -26,6 +26,7 @@ export class Call<S> implements OpenEntry<S> {
     assignment.calls.count++;
     assignment.addCost(1);
     scope?.add(assignment);
+    noteEntry(this.lease.shard, scope);
   }
 
   get assignment(): Assignment<S> {
@@ -78,8 +79,7 @@ export async function admitLater<S>(member: Member<S>, shard: number, patienceMs
 }
 
 export function refuse(refusal: NotMine): never {
-  const scope = currentScope();
-  if (scope) scope.refusal = refusal;
+  noteRefusal(refusal);
   throw refusal;
 }
 

@@ -5,7 +5,7 @@
 
 export { Fenced, LeaseholdError, LeaseOver, type Lost, type Outcome, QuotaError } from "./errors.js";
 export type { Awaitable, Handler, Lease, Logger } from "./handler.js";
-export { type KeyFunction, keyFromHeader, keyFromPath, keyFromQuery } from "./http/keys.js";
+export { type KeyFunction, keyFromCookie, keyFromHeader, keyFromPath, keyFromQuery } from "./http/keys.js";
 export { type MiddlewareOptions, type RequestEntry, ShardMiddleware } from "./http/middleware.js";
 export { join } from "./join.js";
 export { NotMine, type Owner } from "./not-mine.js";

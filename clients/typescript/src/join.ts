@@ -8,6 +8,10 @@ import { type JoinOptions, wireOptions } from "./options.js";
 import type { Shards } from "./shards.js";
 import { reserveAmongWorkers } from "./workers.js";
 
+const BUN_WARNING =
+  "leasehold: Bun is not supported; use Node.js. Bun opens WebSockets past the middleware, so a hand-over cannot close " +
+  "them in order, and may lose their messages or its flush";
+
 /**
  * Joins the cluster of `managers` (`host:port`, separated by commas; `null` with the option `via`), and returns once
  * this process has a lease. Callbacks may run before that. The process then stays alive until it leaves.
@@ -19,6 +23,7 @@ export async function join<State = undefined>(
 ): Promise<Shards<State>> {
   const wire = wireOptions(managers, options);
   const { handler, logger = console, address = "" } = options;
+  if (process.versions.bun) logger.warn(BUN_WARNING);
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
   const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
   const member = new Member({ name, handler, logger, clock: bootClock, objects });

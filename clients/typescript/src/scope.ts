@@ -15,13 +15,24 @@ interface Context {
 }
 
 /** Requests and turns share one storage, because each further one slows every promise down. */
-const contexts = new AsyncLocalStorage<Context | undefined>();
+const contexts = new AsyncLocalStorage<Context>();
+
+/** The context of callbacks, tasks and alarms, once a request has been served. */
+const BACKGROUND: Context = { scope: undefined };
+
+/**
+ * When this process last did each thing, in steps of `tick`. The callback of a shared connection runs without a context,
+ * or in that of the request that opened it, so a request's own scope may have missed what was done for it.
+ */
+const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, number>() };
 
 export class Scope {
   /** Once it is true, the request cannot be refused. */
   entered = false;
   /** The last `NotMine` that was thrown at the request. */
   refusal: NotMine | undefined;
+  /** Whether the request has been answered, or its connection has closed. */
+  isOver = false;
   /** The last `ObjectError` of each code that was thrown at the request. */
   failures: Map<unknown, ObjectError> | undefined;
   /** The shards of the keys that `newKey` made for the request. */
@@ -30,9 +41,26 @@ export class Scope {
   readonly #entries = new Map<object, number>();
   readonly #context: Context = { scope: this };
   #barredUntil: number | undefined;
+  #began = Number.POSITIVE_INFINITY;
+
+  /** The application gets the request now. */
+  begin(): void {
+    this.#began = ++latest.tick;
+  }
+
+  /** F1: whether work outside this scope may have entered a shard for the request, which is now refused `shard`. */
+  mayHaveEnteredElsewhere(shard: number): boolean {
+    const isRefusedElsewhere = !this.refusal && latest.refusal > this.#began;
+    return (isRefusedElsewhere ? latest.entry : (latest.strayEntries.get(shard) ?? 0)) > this.#began;
+  }
 
   run<T>(work: () => T): T {
     return contexts.run(this.#context, work);
+  }
+
+  /** Like `run`, but work that is in this scope already keeps its context. */
+  resume<T>(work: () => T): T {
+    return currentScope() === this ? work() : this.run(work);
   }
 
   holds(assignment: object): boolean {
@@ -64,6 +92,20 @@ export function currentScope(): Scope | undefined {
   return contexts.getStore()?.scope;
 }
 
+/** Notes that `shard` has admitted a call of `scope`. */
+export function noteEntry(shard: number, scope: Scope | undefined): void {
+  if (latest.tick === 0) return;
+  latest.entry = ++latest.tick;
+  if (scope ? scope.isOver : contexts.getStore() !== BACKGROUND) latest.strayEntries.set(shard, latest.entry);
+}
+
+/** Notes that `refusal` is about to be thrown. */
+export function noteRefusal(refusal: NotMine): void {
+  const scope = currentScope();
+  if (scope) scope.refusal = refusal;
+  if (latest.tick > 0) latest.refusal = ++latest.tick;
+}
+
 /** Runs a turn's block. The work that it starts counts as inside the turn until the block ends (K9). */
 export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | Promise<T> {
   const context: Context = { scope: currentScope(), blockAssignment: assignment };
@@ -88,5 +130,6 @@ export function blockAssignment(): object | undefined {
 
 /** Callbacks and tasks belong to no request or turn, even if one caused them. */
 export function unscoped<T>(work: () => T): T {
-  return contexts.getStore() ? contexts.run(undefined, work) : work();
+  // A process without requests does not pay for the storage.
+  return latest.tick > 0 || contexts.getStore() ? contexts.run(BACKGROUND, work) : work();
 }

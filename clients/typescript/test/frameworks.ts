@@ -6,6 +6,8 @@ import { json } from "node:stream/consumers";
 import express from "express";
 import Fastify from "fastify";
 
+const express4: typeof express = createRequire(import.meta.url)("express4");
+
 type Endpoint = (request: IncomingMessage | { raw: IncomingMessage }, body: unknown) => Promise<unknown>;
 type Mount = (server: Server, endpoint: Endpoint) => unknown;
 
@@ -24,7 +26,7 @@ export const FRAMEWORKS: Record<string, Mount> = {
     server.on("request", async (request, response) => {
       response.end(JSON.stringify(await endpoint(request, await json(request))));
     }),
-  "Express 4": onExpress(createRequire(import.meta.url)("express4")),
+  "Express 4": onExpress(express4),
   "Express 5": onExpress(express),
   Fastify: (server, endpoint) =>
     Fastify({ serverFactory: (handler) => server.on("request", handler) })
@@ -32,3 +34,32 @@ export const FRAMEWORKS: Record<string, Mount> = {
       .ready(),
 };
 export const POST = { method: "POST", headers: { "content-type": "application/json" } };
+
+type SteppedMount = (server: Server, before: (next: () => void) => void, route: () => Promise<unknown>) => unknown;
+
+function steppedOnExpress(create: typeof express, place: "app" | "route"): SteppedMount {
+  return (server, before, route) => {
+    const app = create().set("env", "test");
+    const step: express.RequestHandler = (_request, _response, next) => before(next);
+    if (place === "app") app.use(step);
+    app.post(
+      "/",
+      place === "route" ? [step] : [],
+      (_: unknown, response: express.Response, next: express.NextFunction) => {
+        route().then((result) => response.json(result), next);
+      },
+    );
+    server.on("request", app);
+  };
+}
+
+/** These mount a route behind one step of middleware. */
+export const STEPPED_FRAMEWORKS: Record<string, SteppedMount> = {
+  "Express 4": steppedOnExpress(express4, "route"),
+  "Express 5": steppedOnExpress(express, "app"),
+  Fastify: (server, before, route) =>
+    Fastify({ serverFactory: (handler) => server.on("request", handler) })
+      .addHook("preHandler", (_request, _reply, done) => before(done))
+      .post("/", route)
+      .ready(),
+};

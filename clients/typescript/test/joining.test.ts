@@ -26,6 +26,15 @@ test("a wrong option fails at once, under the name that the user wrote", async (
   }
 });
 
+test("on Bun, join warns at its start that it is not supported", async (t) => {
+  useExecutor(t, "/no/such/program");
+  Object.assign(process.versions, { bun: "1.5.0" });
+  t.after(() => Reflect.deleteProperty(process.versions, "bun"));
+  const { logs, logger } = recorder();
+  await assert.rejects(join("m:1", { name: "a", handler, logger }));
+  assert.match(logs[0] ?? "", /^warn leasehold: Bun is not supported; use Node\.js/);
+});
+
 test("the holder gets options under its names, and its objection comes back under the user's", async (t) => {
   const holder = await new ScriptedHolder().listen(t);
   holder.greeting = { type: "error", code: "INVALID_OPTION", message: 'tls.ca_file: "shard_count", stall_timeout' };

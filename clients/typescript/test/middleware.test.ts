@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { continueOnRead, join, keyFromHeader, keyFromPath, keyFromQuery, ShardMiddleware } from "leasehold";
 import { TestShards } from "leasehold/testkit";
@@ -112,18 +113,21 @@ test("what a callback enters does not count for the request that caused it", asy
   assertRefused(await call("/"), "WRONG_OWNER", "0");
 });
 
-test("a request waits for a loading shard, but a gateway hears a refusal soon", async (t) => {
-  const { server, begin, call, cluster, handler, middleware, theirs } = await serving(t, { patienceMs: LONG_MS });
+test("a request waits for a loading shard, also with Expect, but a gateway hears a refusal soon", async (t) => {
+  const { server, sockets, begin, call, cluster, handler, middleware, theirs } = await serving(t, {
+    patienceMs: LONG_MS,
+  });
   const { opened, open } = gate();
   handler.onAssigned = () => opened.then(() => "loaded");
   server.on("request", (request, response) => response.end(middleware.entry(request).state));
   const [assigned, waiting] = [cluster.assign(1), call(`/?key=${theirs}`)];
-  assertRefused(await read(begin(`/?key=${theirs}`, UPLOAD).head), "HANDOFF_IN_PROGRESS", "1");
+  const upload = read(begin(`/?key=${theirs}`, UPLOAD).head);
+  await until(() => sockets.length === 2 && sockets.every(({ bytesRead }) => bytesRead > 0));
   const headers = { "leasehold-member": (await call("/")).headers["leasehold-member"] };
   assertRefused(await call(`/?key=${theirs}`, { headers }), "HANDOFF_IN_PROGRESS", "1");
   open();
   await assigned;
-  assert.equal((await waiting).body, "loaded");
+  assert.deepEqual([(await waiting).body, (await upload).body], ["loaded", "loaded"]);
 });
 
 test("with continueOnRead as well, an upload is entered and served once", async (t) => {
@@ -157,26 +161,28 @@ test("a request whose new key has moved, or that gets none, may go to any proces
   assertRefused(await call("/"), "SHARDING_NOT_READY", "none");
 });
 
-test("keys are read as the gateway reads them, and a bad one gets 400", async (t) => {
-  const sources = [keyFromHeader(), keyFromHeader("X-Tenant"), keyFromPath("/*/rooms/{key}"), keyFromQuery("room")];
-  const { server, call, cluster, middleware } = await serving(t, {
-    key: (request) => sources.map((source) => source(request)).find(Boolean),
+test("an Expect that the gateway added is hidden, also from checkContinue, and the body is asked for", async (t) => {
+  const { server, begin, lease, path, theirs } = await serving(t);
+  server.on("checkContinue", ({ headers }, response) => response.end(`the caller's ${headers.expect}`));
+  server.on("request", async (request, response) => {
+    const { headers, rawHeaders, headersDistinct } = request;
+    response.end(JSON.stringify([headers, rawHeaders, headersDistinct, await text(request)]));
   });
-  await cluster.assign(1);
-  server.on("request", (request, response) => response.end(middleware.entry(request).key));
-  for (const [path, headers, expected] of [
-    ["/", { "Leasehold-Key": "zo%C3%AB+" }, /^200 zoë\+$/],
-    ["/", { "X-Tenant": "100%" }, /^200 100%$/],
-    ["/v1/rooms/a%2Fb/more?c", {}, /^200 a\/b$/],
-    ["/v1/halls/a?bedroom=x&room=a+b%26", {}, /^200 a b&$/],
-    ["/v1/rooms/", {}, /^400 .*has none/],
-    ["/v1/rooms/%ff", {}, /^400 .*path: expected/],
-    ["/?room=a&room=b", {}, /^400 .*room: expected one/],
-    ["/?room=", {}, /^400 .*room: expected one/],
-  ] as const) {
-    const { status, body } = await call(path, { headers });
-    assert.match(`${status} ${body}`, expected);
+  const upload = (target: string, more: object) => {
+    const headers = { ...UPLOAD.headers, "Leasehold-Member": lease.writer, ...more };
+    const { request, head } = begin(target, { method: "POST", headers, agent: false });
+    request.on("continue", () => request.end("the body"));
+    return read(head).then((answer) => ({ ...answer, wasSent: request.writableEnded }));
+  };
+  const added = { "Leasehold-Expect": "added" };
+  for (const target of [path, "/"]) {
+    const { body } = await upload(target, added);
+    assert.match(body, /the body/);
+    assert.doesNotMatch(body, /expect|continue|added/i);
   }
+  const { status, wasSent } = await upload(`/?key=${theirs}`, added);
+  assert.deepEqual([status, wasSent], [421, false]);
+  assert.equal((await upload(path, {})).body, "the caller's 100-continue");
 });
 
 test("a wrong setup is named at once", async (t) => {
@@ -204,7 +210,8 @@ test("a handler that begins late gets no entry", async (t) => {
 test("a long body without a key is refused unread while no shard is served", async (t) => {
   const { server, call, cluster } = await serving(t);
   server.on("request", (_, response) => response.end("ran"));
-  const headers = { ...UPLOAD.headers, "leasehold-member": (await call("/")).headers["leasehold-member"] };
+  const member = (await call("/")).headers["leasehold-member"];
+  const headers = { ...UPLOAD.headers, "leasehold-member": member, "leasehold-expect": "added" };
   assert.equal((await call("/", { headers })).body, "ran");
   await cluster.revoke(0);
   assertRefused(await call("/", { headers }), "SHARDING_NOT_READY", "none");

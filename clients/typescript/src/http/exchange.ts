@@ -11,10 +11,10 @@ import { ERROR_HEADER, ObjectError } from "../objects/errors.js";
 import { outcomeUnknown, type Problem, problem } from "../problem.js";
 import { noShard } from "../routing.js";
 import { currentScope, Scope } from "../scope.js";
+import { type Guarded, guard, guardExpress } from "./frameworks.js";
 import { InvalidKey } from "./keys.js";
 import type { RequestEntry } from "./middleware.js";
 
-export const MEMBER_HEADER = "leasehold-member";
 const SHARD_HEADER = "leasehold-shard";
 /** How long a hand-over waits for a silent caller, unless a quarter of the grace is less. */
 const MAX_SILENCE_MS = 1000;
@@ -28,7 +28,7 @@ export interface Receiver {
   readonly logger: Logger;
 }
 
-export abstract class Exchange<S> implements Watcher {
+export abstract class Exchange<S> implements Watcher, Guarded {
   readonly request: IncomingMessage;
   readonly receiver: Receiver;
   readonly scope = new Scope();
@@ -49,6 +49,7 @@ export abstract class Exchange<S> implements Watcher {
   constructor(request: IncomingMessage, receiver: Receiver) {
     this.request = request;
     this.receiver = receiver;
+    guard(request, this);
   }
 
   /** Answers in the application's place, or breaks its answer if that has begun. Its later output is dropped. */
@@ -72,6 +73,20 @@ export abstract class Exchange<S> implements Watcher {
     if (this.request.socket.destroyed || this.isCut) this.release();
     else call.assignment.watch(this);
     return this.holdsEntry && !this.isCut;
+  }
+
+  /** Passes the request to the application. */
+  begin(callListeners: () => void): void {
+    this.scope.begin();
+    callListeners();
+    guardExpress(this.request);
+  }
+
+  mayGoOn(): boolean {
+    this.checkLease();
+    const assignment = this.#released ? this.#call?.assignment : undefined;
+    // Without its entry, a request does not hold up the flush.
+    return !this.isCut && (!assignment || (assignment.admits && assignment.check()));
   }
 
   entry(): RequestEntry<S> | undefined {
@@ -98,8 +113,7 @@ export abstract class Exchange<S> implements Watcher {
       return;
     }
     if (error instanceof NotMine && !this.scope.entered) {
-      this.scope.refusal = error;
-      this.answer(this.substitute(error.status, (name) => error.headers[name]) ?? error);
+      this.answer(this.substitute(error.status, (name) => error.headers[name], error) ?? error);
       return;
     }
     this.checkLease();
@@ -140,14 +154,19 @@ export abstract class Exchange<S> implements Watcher {
   }
 
   /** What to send instead of an answer with this status and these headers. A refusal must be true (F1). */
-  protected substitute(status: number, header: (name: string) => unknown): Problem | undefined {
+  protected substitute(
+    status: number,
+    header: (name: string) => unknown,
+    refusal = this.scope.refusal,
+  ): Problem | undefined {
     const failure = this.scope.failures?.get(header(ERROR_HEADER));
     if (failure?.status === status) return this.#report(failure);
     const shard = header(SHARD_HEADER);
     if (shard === undefined || (status !== 421 && status !== 503)) return undefined;
-    const { entered, newKeyShards, refusal } = this.scope;
-    if (entered) {
-      this.log("error", `was refused shard ${shard} after it had entered a shard, so it fails with 500`);
+    const { entered, newKeyShards } = this.scope;
+    if (entered || this.scope.mayHaveEnteredElsewhere(Number(shard))) {
+      const when = entered ? "after it had entered a shard" : "while work without its async context entered a shard";
+      this.log("error", `was refused shard ${shard} ${when}, so it fails with 500`);
       return FAILED;
     }
     this.scope.bar();
@@ -166,7 +185,9 @@ export abstract class Exchange<S> implements Watcher {
   /** The application is done with its answer or its connection. */
   protected answered(): void {
     if (this.#answered) return;
-    this.#answered = true;
+    this.#answered = this.scope.isOver = true;
+    // A listener may have passed the request to Express only later.
+    guardExpress(this.request);
     this.#settle();
   }
 

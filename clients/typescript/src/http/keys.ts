@@ -1,7 +1,11 @@
-/** Reads a request's key as the gateway's `route.key` does. */
+/** Reads a request's key as the gateway's `route.key` does. `tests/key-vectors.json` has the cases. */
 
+import { isUtf8 } from "node:buffer";
 import type { IncomingMessage } from "node:http";
 import { inspect } from "node:util";
+
+const KEY_HEADER = "leasehold-key";
+const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
 
 /** Returns a request's key, or nothing if it has none. A `URIError` becomes a 400. */
 export type KeyFunction = (request: IncomingMessage) => string | null | undefined;
@@ -16,26 +20,36 @@ export class InvalidKey extends URIError {
  * @param name The header. The default, `Leasehold-Key`, comes with every key from a gateway, and is percent-decoded.
  */
 export function keyFromHeader(name = "Leasehold-Key"): KeyFunction {
-  checkName(name, /^[\w!#$%&'*+.^`|~-]+$/, "a header");
+  checkName(name, TOKEN, "a header");
   const wanted = name.toLowerCase();
-  return ({ rawHeaders }) => {
-    const values = rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === wanted);
-    return decodeOne(wanted, wanted === "leasehold-key" ? values : values.map((text) => text.replaceAll("%", "%25")));
-  };
+  if (wanted === KEY_HEADER) return gatewayKey;
+  return (request) => oneKey(wanted, headerValues(request, wanted));
 }
 
-/** Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment. */
+/**
+ * Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment.
+ * Inside a router that Express has mounted, the pattern may have the mount's path or leave it out.
+ */
 export function keyFromPath(pattern: string): KeyFunction {
   const wanted = String(pattern).replace(/\/$/, "").split("/");
   const index = wanted.indexOf("{key}");
   if (wanted[0] !== "" || index < 0 || index !== wanted.lastIndexOf("{key}")) {
     throw new TypeError(`pattern: ${inspect(pattern)} is not accepted; expected a path such as /rooms/{key}`);
   }
-  return ({ url = "" }) => {
-    const found = url.replace(/^https?:\/\/[^/?]*|\?.*/g, "").split("/");
-    const key = found[index];
-    const matches = wanted.every((part, at) => at < found.length && [found[at], "*", "{key}"].includes(part));
-    return matches && key ? decodeOne("path", [key]) : undefined;
+  const isWild = (part: string | undefined): boolean => part === "*" || part === "{key}";
+  const matches = (part: string, segment: string | undefined): boolean =>
+    segment !== undefined &&
+    (part === segment || isWild(part) || Buffer.from(part).equals(bytesOf(unescaped(segment))));
+  const segmentIn = (url: string): string | undefined => {
+    const found = url.replace(/^https?:\/\/[^/?]*|[?#].*/g, "").split("/");
+    return wanted.every((part, at) => matches(part, found[at])) ? found[index] : undefined;
+  };
+  return ({ url = "", originalUrl = url }: IncomingMessage & { originalUrl?: string }) => {
+    // A pattern that begins with a wildcard would also match the mount's path.
+    const segment = isWild(wanted[1])
+      ? segmentIn(url) || segmentIn(originalUrl)
+      : segmentIn(originalUrl) || segmentIn(url);
+    return oneKey("path", [unescaped(segment ?? "")]);
   };
 }
 
@@ -43,11 +57,31 @@ export function keyFromPath(pattern: string): KeyFunction {
 export function keyFromQuery(name: string): KeyFunction {
   checkName(name, /^[^\s&=#]+$/, "a query parameter");
   return ({ url = "" }) => {
-    const pairs = url.replace(/^[^?]*\??/, "").split("&");
-    const named = pairs.filter((pair) => pair.startsWith(`${name}=`));
-    const values = named.map((pair) => pair.slice(name.length + 1).replaceAll("+", " "));
-    return decodeOne(name, values);
+    const pairs = url.replace(/^[^?#]*\??|#.*/g, "").split("&");
+    const values = pairs.flatMap((pair) => {
+      const [found = "", ...value] = pair.split("=");
+      return found === name || unescaped(found) === name ? [unescaped(value.join("=").replaceAll("+", " "))] : [];
+    });
+    return oneKey(name, values);
   };
+}
+
+/** Takes the key from the first cookie that is called `name`, in percent-encoded UTF-8. */
+export function keyFromCookie(name: string): KeyFunction {
+  checkName(name, TOKEN, "a cookie");
+  return (request) => {
+    // `trim` would also remove the byte 0xa0, which can be a part of a character.
+    const pairs = headerValues(request, "cookie").flatMap((line) =>
+      line.split(";").map((pair) => pair.replace(/^[ \t]+|(?<![ \t])[ \t]+$/g, "")),
+    );
+    const value = pairs.find((pair) => pair.startsWith(`${name}=`))?.slice(name.length + 1) ?? "";
+    return oneKey(name, [unescaped(value.replace(/^"(.*)"$/, "$1"))]);
+  };
+}
+
+/** @internal The key in `Leasehold-Key`, by which a gateway has routed the request. */
+export function gatewayKey(request: IncomingMessage): string | undefined {
+  return oneKey(KEY_HEADER, headerValues(request, KEY_HEADER).map(unescaped));
 }
 
 function checkName(name: unknown, form: RegExp, what: string): void {
@@ -55,13 +89,25 @@ function checkName(name: unknown, form: RegExp, what: string): void {
   throw new TypeError(`name: ${inspect(name)} is not accepted; expected the name of ${what}`);
 }
 
-function decodeOne(field: string, [value, ...others]: string[]): string | undefined {
-  if (value === undefined) return undefined;
-  if (value === "" || others.length > 0) throw new InvalidKey(`${field}: expected one key that is not empty`);
-  try {
-    // Node.js gives each byte of a head as one character.
-    return decodeURIComponent(value.replace(/[\x80-\xff]/g, (byte) => `%${byte.charCodeAt(0).toString(16)}`));
-  } catch (cause) {
-    throw new InvalidKey(`${field}: expected a key in percent-encoded UTF-8`, { cause });
-  }
+function headerValues({ rawHeaders }: IncomingMessage, name: string): string[] {
+  return rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === name);
+}
+
+/** Decodes percent signs into one character for each byte, which is how Node.js gives a head. */
+function unescaped(text: string): string {
+  return text.replace(/%([\da-f]{2})/gi, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
+}
+
+function bytesOf(text: string): Buffer {
+  return Buffer.from(text, "latin1");
+}
+
+/** An empty value is no key. Beside another it is an error, because frameworks differ in which one they take. */
+function oneKey(field: string, values: string[]): string | undefined {
+  const [value = "", ...others] = values;
+  if (!values.some(Boolean)) return undefined;
+  if (others.length > 0) throw new InvalidKey(`${field}: expected one key, not ${values.length} values`);
+  const bytes = bytesOf(value);
+  if (!isUtf8(bytes)) throw new InvalidKey(`${field}: expected a key in percent-encoded UTF-8`);
+  return bytes.toString();
 }

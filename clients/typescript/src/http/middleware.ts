@@ -12,9 +12,10 @@ import { type Problem, problem } from "../problem.js";
 import { noShard } from "../routing.js";
 import { type Entry, Shards } from "../shards.js";
 import { deferContinue } from "../uploads.js";
-import { type Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
+import type { Exchange, Receiver } from "./exchange.js";
+import { type GatewayHeaders, takeGatewayHeaders } from "./gateway-headers.js";
 import { intercept, type Method, observeListeners } from "./intercept.js";
-import { InvalidKey, type KeyFunction } from "./keys.js";
+import { gatewayKey, InvalidKey, type KeyFunction } from "./keys.js";
 import { PlainExchange } from "./plain.js";
 import { UpgradeExchange } from "./upgrade.js";
 
@@ -34,7 +35,10 @@ export interface RequestEntry<State> extends Entry<State> {
 
 /** The options of {@link ShardMiddleware}. */
 export interface MiddlewareOptions {
-  /** If it returns a key, that key's shard is entered before your code sees the request. Default: none is entered. */
+  /**
+   * If it returns a key, that key's shard is entered before your code sees the request. A request that a gateway has
+   * routed by another key gets 400. Default: none is entered.
+   */
   key?: KeyFunction;
   /** How long a request waits while its shard is loading, moving or without an owner. Default: 2,000. */
   patienceMs?: number;
@@ -74,6 +78,11 @@ export class ShardMiddleware<State> {
     if (attached.has(server)) throw new TypeError("server: it has a ShardMiddleware already");
     attached.add(server);
     const open = new Set<Exchange<State>>();
+    const passOn = (request: IncomingMessage, response: ServerResponse): void => {
+      if (this.#exchangeOf(request)?.scope.entered) response.writeContinue();
+      else deferContinue(request, response);
+      server.emit("request", request, response);
+    };
     const emit: Method = intercept(server, "emit", (...args) => {
       const [event, request, output] = args as [string, unknown, ServerResponse | Duplex];
       const isRequest = event === "request" || event === "checkContinue" || event === "upgrade";
@@ -82,7 +91,13 @@ export class ShardMiddleware<State> {
       if (this.#exchangeOf(request)) return emit(...args);
       const exchange = this.#open(request, output);
       keepUntilClosed(open, exchange, output);
-      exchange.scope.run(() => this.#serve(exchange, () => emit(...args))).catch((error) => exchange.fail(error));
+      const gateway = takeGatewayHeaders(request);
+      const callListeners = (): void => {
+        // The application's own `checkContinue` listeners hear only of a caller's `Expect`.
+        if (event === "checkContinue" && gateway.isExpectAdded) passOn(request, output as ServerResponse);
+        else emit(...args);
+      };
+      exchange.scope.run(() => this.#serve(exchange, gateway, callListeners)).catch((error) => exchange.fail(error));
       return true;
     });
     const close: Method = intercept(server, "close", (...args) => {
@@ -92,10 +107,7 @@ export class ShardMiddleware<State> {
     });
     // Without a listener, Node.js would ask for the body before the request can be refused.
     return server.on("checkContinue", (request, response) => {
-      if (server.listenerCount("checkContinue") > 1) return;
-      if (this.#exchangeOf(request)?.scope.entered) response.writeContinue();
-      else deferContinue(request, response);
-      server.emit("request", request, response);
+      if (server.listenerCount("checkContinue") === 1) passOn(request, response);
     });
   }
 
@@ -131,24 +143,28 @@ export class ShardMiddleware<State> {
     return exchange;
   }
 
-  async #serve(exchange: Exchange<State>, callListeners: () => void): Promise<void> {
+  async #serve(exchange: Exchange<State>, gateway: GatewayHeaders, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
-    const isFromGateway = MEMBER_HEADER in request.headers || "expect" in request.headers;
-    const isKeylessUpload =
-      request.headers[MEMBER_HEADER] && request.headers.expect && !request.headers["leasehold-key"];
-    const own = checkMember(request, receiver.memberId);
+    const isFromGateway = gateway.member !== undefined;
+    const isKeylessUpload = isFromGateway && gateway.expects && !request.headers["leasehold-key"];
+    const own = checkMember(request, gateway, receiver.memberId);
     if (own) return exchange.answer(own);
     const member = this.#member;
     // A gateway can send a long body elsewhere only before it is read, so do not let `newKey` refuse it later.
     if (isKeylessUpload && member && !admitsAny(member.host)) throw noShard("this process serves no shard now");
     const key = this.#key(request);
+    // F9: the application must not get a request with two keys, of which a check may have seen the other.
+    if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
+      throw new InvalidKey("leasehold-key: it differs from the key that the service reads; expected the same key");
+    }
     exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
-    if (key === undefined) return callListeners();
+    if (key === undefined) return exchange.begin(callListeners);
     if (!member) throw noShard("this process has not joined yet");
     const shard = member.shards.shardOf(key);
     const { patienceMs = 2000 } = this.#options;
     const waitMs = isFromGateway ? Math.min(patienceMs, MAX_GATEWAY_PATIENCE_MS) : patienceMs;
-    if (exchange.hold(key, admit(member, shard) ?? (await admitLater(member, shard, waitMs)))) callListeners();
+    const call = admit(member, shard) ?? (await admitLater(member, shard, waitMs));
+    if (exchange.hold(key, call)) exchange.begin(callListeners);
   }
 
   #key(request: IncomingMessage): string | undefined {
@@ -160,14 +176,9 @@ export class ShardMiddleware<State> {
   }
 }
 
-/** Removes `Leasehold-Member`. Returns the answer to a probe, or to a request that is meant for another member (F7). */
-function checkMember(request: IncomingMessage, id: string | undefined): Problem | undefined {
-  const meant = request.headers[MEMBER_HEADER];
+/** The answer to a probe, or to a request that is meant for another member (F7). */
+function checkMember(request: IncomingMessage, { member: meant }: GatewayHeaders, id?: string): Problem | undefined {
   if (meant === undefined) return undefined;
-  // Node.js builds both objects on first use, and expects the raw headers to have their first length.
-  delete request.headers[MEMBER_HEADER];
-  delete request.headersDistinct[MEMBER_HEADER];
-  request.rawHeaders = request.rawHeaders.filter((_, at, all) => all[at - (at % 2)]?.toLowerCase() !== MEMBER_HEADER);
   if (id === NOT_JOINED || (id !== undefined && id !== meant)) {
     return problem(421, "WRONG_MEMBER", "the request is meant for another member than the one at this address");
   }

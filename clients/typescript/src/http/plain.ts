@@ -2,7 +2,9 @@
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Problem } from "../problem.js";
-import { Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
+import { Exchange, type Receiver } from "./exchange.js";
+import { guardFastify, hasEnded } from "./frameworks.js";
+import { MEMBER_HEADER } from "./gateway-headers.js";
 import { callBack, intercept, type Method } from "./intercept.js";
 
 /** An upload has stalled after so many checks in a row without progress. A blocked event loop costs only one. */
@@ -35,9 +37,14 @@ export class PlainExchange<S> extends Exchange<S> {
     response.on("close", () => this.#onClose());
   }
 
+  override begin(callListeners: () => void): void {
+    if (this.holdsEntry) guardFastify(this.#response);
+    super.begin(callListeners);
+  }
+
   answer(problem: Problem): void {
     const response = this.#response;
-    if (this.#output === "dropped" || this.#output === "ending" || response.writableEnded) return;
+    if (this.#output === "dropped" || this.#output === "ending" || hasEnded(response)) return;
     if (response.headersSent) this.#break();
     else this.#send(problem);
     this.#output = "dropped";
@@ -60,7 +67,7 @@ export class PlainExchange<S> extends Exchange<S> {
 
   protected endSubscription(): void {
     const response = this.#response;
-    if (this.#isEventStream && this.#output === "passing" && !response.writableEnded) {
+    if (this.#isEventStream && this.#output === "passing" && !hasEnded(response)) {
       this.#output = "ending";
       response.end();
       setImmediate(() => this.release());
@@ -149,7 +156,7 @@ export class PlainExchange<S> extends Exchange<S> {
     const { request } = this;
     let [bytes, stalls] = [request.socket.bytesRead, 0];
     const timer = this.after(this.silenceMs / STALL_CHECKS, () => {
-      if (request.complete || this.#response.writableEnded) return;
+      if (request.complete || hasEnded(this.#response)) return;
       const isAwaited = request.readableLength === 0 && (request.readableFlowing || request.listenerCount("readable"));
       stalls = isAwaited && request.socket.bytesRead === bytes ? stalls + 1 : 0;
       bytes = request.socket.bytesRead;
@@ -160,8 +167,8 @@ export class PlainExchange<S> extends Exchange<S> {
 
   /** A handler runs on when its caller has gone, and may never call `end`. It keeps the entry for the grace at most. */
   #onClose(): void {
-    const { headersSent, writableEnded } = this.#response;
-    if (writableEnded) return;
+    const { headersSent } = this.#response;
+    if (hasEnded(this.#response)) return;
     const isDownload = this.request.method === "GET" && headersSent;
     if (this.isLongPoll || this.#isEventStream) setImmediate(() => this.release());
     else if (isDownload || !this.request.complete) this.answered();

@@ -4,7 +4,8 @@ import type { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
 import type { Duplex } from "node:stream";
 import { type Problem, rawResponse } from "../problem.js";
-import { Exchange, MEMBER_HEADER, type Receiver } from "./exchange.js";
+import { Exchange, type Receiver } from "./exchange.js";
+import { MEMBER_HEADER } from "./gateway-headers.js";
 import { callBack, intercept, type Method, observeListeners } from "./intercept.js";
 
 const INTERNAL_ERROR = 1011;

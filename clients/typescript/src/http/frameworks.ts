@@ -1,0 +1,78 @@
+/**
+ * F5: keeps a route from beginning after its request was cut, however slow the middleware before it is. Neither Express
+ * nor Fastify has a hook that can be added from beneath it.
+ */
+
+import { type IncomingMessage, ServerResponse } from "node:http";
+import type { Scope } from "../scope.js";
+import type { Method } from "./intercept.js";
+
+/** A request behind the middleware. */
+export interface Guarded {
+  readonly scope: Scope;
+  /** Reads the clock, and says whether more of the application's handlers may begin. */
+  mayGoOn(): boolean;
+}
+
+interface ExpressApp {
+  /** Express 4 */
+  _router?: { stack?: object[] };
+  /** Express 5 */
+  router?: { stack?: object[] };
+}
+
+const GUARD = Symbol("leasehold.guard");
+/** What Express 5 and 4 call for each middleware and each handler of a route. */
+const LAYER_METHODS = ["handleRequest", "handle_request"];
+const seenApps = new WeakSet<object>();
+const guardedLayers = new WeakSet<object>();
+
+export function guard(request: IncomingMessage, guarded: Guarded): void {
+  Object.defineProperty(request, GUARD, { value: guarded, configurable: true });
+}
+
+function guardOf(request: unknown): Guarded | undefined {
+  return (request as { [GUARD]?: Guarded } | undefined)?.[GUARD];
+}
+
+/** Guards the copy of Express that has taken `request`, if one has. Requests without the middleware pass unchanged. */
+export function guardExpress(request: IncomingMessage): void {
+  const { app } = request as { app?: ExpressApp };
+  if (typeof app !== "function" || seenApps.has(app)) return;
+  seenApps.add(app);
+  // In Express 4, reading `router` throws.
+  const { stack } = ("lazyrouter" in app ? (app as ExpressApp)._router : (app as ExpressApp).router) ?? {};
+  const layers: Record<string, Method> | undefined = stack?.[0] && Object.getPrototypeOf(stack[0]);
+  if (!layers || guardedLayers.has(layers)) return;
+  guardedLayers.add(layers);
+  for (const name of LAYER_METHODS) {
+    const handle = layers[name];
+    if (handle) layers[name] = guardedStep(handle);
+  }
+}
+
+function guardedStep(handle: Method): Method {
+  return function (this: unknown, ...args) {
+    const guarded = guardOf(args[0]);
+    if (!guarded) return handle.apply(this, args);
+    // The callback of a shared connection may have called `next`, in another context.
+    return guarded.mayGoOn() ? guarded.scope.resume(() => handle.apply(this, args)) : undefined;
+  };
+}
+
+/** `writableEnded`, without the check that `guardFastify` adds. */
+export function hasEnded(response: ServerResponse): boolean {
+  return Reflect.get(ServerResponse.prototype, "writableEnded", response);
+}
+
+const CHECKED_END: PropertyDescriptor = {
+  configurable: true,
+  get(this: ServerResponse): boolean {
+    return hasEnded(this) || guardOf(this.req)?.mayGoOn() === false;
+  },
+};
+
+/** Fastify reads `writableEnded` before each hook and handler, and stops if it is true. */
+export function guardFastify(response: ServerResponse): void {
+  Object.defineProperty(response, "writableEnded", CHECKED_END);
+}
