@@ -22,16 +22,20 @@
 //! | read it, or follow its changes | [`Objects::read`], [`Objects::watch`] |
 //! | be called at a time | [`Turn::set_alarm`], [`Objects::on_alarm`] |
 //! | store a type without serde | [`State`] |
+//! | rename a field, or store a new object unchanged | [`KindOptions`] |
 //! | test without a manager or a database | [`testkit`] |
 
 mod alarm;
 mod cache;
+mod codec;
 mod database;
 mod error;
+mod kind_options;
 mod limits;
 mod metrics;
 mod object;
 mod objects;
+mod records;
 mod state;
 #[doc(hidden)]
 pub mod storage;
@@ -44,8 +48,10 @@ mod tests;
 
 pub use database::{Database, Options, connect};
 pub use error::Error;
+pub use kind_options::KindOptions;
 pub use leasehold_persistence::objects::Encoded;
 pub use objects::Objects;
+pub use records::Outline;
 pub use state::{CodecError, State};
 pub use store::Store;
 pub use turn::Turn;

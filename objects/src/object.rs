@@ -1,5 +1,6 @@
 //! One object in memory: its committed row, and the queue of its turns.
 
+use crate::codec::Codec;
 use crate::storage::{Change, Commit, ObjectId, Row, Storage};
 use crate::{Error, State, error, lock};
 use leasehold_shards::Lease;
@@ -129,8 +130,8 @@ impl Object {
     }
 
     /// A row that cannot be decoded leaves memory, so that a repair counts at once. A turn must see to that itself.
-    pub fn decode<T: State>(&self, row: &Row) -> Result<T, Error> {
-        let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), T::decode);
+    pub fn decode<T: State>(&self, codec: &Codec, row: &Row) -> Result<T, Error> {
+        let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
         if decoded.is_err()
             && let Ok(turn) = Arc::clone(&self.turns).try_lock_owned()
         {

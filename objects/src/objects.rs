@@ -1,10 +1,11 @@
 //! The service's handle to the objects of one kind.
 
 use crate::cache::{Cache, InUse};
+use crate::codec::Codec;
 use crate::metrics::TurnCounters;
 use crate::storage::{Due, ObjectId, Row, system_time};
 use crate::turn::{Current, while_served};
-use crate::{Error, State, Store, Turn, alarm, limits};
+use crate::{Error, KindOptions, State, Store, Turn, alarm, limits};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use leasehold_shards::extension::AnyShards;
 use serde::Serialize;
@@ -23,6 +24,7 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Kind {
     name: Arc<str>,
     pub cache: Arc<Cache>,
+    pub codec: Codec,
     pub turns: TurnCounters,
     has_callback: AtomicBool,
 }
@@ -46,10 +48,15 @@ pub struct Objects<T> {
 }
 
 impl<T: State> Objects<T> {
-    pub(crate) fn new(Store { shards, cache, .. }: &Store, kind: &str) -> Self {
-        let name = Arc::from(kind);
-        let kind =
-            Kind { turns: cache.metrics.turns(&name), name, cache: Arc::clone(cache), has_callback: false.into() };
+    pub(crate) fn new(Store { shards, cache, .. }: &Store, kind: &str, options: KindOptions) -> Self {
+        let (name, codec) = (Arc::from(kind), Codec::new(options));
+        let kind = Kind {
+            turns: cache.metrics.turns(&name),
+            name,
+            codec,
+            cache: Arc::clone(cache),
+            has_callback: false.into(),
+        };
         Self { shards: shards.clone(), kind: Arc::new(kind), state: PhantomData }
     }
 
@@ -110,7 +117,7 @@ impl<T: State> Objects<T> {
     pub async fn read(&self, key: &str) -> Result<T, Error> {
         let object = self.kind.find(&self.shards, key, None)?;
         object.lease.add_cost(1);
-        object.decode(&while_served(&self.shards, &object.lease, object.row()).await?)
+        object.decode(&self.kind.codec, &while_served(&self.shards, &object.lease, object.row()).await?)
     }
 
     /// The committed state, now and after each commit. The stream skips states if it is read slowly, and ends when the shard
@@ -126,14 +133,18 @@ impl<T: State> Objects<T> {
         while_served(&self.shards, &object.lease, object.row()).await?;
         let mut rows = object.subscribe();
         rows.mark_changed();
-        let states = stream::try_unfold((object, rows), |(object, mut rows)| async move {
-            let row = tokio::select! {
-                biased;
-                () = object.lease.ending() => None,
-                row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
-            };
-            Ok(row.map(|row| object.decode(&row)).transpose()?.map(|state| (state, (object, rows))))
-        });
+        let states =
+            stream::try_unfold((object, rows, Arc::clone(&self.kind)), |(object, mut rows, kind)| async move {
+                let row = tokio::select! {
+                    biased;
+                    () = object.lease.ending() => None,
+                    row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
+                };
+                Ok(row
+                    .map(|row| object.decode(&kind.codec, &row))
+                    .transpose()?
+                    .map(|state| (state, (object, rows, kind))))
+            });
         Ok(states.boxed())
     }
 

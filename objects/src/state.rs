@@ -1,6 +1,6 @@
 //! How a user's type is stored (K10).
 
-use crate::Encoded;
+use crate::{Encoded, Outline};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,6 +23,12 @@ pub trait State: Sized + Send + 'static {
     /// # Errors
     /// Reads and turns of this key fail, and its row stays as it is.
     fn decode(stored: &Encoded) -> Result<Self, CodecError>;
+
+    /// A serde type has one, by which the fields that it does not know stay in its row. Leave this method out: your own
+    /// [`encode`](Self::encode) alone decides what a row keeps.
+    fn outline(&self) -> Option<Outline> {
+        None
+    }
 }
 
 impl<T: Serialize + DeserializeOwned + Default + Send + 'static> State for T {
@@ -39,5 +45,9 @@ impl<T: Serialize + DeserializeOwned + Default + Send + 'static> State for T {
             Encoded::Json(text) => Ok(serde_json::from_str(text)?),
             Encoded::Bytes(_) => Err("the row has bytes, and JSON was expected".into()),
         }
+    }
+
+    fn outline(&self) -> Option<Outline> {
+        Outline::of(self)
     }
 }

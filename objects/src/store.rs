@@ -3,7 +3,7 @@
 use crate::cache::{Bounds, Cache};
 use crate::metrics::CacheMetrics;
 use crate::storage::Storage;
-use crate::{Error, Objects, State, limits, lock};
+use crate::{Error, KindOptions, Objects, State, limits, lock};
 use futures::StreamExt;
 use leasehold_shards::extension::AnyShards;
 use std::collections::BTreeSet;
@@ -50,11 +50,19 @@ impl Store {
     /// # Errors
     /// The name is invalid, or was declared already.
     pub fn objects<T: State>(&self, kind: &str) -> Result<Objects<T>, Error> {
+        self.objects_with(kind, KindOptions::default())
+    }
+
+    /// Like [`objects`](Self::objects), with options.
+    ///
+    /// # Errors
+    /// The name is invalid, or was declared already.
+    pub fn objects_with<T: State>(&self, kind: &str, options: KindOptions) -> Result<Objects<T>, Error> {
         limits::check_name("kind", kind)?;
         if !lock(&self.kinds).insert(kind.to_owned()) {
             return Err(Error::InvalidField(format!("kind: {kind} is declared already; clone its Objects")));
         }
-        Ok(Objects::new(self, kind))
+        Ok(Objects::new(self, kind, options))
     }
 }
 

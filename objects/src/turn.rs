@@ -1,11 +1,12 @@
 //! One turn, from its place in the queue to its commit (K3, K4).
 
 use crate::cache::InUse;
+use crate::codec::Encoding;
 use crate::metrics::Outcome;
 use crate::object::TurnGuard;
 use crate::objects::Kind;
 use crate::storage::{Change, Row, system_time, unix_ms};
-use crate::{Encoded, Error, State};
+use crate::{Error, State};
 use leasehold_shards::Lease;
 use leasehold_shards::extension::{AnyEntry, AnyShards, half_the_grace};
 use std::sync::Arc;
@@ -102,13 +103,16 @@ impl<'a> Current<'a> {
     ) -> Result<R, E> {
         let (object, lease) = (&self.object, &self.object.lease);
         let mut turn = Turn {
-            state: object.decode::<T>(&self.row).inspect_err(|_| object.unload(&self.guard))?,
+            state: object.decode::<T>(&self.kind.codec, &self.row).inspect_err(|_| object.unload(&self.guard))?,
             alarm: self.row.alarm,
             is_alarm_set: false,
             is_deleted: false,
         };
         // The row's own text will not do: another program may have written it, and a map's order differs from copy to copy.
         let before = self.encode(&turn.state)?;
+        if self.row.state.is_none() {
+            self.kind.codec.check_initial(&object.id, &before);
+        }
         self.entry = Some(self.shards.enter(lease.shard()).map_err(Error::from)?);
         self.outcome.0 = &self.kind.turns.failed;
         let cancelled =
@@ -124,21 +128,21 @@ impl<'a> Current<'a> {
         Ok(value)
     }
 
-    fn encode(&self, state: &impl State) -> Result<Encoded, Error> {
-        state.encode().map_err(|why| self.object.invalid("state: it cannot be encoded", why))
+    fn encode(&self, state: &impl State) -> Result<Encoding, Error> {
+        Encoding::of(state).map_err(|why| self.object.invalid("state: it cannot be encoded", why))
     }
 
-    fn compare<T: State>(&self, turn: &Turn<T>, before: &Encoded) -> Result<Change, Error> {
+    fn compare<T: State>(&self, turn: &Turn<T>, before: &Encoding) -> Result<Change, Error> {
         let is_new = self.row.version == 0;
         if turn.is_deleted {
             return Ok(if is_new { Change::Keep } else { Change::Delete });
         }
         let alarm = (turn.alarm != self.row.alarm).then_some(turn.alarm);
-        let state = Some(self.encode(&turn.state)?).filter(|after| after != before || (is_new && alarm.is_some()));
-        if let Some(state) = &state {
-            // A NaN, for example, becomes null. Such a row would fail every later turn.
-            T::decode(state).map_err(|why| self.object.invalid("state: it could not be decoded again", why))?;
-        }
+        let (codec, after) = (&self.kind.codec, self.encode(&turn.state)?);
+        let state = (after != *before || (is_new && (alarm.is_some() || codec.stores_initial())))
+            .then(|| codec.next_row::<T>(&self.object.id, self.row.state.as_ref(), before, after))
+            .transpose()
+            .map_err(|why| self.object.invalid("state", why))?;
         Ok(if state.is_none() && alarm.is_none() { Change::Keep } else { Change::Save { state, alarm } })
     }
 

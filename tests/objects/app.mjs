@@ -6,6 +6,7 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { join, ShardMiddleware } from "../../clients/typescript/dist/index.js";
+import { profileRoute } from "./profiles.mjs";
 
 const POLL_MS = 10;
 const DURATIONS = ["grace", "stall_timeout", "store_timeout", "cache_idle"];
@@ -89,7 +90,7 @@ const server = createServer(async (request, response) => {
 await once(server.listen(0, "127.0.0.1"), "listening");
 const address = `127.0.0.1:${server.address().port}`;
 const given = Object.entries(JSON.parse(process.argv[2]));
-const { managers, maxAlarms, ...options } = Object.fromEntries(given.map(translate));
+const { managers, maxAlarms, release = 1, ...options } = Object.fromEntries(given.map(translate));
 const shards = await join(managers, { address, service: "objects", ...options });
 const counters = shards.objects("counter", {
   initial: () => ({ n: 0, text: "" }),
@@ -101,6 +102,7 @@ const blobs = shards.objects("blob", {
   initial: () => [],
   codec: { encode: (numbers) => Uint8Array.from(numbers), decode: (bytes) => [...bytes] },
 });
+routes.profile = profileRoute(shards, release);
 new ShardMiddleware(shards).attach(server);
 log("joined", address);
 await shards.runUntilSignal(server);

@@ -33,6 +33,7 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
   POST /watch    A stream with `n` and a newline for each state of a counter. After each it waits while `hold-watch-KEY`
                  exists. The stream ends when the watch does.
   POST /blob     Appends `bytes`, a list of numbers, to a blob in a turn. It answers the whole blob as such a list.
+  POST /profile  See profiles.py. The option `release` chooses one of its releases, by default 1.
   GET /held      `[[SHARD, EPOCH], …]`, from `shards.held()`
   GET /metrics   `shards.metrics()`
 """
@@ -50,6 +51,7 @@ from typing import Any
 import leasehold
 import uvicorn
 from leasehold.asgi import ShardMiddleware
+from profiles import profile_endpoint
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
@@ -153,7 +155,7 @@ async def metrics(_: Request) -> Response:
 
 async def main() -> None:
     routes = [Route(f"/{it.__name__}", it, methods=["GET", "POST"]) for it in (turn, read, watch, blob, held, metrics)]
-    app = Starlette(routes=routes)
+    app = Starlette(routes=[*routes, Route("/profile", profile_endpoint(shards, release), methods=["POST"])])
     app.add_middleware(ShardMiddleware, shards=shards)
     async with shards:
         log("joined", address)
@@ -162,6 +164,7 @@ async def main() -> None:
 
 options = json.loads(sys.argv[1])
 alarm_options = {"max_alarms": options.pop("max_alarms")} if "max_alarms" in options else {}
+release = options.pop("release", 1)
 listener = socket.create_server(("127.0.0.1", 0))
 listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
 address = f"127.0.0.1:{listener.getsockname()[1]}"

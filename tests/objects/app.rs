@@ -1,5 +1,7 @@
 //! The Rust twin of app.py, which describes the interface.
 
+mod profiles;
+
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::{get, post};
 use axum::serve::ListenerExt;
@@ -24,6 +26,7 @@ struct Given {
     cache_bytes: Option<usize>,
     cache_idle: Option<f64>,
     max_alarms: Option<u32>,
+    release: Option<u8>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -171,6 +174,7 @@ async fn main() -> Result<(), CodecError> {
         .route("/read", post(read))
         .route("/watch", post(watch))
         .route("/blob", post(blob).with_state(store.objects("blob")?))
+        .route("/profile", profiles::route(&store, given.release.unwrap_or(1))?)
         .route("/held", get(held).with_state(shards.clone()))
         .route("/metrics", get(metrics).with_state(shards.clone()));
     let routes = routes.layer(DefaultBodyLimit::disable()).layer(shards.layer()).with_state(counters);

@@ -138,10 +138,10 @@ class Cluster(World):
         self.owner.holds(SHARDS)
         return self.owner
 
-    def add_spare(self, language: str | None = None) -> App:
+    def add_spare(self, language: str | None = None, **options: object) -> App:
         """Starts an application that gets no shard until a move."""
         self.admin("rebalance", "pause")
-        self.spare = self.app(language)
+        self.spare = self.app(language, **options)
         self.spare.holds(0)
         self.admin("drain", self.spare.name)
         self.admin("rebalance", "resume")

@@ -79,7 +79,7 @@ async def k10_a_codec_may_write_bytes_and_empty_bytes_are_a_state():
 
 
 @pytest.mark.parametrize(
-    ("row", "text"), [('{"tags":[1]}', "state.tags[0] cannot be decoded"), ('{"new":1}', "no field 'new'"), ("{", "")]
+    ("row", "text"), [('{"tags":[1]}', "state.tags[0] cannot be decoded"), ('{"items":[]}', "state.items"), ("{", "")]
 )
 async def k10_a_row_that_cannot_be_decoded_fails_its_own_key_until_it_is_repaired(row, text):
     async with opened(Cart) as shop:
@@ -153,6 +153,9 @@ async def a_bad_key_is_named_and_never_sent(key):
         ({"initial": Counter}, "needs a codec"),
         ({"initial": make_dataclass("Wave", [("phase", complex, 0j)])}, "Wave.phase"),
         ({"codec": (str, int)}, "codec must be"),
+        ({"migrate": {}}, "migrate must be"),
+        ({"strict": 1}, "strict must be"),
+        ({"store_initial": "no"}, "store_initial must be"),
         ({"on_alarm": 1}, "on_alarm must be"),
         ({"max_alarms": 0}, "max_alarms must be"),
     ],

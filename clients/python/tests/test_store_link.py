@@ -52,6 +52,13 @@ async def only_a_member_with_a_store_opens_a_second_connection():
         assert options["namespace"] == "shop" and "cache" not in str(list(options))
 
 
+async def a_sidecar_gets_the_absolute_path_of_a_sqlite_file():
+    here = f"sqlite:{os.getcwd()}/a.db"
+    for store, sent in {"sqlite:a.db": here, "sqlite://a.db": here, "sqlite:///a.db": "sqlite:///a.db"}.items():
+        async with joined(store=store) as (holder, _):
+            assert holder.lines[0]["options"]["store"] == sent
+
+
 async def a_refused_request_for_alarms_is_logged(caplog):
     async with connected() as (_, second, _):
         line = (await second.request("alarms"))["line"]

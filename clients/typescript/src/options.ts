@@ -1,6 +1,6 @@
 /** The options of `join`, and their names in the holder's protocol. */
 
-import { basename, extname } from "node:path";
+import { basename, extname, resolve } from "node:path";
 import { inspect } from "node:util";
 import { LeaseholdError } from "./errors.js";
 import type { Handler, Logger } from "./handler.js";
@@ -170,9 +170,16 @@ export function wireOptions<S>(managers: unknown, options: JoinOptions<S>): Reco
     checkOption(name as keyof typeof KINDS, value);
     if (!LOCAL_OPTIONS.includes(name)) wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
   }
+  if (options.store) wire.store = withAbsolutePath(options.store);
   if (!wire.managers && !wire.via) throw invalid("managers: expected host:port, or the option via");
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   return wire;
+}
+
+/** A sidecar has another working directory. */
+function withAbsolutePath(store: string): string {
+  const relative = /^sqlite:(?:\/\/)?([^/:].*)$/.exec(store)?.[1];
+  return relative ? `sqlite:${resolve(relative)}` : store;
 }
 
 function checkOption(name: keyof typeof KINDS, value: unknown): void {

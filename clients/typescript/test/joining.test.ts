@@ -3,10 +3,17 @@ import cluster from "node:cluster";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { join } from "leasehold";
+import { type Handler, type JoinOptions, join } from "leasehold";
 import { LONG_MS, recorder, ScriptedHolder } from "./support.js";
 
 const { handler, logger } = recorder();
+
+test("options compile without a handler, as in 0.1.2, and can be declared to have one, as in 0.1.1", () => {
+  interface Without<S> extends JoinOptions<S> {}
+  const handlerOf = <S>(options: JoinOptions<S> & { handler: Handler<S> }): Handler<S> => options.handler;
+  const without: Without<string> = {};
+  assert.equal(handlerOf({ ...without, handler }), handler);
+});
 
 function useExecutor(t: TestContext, path: string): void {
   process.env.LEASEHOLD_EXECUTOR = path;

@@ -87,7 +87,9 @@ test("a bad kind or option is refused by name, without the store's password", as
   const initial = () => 0;
   assert.throws(() => shards.objects("counter", { initial }), /declared already/);
   assert.throws(() => shards.objects("a b", { initial }), /kind: /);
-  for (const [name, value] of Object.entries({ initial: {}, codec: {}, onAlarm: 1, maxAlarms: 0, on_alarm: add })) {
+  const ofRows = { parse: {}, migrate: 1, strict: "yes", storeInitial: 1 };
+  const wrong = { initial: {}, codec: {}, onAlarm: 1, maxAlarms: 0, on_alarm: add, ...ofRows };
+  for (const [name, value] of Object.entries(wrong)) {
     const message = new RegExp(`^(options: ')?${name}`);
     assert.throws(() => shards.objects("new", { initial, [name]: value }), { code: "INVALID_OPTION", message });
   }

@@ -35,6 +35,15 @@ test("without a store there are no objects, and no second connection", async (t)
   assert.equal(holder.objects.socket, undefined);
 });
 
+test("a sidecar gets the absolute path of a SQLite file", async (t) => {
+  const here = `sqlite:${process.cwd()}/a.db`;
+  const stores = { "sqlite:a.db": here, "sqlite://a.db": here, "sqlite:///a.db": "sqlite:///a.db" };
+  for (const [store, sent] of Object.entries(stores)) {
+    const { holder } = await scripted(t, { store });
+    assert.equal((await holder.line("hello")).options.store, sent);
+  }
+});
+
 test("K1, K2: the holder gets the store's options, and a commit has the exact epoch, the version and JSON", async (t) => {
   const { holder, objects, expect, hello } = await scripted(t, { namespace: "n", cacheObjects: 5 });
   const { options, application } = await holder.line("hello");

@@ -12,6 +12,8 @@ from typing import Any, Generic, Literal, NewType, TypeVar, Union, get_args, get
 from uuid import UUID
 
 from ._json import BadValue
+from ._read_back import ReadBack
+from ._records import record_of
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
@@ -27,36 +29,75 @@ class Codec(Generic[T]):
     """Makes a new state from what `encode` returned."""
 
 
+@dataclasses.dataclass(frozen=True)
+class RecordCodec(Codec[Any]):
+    """The codec of a dataclass or a model. Its `decode` leaves out the fields that the class does not know."""
+
+    has_models: bool
+    """Pydantic does not check assignments, so a changed state may encode as it did before."""
+
+
+class UnknownField(BadValue):
+    """A row has a field that its dataclass lacks."""
+
+
+@dataclasses.dataclass
+class Deriving:
+    """What the codecs of one state share while they are made."""
+
+    skips_unknown: bool
+    # The dataclasses that were met so far, since one may contain itself.
+    known: dict[type, Codec[Any]] = dataclasses.field(default_factory=dict)
+    has_models: bool = False
+
+
 def codec_of(state: object) -> Codec[Any] | None:
     """The codec for states like this one, or `None` for plain JSON. Raises `TypeError` if there is none."""
     if type(state) in (dict, list, str, int, float, bool, NoneType):
         return None
-    return _instance_of(bytes) if type(state) is bytes else _derive(type(state), {})
+    if type(state) is bytes:
+        return _instance_of(bytes)
+    deriving = Deriving(skips_unknown=False)
+    exact = _derive(type(state), deriving)
+    if record_of(state) is None:
+        return exact
+    lenient = _derive(type(state), Deriving(skips_unknown=True))
+
+    def decode(row: object) -> Any:
+        # The lenient codec must try every member of a union, so it comes second.
+        try:
+            return exact.decode(row)
+        except UnknownField:
+            return lenient.decode(row)
+
+    return RecordCodec(exact.encode, decode, deriving.has_models)
 
 
-def _derive(hint: Any, known: dict[type, Codec[Any]]) -> Codec[Any]:
-    """`known` has the dataclasses that were met so far, since one may contain itself."""
+def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if hint in (Any, object):
         return _instance_of(object)
     if is_typeddict(hint):
         return _instance_of(dict)
     if isinstance(hint, NewType):
-        return _derive(hint.__supertype__, known)
+        return _derive(hint.__supertype__, deriving)
     if origin is Literal:
         return _literal(arguments)
     if origin in (Union, UnionType):
-        return _union(hint, [_derive(it, known) for it in arguments])
+        return _union(hint, [_derive(it, deriving) for it in arguments], deriving)
     if origin is tuple and arguments and arguments[-1] is not ...:
-        return _tuple([_derive(it, known) for it in arguments])
+        return _tuple([_derive(it, deriving) for it in arguments])
     if origin in (list, tuple, set, frozenset):
-        return _collection(origin, _derive(arguments[0] if arguments else Any, known))
+        return _collection(origin, _derive(arguments[0] if arguments else Any, deriving))
     if origin is dict:
         key, value = arguments or (str, Any)
-        return _dict(_text(int, str, int) if key is int else _derive(key, known), _derive(value, known))
+        return _dict(_text(int, str, int) if key is int else _derive(key, deriving), _derive(value, deriving))
     if isinstance(hint, type) and dataclasses.is_dataclass(hint):
-        return known.get(hint) or _dataclass(hint, known)
-    return _model(hint) if hasattr(hint, "model_validate_json") else _scalar(hint)
+        return deriving.known.get(hint) or _dataclass(hint, deriving)
+    if hasattr(hint, "model_validate_json"):
+        deriving.has_models = True
+        return _model(hint)
+    return _scalar(hint)
 
 
 def _scalar(hint: Any) -> Codec[Any]:
@@ -119,7 +160,7 @@ def _literal(choices: tuple[object, ...]) -> Codec[Any]:
     return Codec(check, check)
 
 
-def _union(hint: Any, choices: list[Codec[Any]]) -> Codec[Any]:
+def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[Any]:
     if len(choices) == 2 and NoneType in get_args(hint):
         some = choices[1 - get_args(hint).index(NoneType)]
         return Codec(
@@ -127,21 +168,46 @@ def _union(hint: Any, choices: list[Codec[Any]]) -> Codec[Any]:
         )
 
     def first(converters: Iterable[Convert], value: object) -> Any:
+        failure = BadValue
         for convert in converters:
-            with suppress(ValueError, ArithmeticError):
+            try:
                 return convert(value)
-        raise BadValue(f"expected {hint}")
+            except (ValueError, ArithmeticError) as error:
+                failure = UnknownField if isinstance(error, UnknownField) else failure
+        raise failure(f"expected {hint}")
 
     def decode(value: object) -> Any:
         return first((it.decode for it in choices), value)
 
     def encode(value: object) -> Any:
         encoded = first((it.encode for it in choices), value)
-        if decode(encoded) != value:
-            raise BadValue(f"it would be read as another member of {hint}")
+        try:
+            ReadBack(exact=False).check(value, decode(encoded))
+        except BadValue as error:
+            raise BadValue(f"it would be read as another member of {hint}, or as another value") from error
         return encoded
 
-    return Codec(encode, decode)
+    return Codec(encode, (lambda row: _closest(hint, choices, row)) if deriving.skips_unknown else decode)
+
+
+def _closest(hint: Any, choices: list[Codec[Any]], row: object) -> Any:
+    """Decodes `row` as the first member of a union that leaves out least of it."""
+    found: list[tuple[int, Any]] = []
+    for choice in choices:
+        with suppress(ValueError, ArithmeticError):
+            kept: Any = choice.encode(value := choice.decode(row))
+            # A record that shares no field with the row would stand in for a member that this code lacks.
+            if not (isinstance(row, dict) and row and kept and row.keys().isdisjoint(kept)):
+                found.append((_count_left_out(row, kept), value))
+    if not found:
+        raise BadValue(f"expected {hint}")
+    return min(found, key=lambda it: it[0])[1]
+
+
+def _count_left_out(row: object, kept: object) -> int:
+    if isinstance(row, dict) and isinstance(kept, dict):
+        return sum(_count_left_out(part, kept[key]) if key in kept else 1 for key, part in row.items())
+    return sum(map(_count_left_out, row, kept)) if isinstance(row, list) and isinstance(kept, list) else 0
 
 
 def _tuple(parts: list[Codec[Any]]) -> Codec[Any]:
@@ -172,9 +238,10 @@ def _dict(key: Codec[Any], value: Codec[Any]) -> Codec[Any]:
     return Codec(lambda it: each(key.encode, value.encode, it), lambda it: each(key.decode, value.decode, it))
 
 
-def _dataclass(cls: Any, known: dict[type, Codec[Any]]) -> Codec[Any]:
+def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
     fields: dict[str, Codec[Any]] = {}
     outside_init = {it.name for it in dataclasses.fields(cls) if not it.init}
+    skips_unknown = deriving.skips_unknown and getattr(cls, "__pydantic_config__", {}).get("extra") != "forbid"
 
     def encode(state: object) -> dict[str, Any]:
         if type(state) is not cls:  # A subclass would lose its own fields.
@@ -182,9 +249,10 @@ def _dataclass(cls: Any, known: dict[type, Codec[Any]]) -> Codec[Any]:
         return {name: _part(".{}", name, codec.encode, getattr(state, name)) for name, codec in fields.items()}
 
     def decode(row: Any) -> Any:
-        # A newer program may have written the field, and the next commit would drop it.
         if unknown := _expect(dict, row).keys() - fields.keys():
-            raise BadValue(f"{cls.__name__} has no field {min(unknown)!r:.64}")
+            if not skips_unknown:
+                raise UnknownField(f"{cls.__name__} has no field {min(unknown)!r:.64}")
+            row = {name: value for name, value in row.items() if name in fields}
         values = {name: _part(".{}", name, fields[name].decode, value) for name, value in row.items()}
         later = {name: values.pop(name) for name in outside_init if name in values}
         try:
@@ -195,14 +263,14 @@ def _dataclass(cls: Any, known: dict[type, Codec[Any]]) -> Codec[Any]:
             object.__setattr__(state, name, value)
         return state
 
-    known[cls] = Codec(encode, decode)
+    deriving.known[cls] = Codec(encode, decode)
     hints = get_type_hints(cls, localns={cls.__name__: cls} | _inner_classes(cls))
     for field in dataclasses.fields(cls):
         try:
-            fields[field.name] = _derive(hints[field.name], known)
+            fields[field.name] = _derive(hints[field.name], deriving)
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
-    return known[cls]
+    return deriving.known[cls]
 
 
 def _inner_classes(cls: type) -> dict[str, type]:
@@ -215,12 +283,6 @@ def _model(cls: Any) -> Codec[Any]:
         return cls.model_validate_json(json.dumps(row))
 
     def encode(state: Any) -> Any:
-        row = _expect(cls, state).model_dump(mode="json", by_alias=True, round_trip=True, warnings=False)
-        # Pydantic does not check assignments, writes a secret as stars, and may write NaN as null.
-        meant, stored = (it.model_dump(round_trip=True, warnings=False) for it in (state, decode(row)))
-        if meant != stored:
-            names = [name for name in meant if meant[name] != stored.get(name)] if isinstance(meant, dict) else []
-            raise BadValue("it would be read back as another value").within(f".{names[0]}" if names else "")
-        return row
+        return _expect(cls, state).model_dump(mode="json", by_alias=True, round_trip=True, warnings=False)
 
     return Codec(encode, decode)

@@ -183,7 +183,7 @@ def _store_address(value: object) -> str:
         # The value may hold a password.
         raise InvalidOption(f"store must be a string, not {type(value).__name__}")
     # A sidecar has another working directory.
-    relative = re.fullmatch(r"sqlite:([^/:].*)", value)
+    relative = re.fullmatch(r"sqlite:(?://)?([^/:].*)", value)
     return f"sqlite:{os.path.abspath(relative[1])}" if relative else value
 
 

@@ -96,6 +96,9 @@ class Shards(Generic[S]):
         codec: Codec[T] | None = None,
         on_alarm: Callable[[str], object] | None = None,
         max_alarms: int = 256,
+        migrate: Callable[[Any], object] | None = None,
+        strict: bool = False,
+        store_initial: bool = False,
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
@@ -107,10 +110,17 @@ class Shards(Generic[S]):
             on_alarm: Called with the key at least once for a due alarm, outside a turn, and again after a pause if it
                 raises. A plain `def` runs in a thread.
             max_alarms: How many calls of `on_alarm` run at a time in this process, 1 to 4,096.
+            migrate: Gets each JSON state before it is decoded, old or new, and returns it with fields renamed or
+                removed. The other fields that a dataclass or a model does not know stay in the row.
+            strict: Refuses a turn that would lose such a field. Otherwise the loss is logged once.
+            store_initial: The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id
+                or reads the clock.
         """
         if "store" not in self._options:
             raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
-        declared = Kind(kind, initial, codec, on_alarm, max_alarms)
+        declared = Kind(
+            kind, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
+        )
         if self._kinds.setdefault(kind, declared) is not declared:
             raise InvalidOption(f"kind {kind} is declared already; keep what the first call returned")
         if self._store.channel.write is not None:

@@ -11,6 +11,7 @@ from ._access import Access, Change, ShardLeft
 from ._entry import Entry
 from ._kind import MAX_IDEMPOTENCY_KEY_BYTES, Encoded, Kind, check_key, time_at
 from ._object_errors import ObjectError
+from ._outline import Node
 from ._request import noted
 
 if TYPE_CHECKING:
@@ -71,6 +72,7 @@ class TurnContext(Generic[T]):
     _entry: Entry[Any]
     _turn: Turn[T]
     _before: Encoded
+    _unknown: Node | None = None
     _first_result: str | None = None
     _used = False
 
@@ -120,6 +122,8 @@ class TurnContext(Generic[T]):
             self._before = cached.data
         else:
             self._before = kind.encode(key, turn.state)  # The row may have the same state in another form.
+            if kind.has_records and cached.data is not None and cached.data != self._before:
+                self._unknown = kind.unknown_fields(key, turn.state, self._before, cached.data)
 
     def _begin_block(self) -> None:
         """From here on, the request has entered the shard."""
@@ -183,7 +187,8 @@ class TurnContext(Generic[T]):
         if turn._sets_alarm:
             change.alarm = kind.encode_alarm(key, turn.alarm)
             change.sets_alarm = change.alarm is not None or cached.alarm is not None
-        if data != self._before or change.sets_alarm and cached.data is None:
-            kind.check_storable(key, data)
-            change.data = data
+        if data != self._before or cached.data is None and (change.sets_alarm or kind.store_initial):
+            change.data = kind.row_for(key, turn.state, data, self._unknown)
+        elif kind.has_models:
+            kind.check_read_back(key, turn.state, data)
         return change

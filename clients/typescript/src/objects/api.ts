@@ -2,7 +2,7 @@
 
 import type { Awaitable } from "../handler.js";
 
-/** Converts a state that is no JSON value, or checks and upgrades stored ones. */
+/** Converts a state that is no JSON value. It alone decides what a row keeps; to check JSON, use `parse`. */
 export interface Codec<T, Stored = unknown> {
   /** Returns a JSON value or a `Uint8Array`. An unchanged state must encode the same each time. */
   encode(state: T): Stored;
@@ -16,6 +16,21 @@ export interface KindOptions<T, Stored = unknown> {
   initial: () => T;
   /** How states are stored. Default: a state must be a JSON value, and an `undefined` property is left out. */
   codec?: Codec<T, Stored>;
+  /**
+   * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it strips
+   * stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
+   */
+  parse?: (stored: unknown) => T;
+  /** Gets each JSON state before it is parsed or decoded, old or new, and returns it with fields renamed or removed. */
+  // biome-ignore lint/suspicious/noExplicitAny: A row may have any earlier shape, which the function's own type names.
+  migrate?: (stored: any) => unknown;
+  /** Refuses a turn that would lose a key that `parse` strips. Default: the loss is logged once. */
+  strict?: boolean;
+  /**
+   * The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id or reads the clock.
+   * Default: `false`.
+   */
+  storeInitial?: boolean;
   /**
    * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has set
    * it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.

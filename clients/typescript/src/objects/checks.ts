@@ -35,13 +35,21 @@ export function idempotencyKeyIn(options: OpenOptions | undefined): string | und
 }
 
 export function checkKind<T>(kind: string, options: KindOptions<T>): void {
-  const { initial, codec, onAlarm, maxAlarms = 1, ...others } = options ?? {};
+  const { initial, codec, onAlarm, maxAlarms = 1, parse, migrate, strict, storeInitial, ...others } = options ?? {};
   if (typeof kind !== "string" || !/^[\w.-]{1,128}$/.test(kind)) {
     refuse("kind", kind, '1 to 128 letters, digits, ".", "_" or "-"');
   }
-  for (const name of Object.keys(others)) refuse("options", name, "initial, codec, onAlarm or maxAlarms");
+  for (const name of Object.keys(others)) {
+    refuse("options", name, "initial, codec, parse, migrate, strict, storeInitial, onAlarm or maxAlarms");
+  }
   if (typeof initial !== "function") refuse("initial", initial, "a function, such as () => ({})");
-  if (onAlarm !== undefined && typeof onAlarm !== "function") refuse("onAlarm", onAlarm, "a function");
+  for (const [name, value] of Object.entries({ onAlarm, parse, migrate })) {
+    if (value !== undefined && typeof value !== "function") refuse(name, value, "a function");
+  }
+  for (const [name, value] of Object.entries({ strict, storeInitial })) {
+    if (value !== undefined && typeof value !== "boolean") refuse(name, value, "true or false");
+  }
+  if (parse && codec) refuse("parse", parse, "either parse or codec");
   if (codec !== undefined && (typeof codec?.encode !== "function" || typeof codec.decode !== "function")) {
     refuse("codec", codec, "an object with encode and decode");
   }

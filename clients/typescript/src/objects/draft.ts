@@ -2,8 +2,9 @@
 
 import type { Access } from "./access.js";
 import type { Turn } from "./api.js";
-import { checkStateSize, type Encoded, type Encoding, encodeAlarm, isSame } from "./encoding.js";
+import { type Encoded, type Encoding, encodeAlarm, isSame } from "./encoding.js";
 import type { Row } from "./object.js";
+import type { Node } from "./outline.js";
 import type { Change } from "./wire.js";
 
 export class Draft<T> implements Turn<T> {
@@ -14,6 +15,7 @@ export class Draft<T> implements Turn<T> {
   readonly #row: Row;
   /** How the untouched state encodes here. Another language may have written the row differently. */
   readonly #before: Encoded;
+  readonly #unknown: Node | undefined;
   #alarm: Date | null;
   #alarmAssigned = false;
   #deleted = false;
@@ -26,6 +28,8 @@ export class Draft<T> implements Turn<T> {
     this.#encoding = encoding;
     this.#row = row;
     this.#before = stored.stable ? stored : encoding.encode(this.state);
+    this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
+    if (this.#unknown) this.state = this.#unknown.source as T;
     this.#alarm = row.alarm === null ? null : new Date(row.alarm);
   }
 
@@ -58,12 +62,12 @@ export class Draft<T> implements Turn<T> {
     const alarm = encodeAlarm(this.#alarm);
     if (alarm !== row.alarm) change.alarm = alarm;
     const after = this.#encoding.encode(this.state);
-    const storesState = !isSame(after, this.#before) || (!row.state && alarm !== null);
-    if (storesState) {
-      checkStateSize(after);
-      change[after.format] = after.text;
+    let { state } = row;
+    if (!isSame(after, this.#before) || (!state && (alarm !== null || this.#encoding.storeInitial))) {
+      state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
+      change[state.format] = state.text;
     }
-    const next = { version, state: storesState ? after : row.state, alarm };
+    const next = { version, state, alarm };
     return { change, next, alarmAssigned: this.#alarmAssigned };
   }
 }

@@ -3,13 +3,17 @@
 import { inspect, types } from "node:util";
 import { describe } from "../errors.js";
 import type { Codec, KindOptions } from "./api.js";
+import { Carry, markOrigins } from "./carry.js";
 import { ObjectError } from "./errors.js";
 import { fromJson, toJson } from "./json.js";
+import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
+import type { Warnings } from "./warnings.js";
 import type { WireState } from "./wire.js";
 
 const MAX_STATE_BYTES = 4 * 1024 * 1024;
 const MAX_RESULT_BYTES = 1024 * 1024;
 const YEAR_10000_MS = Date.UTC(10_000, 0);
+const MAX_NAMED_FIELDS = 8;
 
 export interface Encoded {
   readonly format: keyof WireState;
@@ -30,22 +34,39 @@ export function isSame(a: Encoded | undefined, b: Encoded | undefined): boolean 
 
 /** The states of one kind. */
 export class Encoding<T> {
+  readonly storeInitial: boolean;
   readonly #initial: () => T;
   readonly #codec: Codec<T> | undefined;
+  readonly #parse: KindOptions<T>["parse"];
+  readonly #migrate: KindOptions<T>["migrate"];
+  readonly #strict: boolean;
+  readonly #warnings: Warnings;
+  #firstInitial: Encoded | undefined;
 
-  constructor({ initial, codec }: KindOptions<T>) {
-    this.#initial = initial;
-    this.#codec = codec;
+  constructor(options: KindOptions<T>, warnings: Warnings) {
+    this.storeInitial = options.storeInitial ?? false;
+    this.#initial = options.initial;
+    this.#codec = options.codec;
+    this.#parse = options.parse;
+    this.#migrate = options.migrate;
+    this.#strict = options.strict ?? false;
+    this.#warnings = warnings;
   }
 
   /** It is encoded, so that keys share nothing even if `initial` returns the same object each time. */
   initial(): Encoded {
-    return this.encode(this.#initial());
+    const state = this.encode(this.#initial());
+    this.#firstInitial ??= state;
+    if (!this.storeInitial && !isSame(state, this.#firstInitial)) {
+      const message = "initial gives different values, so an unchanged new object does too; set storeInitial";
+      this.#warnings.once(["initial"], message);
+    }
+    return state;
   }
 
   encode(state: T): Encoded {
     try {
-      if (!this.#codec) return encoded("json", toJson("state", state), true);
+      if (!this.#codec) return encoded("json", toJson("state", state), !this.#parse && !this.#migrate);
       const value = this.#codec.encode(state);
       if (!types.isUint8Array(value)) return encoded("json", toJson("encode(state)", value));
       return encoded("bytes", Buffer.from(value.buffer, value.byteOffset, value.length).toString("base64"));
@@ -59,15 +80,65 @@ export class Encoding<T> {
     try {
       if (format === "bytes" && !this.#codec) throw new TypeError("the row has bytes, and the kind has no codec");
       // A small `Buffer` shares its memory with others.
-      const value = format === "json" ? fromJson(text) : new Uint8Array(Buffer.from(text, "base64"));
+      const value = format === "json" ? this.#migrated(text) : new Uint8Array(Buffer.from(text, "base64"));
+      if (this.#parse) return this.#parse(value);
       return this.#codec ? this.#codec.decode(value) : (value as T);
     } catch (cause) {
       throw invalid("state: it cannot be decoded", cause);
     }
   }
+
+  /** If `row` has more fields than its state, which encodes as `known`: the outline of a new copy of that state. */
+  unknownFields(row: Encoded, known: Encoded): Node | undefined {
+    if (!this.#parse || isSame(row, known)) return undefined;
+    const before = outline(JSON.parse(known.text), JSON.parse(known.text));
+    if (!before) return undefined;
+    findUnknown(before, this.#migrated(row.text));
+    if (walk(before).every(({ unknown }) => unknown.size === 0)) return undefined;
+    markOrigins(before);
+    return before;
+  }
+
+  /** What to store for a state that encodes as `known`. It throws if that must not be stored. */
+  rowFor(key: string, state: T, known: Encoded, before: Node | undefined): Encoded {
+    checkStateSize(known);
+    // No turn could repair a row that is refused.
+    if (this.#parse || this.#migrate) this.decode(known);
+    const after = before && outline(state, JSON.parse(known.text));
+    if (!before || !after) return known;
+    const carry = new Carry(before, after, (text) => this.#read(text));
+    const row = encoded("json", carry.encode());
+    checkStateSize(row);
+    if (carry.lost.length === 0) return row;
+    const paths = carry.lost
+      .slice(0, MAX_NAMED_FIELDS)
+      .map(({ record, name }) => `${record.path}.${name.slice(0, 64)}`);
+    const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
+    const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
+    if (this.#strict) throw invalid(`state: it would lose ${loss}`);
+    const topics = carry.lost.map(({ name }) => `lost ${name}`);
+    this.#warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
+    return row;
+  }
+
+  #migrated(text: string): unknown {
+    if (!this.#migrate) return fromJson(text);
+    const row = this.#migrate(fromJson(text));
+    if (row === undefined || row instanceof Promise) throw new TypeError("migrate must return the row, at once");
+    return row;
+  }
+
+  /** For trials, in which a refusal is an answer. */
+  #read(text: string): string | undefined {
+    try {
+      return canonical(JSON.parse(this.encode(this.decode(encoded("json", text))).text));
+    } catch {
+      return undefined;
+    }
+  }
 }
 
-export function checkStateSize({ size }: Encoded): void {
+function checkStateSize({ size }: Encoded): void {
   if (size > MAX_STATE_BYTES) throw invalid(`state: it has ${size} bytes; expected at most ${MAX_STATE_BYTES}`);
 }
 

@@ -5,6 +5,9 @@ import { replaceLongIntegers } from "../long-integers.js";
 const MAX_DEPTH = 1000;
 const MAX_PATH_LENGTH = 100;
 
+/** Marks a record whose row has unknown fields. It is the only symbol that a state may have as a key. */
+export const ORIGIN = Symbol("leasehold.origin");
+
 /** `name` begins the path in an error. */
 export function toJson(name: string, value: unknown): string {
   const fault = findFault(value, 0);
@@ -39,7 +42,9 @@ function findFault(value: unknown, depth: number): { path: string; what: string 
   if (prototype && Object.getPrototypeOf(prototype)) {
     return { path: "", what: `an instance of ${prototype.constructor?.name}` };
   }
-  if (Object.getOwnPropertySymbols(value).length > 0) return { path: "", what: "an object with a symbol as a key" };
+  if (Object.getOwnPropertySymbols(value).some((symbol) => symbol !== ORIGIN)) {
+    return { path: "", what: "an object with a symbol as a key" };
+  }
   for (const name of Object.keys(value)) {
     const field = (value as Record<string, unknown>)[name];
     const fault = field === undefined ? undefined : findFault(field, depth + 1);

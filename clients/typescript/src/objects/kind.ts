@@ -14,6 +14,7 @@ import { hasCode, ObjectError, OutcomeUnknown } from "./errors.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
 import type { Runtime } from "./runtime.js";
+import { Warnings } from "./warnings.js";
 import { watchStates } from "./watch.js";
 
 const MAX_WAITING_TURNS = 1024;
@@ -27,7 +28,7 @@ export class Kind<T> implements Objects<T> {
   constructor(runtime: Runtime, name: string, options: KindOptions<T>) {
     this.#runtime = runtime;
     this.#name = name;
-    this.#encoding = new Encoding(options);
+    this.#encoding = new Encoding(options, new Warnings(runtime.member.host.logger, name));
     this.#turns = runtime.metrics.addKind(name);
   }
 

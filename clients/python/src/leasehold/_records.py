@@ -1,0 +1,87 @@
+"""What dataclasses and Pydantic models say about their fields. The package does not import Pydantic."""
+
+import copy
+import dataclasses
+import inspect
+from collections.abc import Callable
+from functools import lru_cache
+from types import SimpleNamespace
+from typing import Any
+
+MAX_CLASSES = 1024
+# What a validator gets if it asks for Pydantic's `ValidationInfo`.
+VALIDATION_INFO = SimpleNamespace(context=None, config=None, mode="json", data={}, field_name=None)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Record:
+    """The fields of one class."""
+
+    fields: dict[str, Any]
+    """Each attribute, with its `FieldInfo` if it has one."""
+    attributes: dict[str, str]
+    """Each key that the class reads or writes, with its attribute."""
+    config: dict[str, Any]
+    hooks: list[tuple[str, Callable[..., Any]]]
+    """The validators that see a row before the fields do, with their modes, in the order in which they run."""
+
+    def excludes(self, name: str, value: object) -> bool:
+        info = self.fields.get(name)
+        condition = getattr(info, "exclude_if", None)
+        return bool(getattr(info, "exclude", False) or condition and condition(value))
+
+    def after_hooks(self, row: object) -> object:
+        """What the model's own migrations leave of `row`. If one cannot run outside Pydantic, that is all of it."""
+        try:
+            left = copy.deepcopy(row) if self.hooks else row
+            for mode, hook in self.hooks:
+                left = _run(mode, hook, left)
+        except Exception:  # noqa: BLE001
+            return row
+        return left
+
+
+def record_of(value: object) -> Record | None:
+    """The fields of a dataclass or a model, and `None` for any other value."""
+    cls: Any = type(value)
+    return _describe(cls)
+
+
+@lru_cache(MAX_CLASSES)
+def _describe(cls: Any) -> Record | None:
+    if hasattr(cls, "model_validate_json"):
+        fields, config = dict(cls.model_fields), cls.model_config
+    elif dataclasses.is_dataclass(cls):
+        described = getattr(cls, "__pydantic_fields__", {})
+        fields = {it.name: described.get(it.name) for it in dataclasses.fields(cls)}
+        config = getattr(cls, "__pydantic_config__", {})
+    else:
+        return None
+    attributes = {key: name for name, info in fields.items() for key in (name, *_keys_read(info))}
+    attributes |= {key: name for name, info in fields.items() if (key := getattr(info, "serialization_alias", None))}
+    declared = getattr(cls, "__pydantic_decorators__", None)
+    validators = [*declared.root_validators.values(), *declared.model_validators.values()] if declared else []
+    hooks = [(it.info.mode, it.func) for it in reversed(validators) if it.info.mode in ("before", "wrap")]
+    return Record(fields, attributes, config, hooks)
+
+
+def _keys_read(info: Any) -> list[str]:
+    alias: Any = getattr(info, "validation_alias", None)
+    return [it if isinstance(it, str) else it.path[0] for it in getattr(alias, "choices", [alias]) if it is not None]
+
+
+class _Reached(BaseException):
+    """Ends a wrapping validator when it hands the row on."""
+
+
+def _hand_on(row: object, *_: object) -> None:
+    raise _Reached(row)
+
+
+def _run(mode: str, hook: Callable[..., Any], row: object) -> object:
+    arguments = [row, _hand_on] if mode == "wrap" else [row]
+    required = [it for it in inspect.signature(hook).parameters.values() if it.default is it.empty]
+    try:
+        return hook(*arguments, *[VALIDATION_INFO] * (len(required) > len(arguments)))
+    except _Reached as reached:
+        return reached.args[0]

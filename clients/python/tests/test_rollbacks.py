@@ -1,0 +1,400 @@
+"""Rows with fields that this code does not know (K11), states that would change (K10), and `initial` (K4)."""
+
+import copy
+import json
+from collections import Counter, defaultdict
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Any, Literal
+from uuid import uuid4
+from zoneinfo import ZoneInfo
+
+import leasehold
+import pytest
+from pydantic import AliasChoices, BaseModel, Field, RootModel, SecretStr, field_validator, model_validator
+from shop import fails, opened
+from typing_extensions import TypedDict
+
+
+@dataclass(frozen=True)
+class Tag:
+    name: str
+
+
+@dataclass
+class Line:
+    sku: str
+    count: int = 1
+    id: int | None = None
+
+
+@dataclass
+class Card:
+    number: str
+    type: Literal["card"] = "card"
+
+
+@dataclass
+class Voucher:
+    number: str
+    type: Literal["voucher"] = "voucher"
+
+
+@dataclass
+class Order:
+    n: int = 0
+    lines: list[Line] = field(default_factory=list)
+    saved: dict[int, Line] = field(default_factory=dict)
+    payment: Card | Voucher | None = None
+    tags: frozenset[Tag] = frozenset()
+
+
+class LineModel(BaseModel):
+    sku: str
+    count: int = 1
+    id: int | None = None
+
+
+class OrderModel(BaseModel):
+    n: int = 0
+    lines: list[LineModel] = []
+    saved: dict[int, LineModel] = {}
+    payment: Card | Voucher | None = None
+    tags: frozenset[Tag] = frozenset()
+
+
+# The field `new` says which record it belongs to.
+ROW = {
+    "new": "order",
+    "lines": [{"sku": "a", "new": "a"}, {"sku": "b", "id": 7, "new": "b"}, {"sku": "a", "new": "twin"}],
+    "saved": {"1": {"sku": "c", "new": "c"}},
+    "payment": {"number": "1", "type": "card", "new": "card"},
+    "tags": [{"name": name, "new": name} for name in "zxy"],
+}
+CARRIED = {"order": "order", "lines": ["a", "b", "twin"], "saved": {"1": "c"}, "payment": "card"}
+both = pytest.mark.parametrize("initial", [Order, OrderModel])
+
+
+@asynccontextmanager
+async def stored(initial, row=None, **options):
+    async with opened() as shop:
+        shop.carts = shop.shards.objects("order", initial=initial, **options)
+        rows = shop.database.rows
+        if row is not None:
+            rows["order", "a"] = {"version": 1, "json": json.dumps(row)}
+        shop.row = lambda key="a": rows.get(("order", key))
+        yield shop
+
+
+async def change(shop, block=lambda state: None):
+    async with shop.carts.open("a") as turn:
+        turn.state = block(turn.state) or turn.state
+        turn.state.n += 1
+
+
+def carried(row):
+    assert all(tag["new"] == tag["name"] for tag in row["tags"])
+    lines, saved = [it.get("new") for it in row["lines"]], {key: it.get("new") for key, it in row["saved"].items()}
+    return {"order": row.get("new"), "lines": lines, "saved": saved, "payment": (row["payment"] or {}).get("new")}
+
+
+def copied(record, **fields):
+    return record.model_copy(update=fields) if isinstance(record, BaseModel) else replace(record, **fields)
+
+
+def edit_and_reverse(order):
+    order.lines[0].count = order.saved[1].count = 5
+    order.lines.reverse()
+
+
+def copy_and_append(order):
+    order = copy.deepcopy(order)
+    order.lines.append(copied(order.lines[0]))
+    return order
+
+
+def drop_twin(order):
+    order.lines = copy.deepcopy(order.lines[1:])
+
+
+@both
+@pytest.mark.parametrize(
+    ("block", "expected"),
+    [
+        (lambda order: None, {}),
+        (copied, {}),
+        (edit_and_reverse, {"lines": ["twin", "b", "a"]}),
+        (copy_and_append, {"lines": ["a", "b", "twin", None]}),
+        (lambda order: order.lines.insert(0, copied(order.lines[0])), {"lines": [None, "a", "b", "twin"]}),
+        (lambda order: order.lines.__setitem__(1, copied(order.lines[1], count=2)), {}),
+        (lambda order: order.saved.update({1: copied(order.saved[1], count=2)}), {}),
+        (lambda order: order.saved.update({2: order.lines.pop()}), {"lines": ["a", "b"], "saved": {"1": "c", "2": "twin"}}),
+        (lambda order: order.lines.__delitem__(0), {"lines": ["b", "twin"]}),
+        (lambda order: setattr(order, "payment", None), {"payment": None}),
+    ],
+)
+async def k11_unknown_fields_follow_their_records(initial, block, expected, caplog):
+    async with stored(initial, ROW, strict=True) as shop:
+        await change(shop, block)
+        await change(shop)
+        assert (carried(shop.stored()), shop.stored()["n"], caplog.messages) == (CARRIED | expected, 2, [])
+
+
+@both
+@pytest.mark.parametrize(
+    ("block", "expected", "path"),
+    [
+        (lambda it: it.lines.__setitem__(0, copied(it.lines[0], sku="d")), {"lines": [None, "b", "twin"]}, "lines[0]"),
+        (lambda it: it.lines.append(copied(it.lines.pop(0))), {"lines": ["b", "twin", None]}, "lines[0]"),
+        (drop_twin, {"lines": ["b", None]}, "lines[2]"),
+        (lambda it: it.saved.update({2: copied(it.saved.pop(1))}), {"saved": {"2": None}}, "saved.1"),
+        (lambda it: setattr(it, "payment", Voucher("1")), {"payment": None}, "payment"),
+    ],
+)
+async def k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused(initial, block, expected, path, caplog):
+    async with stored(initial, ROW, strict=True) as shop:
+        with fails("INVALID_STATE", f"state.{path}.new"):
+            await change(shop, block)
+        assert shop.stored() == ROW
+    async with stored(initial, ROW) as shop:
+        for _ in range(2):
+            shop.row()["json"] = json.dumps(ROW)
+            await shop.move_and_return()
+            await change(shop, block)
+            assert carried(shop.stored()) == CARRIED | expected
+        [warning] = caplog.messages
+        assert f"state.{path}.new" in warning and "order 'a'" in warning and "strict" in warning
+
+
+@both
+async def k11_an_unchanged_turn_writes_nothing_and_a_delete_takes_everything(initial):
+    async with stored(initial, ROW, strict=True) as shop:
+        await shop.assign()
+        assert not shop.sent("commit")
+        async with shop.carts.open("a") as turn:
+            turn.delete()
+        await change(shop)
+        assert "new" not in shop.stored()
+
+
+async def k11_a_union_reads_the_member_that_knows_most_and_never_a_stranger():
+    @dataclass
+    class Short:
+        sku: str = ""
+
+    @dataclass
+    class Either:
+        it: Short | Line | None = None
+
+    async with stored(Either, {"it": {"sku": "a", "count": 2, "new": 1}}) as shop:
+        assert (await shop.carts.read("a")).it == Line("a", 2)
+    async with stored(Either, {"it": {"iban": "x"}}) as shop:
+        with fails("INVALID_STATE", "state.it"):
+            await shop.carts.read("a")
+
+
+class Place(TypedDict):
+    city: str
+
+
+async def k11_aliases_root_models_typed_dicts_and_sorted_lists_keep_them_too():
+    class Shapes(BaseModel):
+        n: int = 0
+        place: Place = Field({"city": ""}, alias="Place")
+        lines: RootModel[list[LineModel]] | None = None
+        ranked: list[LineModel] = []
+
+        @field_validator("ranked")
+        @classmethod
+        def sort(cls, lines):
+            return sorted(lines, key=lambda it: it.sku)
+
+    lines = [{"sku": name, "new": name} for name in "ba"]
+    async with stored(Shapes, {"Place": {"city": "x", "new": 1}, "lines": lines, "ranked": lines}, strict=True) as shop:
+        await change(shop, lambda it: it.place.update(city="y") or it.lines.root.reverse())
+        row = shop.stored()
+        assert row["Place"] == {"city": "y", "new": 1}
+        assert [(it["sku"], it["new"]) for it in row["lines"] + row["ranked"]] == [("a", "a"), ("b", "b")] * 2
+
+
+def rename(row):
+    row.pop("gone", None)
+    if "old" in row:
+        row["n"] = row.pop("old")
+    return row
+
+
+@dataclass
+class Plain:
+    n: int = 0
+
+
+class Aliased(BaseModel):
+    n: int = Field(0, validation_alias=AliasChoices("n", "old"))
+    gone: int = Field(1, exclude=True)
+
+
+class Hooked(BaseModel):
+    n: int = 0
+    _rename = model_validator(mode="before")(rename)
+
+
+class Wrapped(BaseModel):
+    n: int = 0
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def upgrade(cls, row, handler, info):
+        return handler(rename(row))
+
+
+class Reading(BaseModel):
+    n: int = 0
+
+    @model_validator(mode="before")
+    @classmethod
+    def upgrade(cls, row):
+        return row | {"n": row["old"]} if "old" in row else row
+
+
+class Ignoring(BaseModel, extra="ignore"):
+    n: int = 0
+
+
+class Allowing(BaseModel, extra="allow"):
+    n: int = 0
+
+
+@pytest.mark.parametrize(
+    ("initial", "options", "expected"),
+    [
+        (Plain, {"migrate": rename}, {"n": 6, "new": 1}),
+        (Plain, {"codec": leasehold.Codec(vars, lambda row: Plain(rename(row)["n"]))}, {"n": 6}),
+        (Aliased, {}, {"n": 6, "new": 1}),
+        (Hooked, {}, {"n": 6, "new": 1}),
+        (Wrapped, {}, {"n": 6, "new": 1}),
+        (Reading, {}, {"n": 6, "gone": 1, "new": 1}),
+        (Ignoring, {}, {"n": 1}),
+        (Allowing, {}, {"n": 1, "old": 5, "gone": 1, "new": 1}),
+    ],
+)
+async def k11_a_migration_a_codec_or_a_setting_for_extra_fields_decides_for_itself(initial, options, expected, caplog):
+    async with stored(initial, {"old": 5, "gone": 1, "new": 1}, strict=True, **options) as shop:
+        await change(shop)
+        assert (shop.stored(), caplog.messages) == (expected, [])
+
+
+async def k11_a_migration_serves_plain_json_too_and_must_return_the_row():
+    async with stored(dict, {"old": 5}, migrate=rename) as shop:
+        assert (await shop.add(), shop.stored()) == (6, {"n": 6})
+    async with stored(dict, {"old": 5}, migrate=dict.clear) as shop:
+        with fails("INVALID_STATE", "migrate returned None"):
+            await shop.add()
+
+
+class Deposit(BaseModel):
+    amount: int
+
+
+class Withdrawal(BaseModel):
+    amount: int
+
+
+class Fee(Deposit):
+    reason: str
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+class Account(BaseModel):
+    password_hash: str = Field("", exclude=True)
+    deposits: list[Deposit] = []
+    log: list[Deposit | Withdrawal] = [Deposit(amount=5)]
+    colour: str | Colour = ""
+    anything: Any = None
+
+
+@dataclass
+class Bank:
+    account: Account = field(default_factory=Account)
+    name: str = ""
+    counts: dict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+    def __post_init__(self):
+        self.name = self.name.strip()
+
+
+@pytest.mark.parametrize(
+    ("state", "text"),
+    [
+        (Account(log=[Withdrawal(amount=6)]), "state.log[0] cannot be encoded: this Withdrawal would be read back as"),
+        (Account(log=[Withdrawal(amount=5)]), "state.log[0]"),  # It encodes as the state before it.
+        (Account(deposits=[Fee(amount=1, reason="")]), "state.deposits[0]"),
+        (Account(anything={"a": Deposit(amount=1)}), "state.anything['a']"),
+        (Account(anything={Colour.RED: 1}), "this Colour would be read back as str"),
+        (Bank(Account(log=[Withdrawal(amount=5)]), counts={}), "state.account.log[0]"),
+        (Bank(counts=Counter("a")), "state.counts"),
+    ],
+)
+async def k10_a_state_that_would_be_read_back_as_another_type_is_refused(state, text):
+    async with opened(type(state)) as shop:
+        with fails("INVALID_STATE", text):
+            await shop.assign(state=state)
+        assert not shop.sent("commit")
+
+
+async def k10_a_value_that_decoding_would_change_is_refused_also_in_the_initial_state():
+    class Login(BaseModel):
+        password: SecretStr = SecretStr("x")
+
+    async with opened(Bank) as shop:
+        with fails("INVALID_STATE", "state.name"):
+            async with shop.carts.open("a") as bank:
+                bank.state.name = " x"
+    async with opened(Login) as shop:
+        with fails("INVALID_STATE", "state.password"):
+            await shop.assign()
+
+
+async def k10_what_an_annotation_or_a_setting_converts_is_stored():
+    class Paint(BaseModel, use_enum_values=True):
+        colour: Colour = Colour.RED
+        litres: float = 0
+        dry: datetime | None = None
+
+    async with opened(Paint) as shop:
+        repeated_hour = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+        await shop.assign(state=Paint.model_construct(litres=2, dry=repeated_hour))
+        assert shop.stored() == {"colour": "red", "litres": 2, "dry": "2030-10-27T02:30:00+02:00"}
+
+
+async def k10_an_excluded_field_gets_one_warning(caplog):
+    async with opened(Account) as shop:
+        for colour in "ab":
+            await shop.assign(state=Account(password_hash="secret", colour=colour))
+        assert await shop.carts.read("a") == Account(colour="b")
+        assert caplog.messages == ["cart 'a': Account.password_hash is excluded, so its value is not stored"]
+
+
+async def k4_an_initial_that_gives_different_values_gets_one_warning(caplog):
+    for initial, warnings in ((dict, 0), (Order, 0), (lambda: str(uuid4()), 1)):
+        async with opened(initial) as shop:
+            for _ in range(5):
+                await shop.assign()
+            assert (len(caplog.messages), shop.row()) == (warnings, None)
+    assert "store_initial" in caplog.text
+
+
+async def k4_with_store_initial_the_first_turn_stores_the_object(caplog):
+    async with stored(lambda: str(uuid4()), store_initial=True) as shop:
+        await shop.carts.read("a")
+        assert shop.row() is None
+        for _ in range(5):
+            async with shop.carts.open("a") as turn:
+                pass
+            assert turn.state == shop.stored()
+        assert (len(shop.sent("commit")), caplog.messages) == (1, [])

@@ -1,0 +1,173 @@
+/** Puts a row's unknown fields back into the records that they came from, and into no others (K11). */
+
+import { ORIGIN } from "./json.js";
+import { append, canonical, type Fields, isList, type Node, walk } from "./outline.js";
+
+/** How often one commit runs the parser to find tags, and how often to find fields that it reads. */
+const MAX_TRIALS = 32;
+/** No literal or enum has this value. */
+const NO_TAG = "\0?";
+
+/** Parses a row, and returns the state as `canonical` writes it, or `undefined` if the row is refused. */
+export type Read = (row: string) => string | undefined;
+
+export interface Field {
+  readonly record: Node;
+  readonly name: string;
+}
+
+/** Lets `{ ...record }` say which record it is a copy of. */
+export function markOrigins(before: Node): void {
+  for (const node of walk(before)) {
+    if (node.unknown.size > 0 && !isList(node)) Object.assign(node.source, { [ORIGIN]: () => node });
+  }
+}
+
+/** Finds out what a turn has made of each record. */
+export class Carry {
+  /** The fields that are neither carried nor removed with their records. */
+  readonly lost: Field[] = [];
+  readonly #after: Node;
+  readonly #read: Read;
+  /** Each container after the turn, with what it was before. */
+  readonly #origins = new Map<Node, Node>();
+  readonly #kept = new Set<Node>();
+  readonly #replaced = new Set<Node>();
+  #tagTrials = 0;
+
+  constructor(before: Node, after: Node, read: Read) {
+    this.#after = after;
+    this.#read = read;
+    const bySource = new Map(walk(before).map((node) => [node.source, node]));
+    for (const node of walk(after)) {
+      const marked = (node.source as { [ORIGIN]?: () => Node })[ORIGIN]?.();
+      // A mark from an earlier turn finds nothing here.
+      const origin = bySource.get(marked?.source ?? node.source);
+      if (origin) this.#keep(origin, node);
+    }
+    for (const [node, origin] of [...this.#origins]) this.#pairParts(origin, node);
+    this.#pair(before, after);
+    const added = walk(after).filter((node) => !this.#origins.has(node));
+    this.#findLost(before, new Set(added.map(keysOf)), false);
+  }
+
+  /** The new row. A field that changes how the row is read is one that the parser knows, and is left out. */
+  encode(): string {
+    const groups = new Map<string, (Field & { into: Fields })[]>();
+    for (const [{ value: into }, record] of this.#origins) {
+      for (const name of isList(record) ? [] : record.unknown.keys()) {
+        if (!Object.hasOwn(into, name)) append(groups, `${name} ${keysOf(record)}`, { record, name, into });
+      }
+    }
+    const meant = this.#read(this.#text());
+    const attempt = (fields: (Field & { into: Fields })[]): boolean => {
+      for (const { record, name, into } of fields) {
+        // An assignment would not do for the name `__proto__`.
+        Object.defineProperty(into, name, { value: record.unknown.get(name), enumerable: true, configurable: true });
+      }
+      if (this.#read(this.#text()) === meant) return true;
+      for (const { name, into } of fields) delete into[name];
+      return false;
+    };
+    const all = [...groups.values()];
+    if (attempt(all.flat())) return this.#text();
+    for (const group of all.slice(0, MAX_TRIALS)) attempt(group);
+    for (const field of all.slice(MAX_TRIALS).flat()) this.lost.push(field);
+    return this.#text();
+  }
+
+  #text(): string {
+    return JSON.stringify(this.#after.value);
+  }
+
+  #keep(old: Node, node: Node): void {
+    this.#origins.set(node, old);
+    this.#kept.add(old);
+  }
+
+  /** `node` has the place of `old`. */
+  #pair(old: Node, node: Node): void {
+    if (this.#kept.has(old)) return;
+    if (this.#origins.has(node) || !this.#isSameVariant(old, node)) {
+      this.#replaced.add(old);
+      return;
+    }
+    this.#keep(old, node);
+    this.#pairParts(old, node);
+  }
+
+  #pairParts(old: Node, node: Node): void {
+    if (isList(old)) {
+      this.#pairItems(old, node);
+      return;
+    }
+    for (const [key, part] of old.parts) {
+      const other = node.parts.get(key);
+      if (other) this.#pair(part, other);
+    }
+  }
+
+  #pairItems(old: Node, node: Node): void {
+    const items = [...node.parts.values()];
+    // Among items that are still the same objects, an equal one that is not is a new item.
+    const isCopy = old.source !== node.source && !items.some((item) => this.#origins.has(item));
+    const pair = (olds: string[], news: string[]): void => {
+      for (const [at, index] of olds.entries()) {
+        const [one, other] = [old.parts.get(index), node.parts.get(news[at] ?? "")];
+        if (one && other) this.#pair(one, other);
+      }
+    };
+    const isUnique = (olds: string[], news: string[]): boolean => olds.length === 1 && news.length === 1;
+    for (const [olds, news] of groupsOf(old, node, idOf)) if (isUnique(olds, news)) pair(olds, news);
+    const appended = isCopy && isAppended(Object.values(old.value), Object.values(node.value));
+    for (const [olds, news] of isCopy ? groupsOf(old, node, canonical) : []) {
+      if (appended || isUnique(olds, news) || olds.join() === news.join()) pair(olds, news);
+    }
+    if (items.every((item) => this.#origins.has(item))) return;
+    for (const item of old.parts.values()) this.#replaced.add(item);
+  }
+
+  /** JSON has no types. Another variant has other keys, or a changed string that the parser takes for a tag. */
+  #isSameVariant(old: Node, node: Node): boolean {
+    if (isList(old) || isList(node)) return isList(old) === isList(node);
+    if (walk(old).every(({ unknown }) => unknown.size === 0)) return true;
+    const [before, after] = [old.value, node.value];
+    const hasMore = (one: Fields, other: Fields): boolean => Object.keys(one).some((key) => !Object.hasOwn(other, key));
+    if (hasMore(before, after) && hasMore(after, before)) return false;
+    const changed = Object.keys(after).filter((key) => typeof before[key] === "string" && before[key] !== after[key]);
+    if (changed.length === 0) return true;
+    if (this.#tagTrials++ >= MAX_TRIALS) return false;
+    const values = changed.map((key) => after[key]);
+    for (const key of changed) after[key] = NO_TAG;
+    const takesAnyText = this.#read(this.#text()) !== undefined;
+    for (const [at, key] of changed.entries()) after[key] = values[at];
+    return takesAnyText;
+  }
+
+  /** A record that is gone counts as removed, unless another has its place or could be its changed copy. */
+  #findLost(record: Node, added: Set<string>, isInReplaced: boolean): void {
+    const isKept = this.#kept.has(record);
+    const isReplaced = !isKept && (isInReplaced || this.#replaced.has(record));
+    if (isList(record) || isReplaced || (!isKept && added.has(keysOf(record)))) {
+      for (const name of record.unknown.keys()) this.lost.push({ record, name });
+    }
+    for (const part of record.parts.values()) this.#findLost(part, added, isReplaced);
+  }
+}
+
+const keysOf = (node: Node): string => (isList(node) ? "" : JSON.stringify(Object.keys(node.value).sort()));
+const idOf = ({ id }: Fields): unknown => (typeof id === "string" || typeof id === "number" ? id : undefined);
+
+/** The indexes of the items that share a key, in each array. */
+function groupsOf(old: Node, node: Node, keyOf: (value: Fields) => unknown): [string[], string[]][] {
+  const [olds, news] = [new Map<unknown, string[]>(), new Map<unknown, string[]>()];
+  for (const [at, item] of old.parts) append(olds, keyOf(item.value), at);
+  for (const [at, item] of node.parts) append(news, keyOf(item.value), at);
+  olds.delete(undefined);
+  return [...olds].map(([key, indexes]) => [indexes, news.get(key) ?? []]);
+}
+
+function isAppended(old: unknown[], items: unknown[]): boolean {
+  const text = canonical(old);
+  return canonical(items.slice(0, old.length)) === text && canonical(items.slice(-old.length)) !== text;
+}

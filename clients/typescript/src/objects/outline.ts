@@ -1,0 +1,108 @@
+/** The containers of a state, and the fields that its row has beyond them (K11). */
+
+export type Fields = Record<string, unknown>;
+
+/** A JSON object or array. */
+export interface Node {
+  /** A copy that no turn changes. */
+  readonly value: Fields;
+  /** The container in the turn's state. */
+  readonly source: object;
+  readonly path: string;
+  /** The containers in it, by key or index. */
+  readonly parts: Map<string, Node>;
+  /** The row's fields that `parse` has left out here. Those of an array belong to items that were not recognised. */
+  readonly unknown: Map<string, unknown>;
+}
+
+const isContainer = (value: unknown): value is Fields => typeof value === "object" && value !== null;
+export const isList = (node: Node): boolean => Array.isArray(node.value);
+
+/** `value` is a copy of `source`. */
+export function outline(source: unknown, value: unknown, path = "state"): Node | undefined {
+  if (!isContainer(value) || !isContainer(source)) return undefined;
+  const parts = new Map<string, Node>();
+  for (const [key, inner] of Object.entries(value)) {
+    if (!isContainer(inner)) continue;
+    const part = outline(source[key], inner, Array.isArray(value) ? `${path}[${key}]` : `${path}.${key.slice(0, 64)}`);
+    if (part) parts.set(key, part);
+  }
+  return { value, source, path, parts, unknown: new Map() };
+}
+
+export function walk(node: Node, found: Node[] = []): Node[] {
+  found.push(node);
+  for (const part of node.parts.values()) walk(part, found);
+  return found;
+}
+
+/** The same text for equal values, whatever the order of their keys. */
+export function canonical(value: unknown): string {
+  if (!isContainer(value)) return JSON.stringify(value);
+  if (Array.isArray(value)) return `[${value.map(canonical)}]`;
+  const keys = Object.keys(value).sort();
+  return `{${keys.map((key) => `${JSON.stringify(key)}:${canonical(value[key])}`)}}`;
+}
+
+/** Fills in `unknown`. The state was parsed from `row`. */
+export function findUnknown(node: Node, row: unknown): void {
+  if (!isContainer(row) || Array.isArray(row) !== isList(node)) return;
+  if (Array.isArray(row)) {
+    if (node.parts.size > 0) findInItems(node, row);
+    return;
+  }
+  for (const [key, value] of Object.entries(row)) {
+    const part = node.parts.get(key);
+    if (part) findUnknown(part, value);
+    else if (!Object.hasOwn(node.value, key)) node.unknown.set(key, value);
+  }
+}
+
+/** A parser may have changed the order. Items are recognised by the values that it has kept. */
+function findInItems(node: Node, row: unknown[]): void {
+  const stored = row.map((item) => columnsOf(item));
+  const parsed = Object.values(node.value).map((item) => columnsOf(item));
+  const [before, after] = [byColumn(stored), byColumn(parsed)];
+  const kept = new Set([...before].filter(([path, values]) => values === after.get(path)).map(([path]) => path));
+  const signature = (columns: Columns): string =>
+    JSON.stringify([...columns].filter(([path]) => kept.has(path)).sort());
+  const places = new Map<string, number[]>();
+  if (stored.length === parsed.length) {
+    for (const [at, columns] of [...parsed.entries()].reverse()) append(places, signature(columns), at);
+  }
+  for (const [index, columns] of stored.entries()) {
+    const at = places.get(signature(columns))?.pop();
+    const part = node.parts.get(String(at));
+    if (part) findUnknown(part, row[index]);
+    if (at !== undefined) continue;
+    for (const path of columns.keys()) if (!after.has(path)) node.unknown.set(path.slice(1), null);
+  }
+}
+
+/** The scalars of one item, by the keys that lead to them. */
+type Columns = Map<string, string[]>;
+
+function columnsOf(item: unknown): Columns {
+  const columns: Columns = new Map();
+  const waiting: [string, unknown][] = [["", item]];
+  for (const [path, value] of waiting) {
+    if (!isContainer(value)) append(columns, path, JSON.stringify(value));
+    else
+      for (const key of Object.keys(value)) waiting.push([Array.isArray(value) ? path : `${path}.${key}`, value[key]]);
+  }
+  for (const values of columns.values()) values.sort();
+  return columns;
+}
+
+/** Each column's values in all items, without their order. */
+function byColumn(items: Columns[]): Map<string, string> {
+  const all: Columns = new Map();
+  for (const columns of items) for (const [path, values] of columns) append(all, path, values.join());
+  return new Map([...all].map(([path, values]) => [path, values.sort().join("\n")]));
+}
+
+export function append<K, V>(groups: Map<K, V[]>, key: K, value: V): void {
+  const group = groups.get(key);
+  if (group) group.push(value);
+  else groups.set(key, [value]);
+}

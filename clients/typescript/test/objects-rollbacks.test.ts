@@ -1,0 +1,174 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+import type { KindOptions, Turn } from "leasehold";
+import { add, counters } from "./objects.js";
+
+/** Both the schema's fields and, in a row, `new`, which says what record it belongs to. */
+type Line = { sku: string; count: number; id?: number; new?: string };
+type Payment = { type: string; number: string; new?: string };
+type Order = { n: number; lines: Line[]; saved: Record<string, Line>; payment: Payment | null; new?: string };
+type Block = (order: Order, turn: Turn<Order>) => unknown;
+
+const parseLine = ({ sku, count, id }: Line): Line => Object.freeze({ sku, count, id });
+const mapValues = <T>(lines: Order["saved"], convert: (line: Line) => T) =>
+  Object.fromEntries(Object.entries(lines).map(([key, line]) => [key, convert(line)]));
+
+/** Strips unknown keys, as zod does. */
+function parse(stored: unknown): Order {
+  const { n, lines, saved, payment } = stored as Order;
+  assert(Number.isInteger(n) && (!payment || ["card", "voucher"].includes(payment.type)));
+  const known = payment && { type: payment.type, number: payment.number };
+  return { n, lines: lines.map(parseLine), saved: mapValues(saved, parseLine), payment: known };
+}
+
+const ROW: Order = {
+  n: 0,
+  new: "order",
+  lines: [
+    { sku: "a", count: 1, new: "a" },
+    { sku: "b", count: 1, id: 7, new: "b" },
+    { sku: "a", count: 1, new: "twin" },
+  ],
+  saved: { c: { sku: "c", count: 1, new: "c" } },
+  payment: { type: "card", number: "1", new: "card" },
+};
+const CARRIED = { order: "order", lines: ["a", "b", "twin"], saved: { c: "c" }, payment: "card" };
+const line = (order: Order, at: number): Line => order.lines[at] as Line;
+
+/** Orders whose row a newer program has written. */
+async function orders(options: Partial<KindOptions<Order>> = {}) {
+  const { shards, logs } = await counters();
+  let isNewer = false;
+  const older = options.parse ?? parse;
+  const either = (stored: unknown) => (isNewer ? (stored as Order) : older(stored));
+  const initial = (): Order => ({ n: 0, lines: [], saved: {}, payment: null });
+  const objects = shards.objects("order", { initial, ...options, parse: either });
+  const asNewer = async <T>(work: () => Promise<T>): Promise<T> => {
+    isNewer = true;
+    return work().finally(() => (isNewer = false));
+  };
+  const put = (state: object) => asNewer(() => objects.open("a", (turn) => Object.assign(turn, { state })));
+  const row = () => asNewer(() => objects.read("a"));
+  const change = (block: Block = () => {}) =>
+    objects.open("a", (turn) => {
+      block(turn.state, turn);
+      turn.state.n++;
+    });
+  const carried = async () => {
+    const { new: order, lines, saved, payment } = await row();
+    return { order, lines: lines.map((it) => it.new), saved: mapValues(saved, (it) => it.new), payment: payment?.new };
+  };
+  await put(ROW);
+  return { objects, logs, put, row, change, carried };
+}
+
+test("K11: keys that parse strips follow their records", async () => {
+  const cases: [Block, object][] = [
+    [() => {}, {}],
+    [(it, turn) => (turn.state = { ...it }), {}],
+    [(it, turn) => (turn.state = structuredClone(it)), {}],
+    [(it) => Object.assign(it.lines.reverse()[0] as Line, { count: 5 }), { lines: ["twin", "b", "a"] }],
+    [(it) => (it.lines = it.lines.map((one) => ({ ...one, count: 2 })).reverse()), { lines: ["twin", "b", "a"] }],
+    [(it) => (it.lines = structuredClone([...it.lines, line(it, 0)])), { lines: ["a", "b", "twin", undefined] }],
+    [(it) => it.lines.unshift({ sku: "a", count: 1 }), { lines: [undefined, "a", "b", "twin"] }],
+    [(it) => (it.lines[1] = { sku: "b", count: 2, id: 7 }), {}],
+    [(it) => (it.payment = { type: "card", number: "2" }), {}],
+    [(it) => (it.saved.d = it.lines.pop() as Line), { lines: ["a", "b"], saved: { c: "c", d: "twin" } }],
+    [(it) => it.lines.shift(), { lines: ["b", "twin"] }],
+    [(it) => (it.payment = null), { payment: undefined }],
+  ];
+  for (const [block, expected] of cases) {
+    const { change, carried, logs } = await orders({ strict: true });
+    await change(block);
+    await change();
+    assert.deepEqual([await carried(), logs], [{ ...CARRIED, ...expected }, []], String(block));
+  }
+});
+
+test("K11: no other record gets them, and the loss is logged once or refused", async () => {
+  const cases: [Block, object, string][] = [
+    [(it) => (it.lines[0] = { sku: "d", count: 1 }), { lines: [undefined, "b", "twin"] }, "lines[0]"],
+    [(it) => it.lines.push(parseLine(it.lines.shift() as Line)), { lines: ["b", "twin", undefined] }, "lines[0]"],
+    [(it) => (it.lines = structuredClone(it.lines.slice(1))), { lines: ["b", undefined] }, "lines[2]"],
+    [(it) => (it.saved = { d: { sku: "c", count: 2 } }), { saved: { d: undefined } }, "saved.c"],
+    [(it) => (it.payment = { type: "voucher", number: "1" }), { payment: undefined }, "payment"],
+  ];
+  for (const [block, expected, path] of cases) {
+    const strict = await orders({ strict: true });
+    await assert.rejects(strict.change(block), (error: Error) => error.message.includes(`state.${path}.new`));
+    assert.deepEqual(await strict.row(), ROW);
+    const { put, change, carried, logs } = await orders();
+    for (const _ of [1, 2]) {
+      await put(ROW);
+      await change(block);
+      assert.deepEqual(await carried(), { ...CARRIED, ...expected }, String(block));
+    }
+    assert.equal(logs.length, 1);
+    assert(logs[0]?.includes('order "a"') && logs[0].includes(`state.${path}.new`), logs[0]);
+  }
+});
+
+test("K11: a turn, its result and a read show no unknown key, and what parse refuses is not stored", async () => {
+  const { objects, change, row } = await orders();
+  const result = await objects.open("a", ({ state }) => state, { idempotencyKey: "r" });
+  assert.doesNotMatch(JSON.stringify([result, await objects.read("a")]), /new/);
+  await assert.rejects(
+    change((it) => (it.n = 0.5)),
+    { code: "INVALID_STATE" },
+  );
+  assert.deepEqual(await row(), ROW);
+});
+
+test("K11: a parser that sorts a list does not mix up its items", async () => {
+  const sorting = (stored: unknown): Order => {
+    const order = parse(stored);
+    return { ...order, lines: order.lines.sort((a, b) => a.sku.localeCompare(b.sku)) };
+  };
+  const { change, carried } = await orders({ parse: sorting, strict: true });
+  await change();
+  assert.deepEqual((await carried()).lines, ["a", "twin", "b"]);
+});
+
+test("K11: a migration, or a parser that reads an old name, renames a field", async () => {
+  const rename = (stored: unknown) => {
+    const { old, ...rest } = stored as Order & { old?: number };
+    return { ...rest, n: old ?? rest.n };
+  };
+  for (const options of [{ migrate: rename }, { parse: (stored: unknown) => parse(rename(stored)) }]) {
+    const { put, change, row, logs } = await orders({ ...options, strict: true });
+    await put({ ...ROW, old: 5 });
+    await change();
+    assert.deepEqual([await row(), logs], [{ ...ROW, n: 6 }, []]);
+  }
+  const { objects } = await counters({ migrate: () => {} });
+  await assert.rejects(objects.open("a", add), /migrate must return the row/);
+});
+
+test("K11: a codec decides for itself", async () => {
+  const codec = { encode: (state: object) => state, decode: (row: unknown) => ({ count: Object(row).count }) };
+  const { objects, logs, shards } = await counters({ codec, strict: true });
+  await objects.open("a", ({ state }) => (state.extra = 1));
+  assert.deepEqual([await objects.open("a", add), logs], [1, []]);
+  assert.throws(() => shards.objects("b", { initial: () => ({ count: 0 }), codec, parse: codec.decode }), /either/);
+});
+
+test("K4: an initial that gives different values gets one warning, unless storeInitial stores it", async () => {
+  const initial = () => ({ count: 0, extra: randomUUID() });
+  const cases = [
+    [{}, { tokens: 1, warnings: 0, commits: 0 }],
+    [{ initial }, { tokens: 5, warnings: 1, commits: 0 }],
+    [
+      { initial, storeInitial: true },
+      { tokens: 1, warnings: 0, commits: 1 },
+    ],
+  ] as const;
+  for (const [options, expected] of cases) {
+    const { objects, logs, turnsThat } = await counters(options);
+    await objects.read("a");
+    const tokens = new Set();
+    for (let turn = 0; turn < 5; turn++) tokens.add(await objects.open("a", ({ state }) => state.extra));
+    assert.deepEqual({ tokens: tokens.size, warnings: logs.length, commits: await turnsThat("committed") }, expected);
+    assert(logs.every((message) => message.includes("storeInitial")));
+  }
+});

@@ -1,0 +1,161 @@
+//! JSON as slices of its text, so that a carried value keeps every digit.
+
+use super::Outline;
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Index;
+
+/// Serde decodes nothing deeper, so no known record lies below.
+const MAX_DEPTH: usize = 128;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Record,
+    List,
+    /// Any value without a record in it.
+    Plain,
+}
+
+pub(super) struct Node<'a> {
+    pub text: &'a str,
+    pub form: Form,
+    /// Its key, if it is in a record.
+    pub key: String,
+    pub parent: Option<usize>,
+    pub parts: Vec<usize>,
+    /// Tells types and variants apart.
+    pub label: u64,
+}
+
+/// The values of one text. The root has the index 0, and a value comes before its parts.
+pub(super) struct Tree<'a>(Vec<Node<'a>>);
+
+impl<'a> Tree<'a> {
+    pub fn parse(text: &'a str, outline: Option<&Outline>) -> Self {
+        let mut tree = Self(Vec::new());
+        tree.add(text.trim(), outline, 0);
+        tree
+    }
+
+    fn add(&mut self, text: &'a str, outline: Option<&Outline>, depth: usize) -> usize {
+        let (form, parts) = split(text).filter(|_| depth < MAX_DEPTH).unwrap_or((Form::Plain, Vec::new()));
+        let (node, label) = (self.0.len(), outline.map_or(0, Outline::label));
+        self.0.push(Node { text, form, key: String::new(), parent: None, parts: Vec::new(), label });
+        for (at, (key, text)) in parts.into_iter().enumerate() {
+            let part = self.add(text, outline.and_then(|it| it.part(at)), depth + 1);
+            (self.0[part].key, self.0[part].parent) = (key, Some(node));
+            self.0[node].parts.push(part);
+        }
+        if form == Form::Record {
+            let mut parts = std::mem::take(&mut self.0[node].parts);
+            parts.sort_by_key(|part| &self.0[*part].key);
+            self.0[node].parts = parts;
+        }
+        node
+    }
+
+    pub fn text(&self) -> &'a str {
+        self[0].text
+    }
+
+    pub fn nodes(&self) -> &[Node<'a>] {
+        &self.0
+    }
+
+    /// The value of `key` in `record`.
+    pub fn part(&self, record: usize, key: &str) -> Option<usize> {
+        let parts = &self[record].parts;
+        Some(parts[parts.binary_search_by_key(&key, |part| &self[*part].key).ok()?])
+    }
+
+    /// Where the closing brace of `record` is in the text.
+    pub fn end_of(&self, record: usize) -> usize {
+        self[record].text.as_ptr().addr() - self.text().as_ptr().addr() + self[record].text.len() - 1
+    }
+
+    /// Such as `state.lines[2]`.
+    pub fn path(&self, node: usize) -> String {
+        let Some(parent) = self[node].parent else { return "state".to_owned() };
+        if self[parent].form == Form::List {
+            format!("{}[{}]", self.path(parent), self[parent].parts.partition_point(|it| *it < node))
+        } else {
+            format!("{}.{:.64}", self.path(parent), self[node].key)
+        }
+    }
+}
+
+impl<'a> Index<usize> for Tree<'a> {
+    type Output = Node<'a>;
+
+    fn index(&self, node: usize) -> &Node<'a> {
+        &self.0[node]
+    }
+}
+
+/// `None` also for an object with a key that no `String` can hold. Only an unknown field can have one, and it stays whole.
+fn split(text: &str) -> Option<(Form, Vec<(String, &str)>)> {
+    if text.starts_with('{') {
+        Some((Form::Record, serde_json::Deserializer::from_str(text).deserialize_map(Entries).ok()?))
+    } else if text.starts_with('[') && text.contains('{') {
+        let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+        Some((Form::List, items.into_iter().map(|item| (String::new(), item.get())).collect()))
+    } else {
+        None
+    }
+}
+
+/// Reads an object's entries in their order.
+struct Entries;
+
+impl<'a> Visitor<'a> for Entries {
+    type Value = Vec<(String, &'a str)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut entries = Vec::new();
+        while let Some((key, value)) = map.next_entry::<String, &RawValue>()? {
+            entries.push((key, value.get()));
+        }
+        Ok(entries)
+    }
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// A hash of JSON that ignores all order, because a `HashMap` or a `HashSet` has another in each copy.
+pub(crate) fn fingerprint(text: &str) -> u64 {
+    // For each container around this one: the sum of its finished members, and the member that is being read.
+    let mut outer = Vec::new();
+    let (mut sum, mut member, mut start) = (0_u64, DefaultHasher::new(), 0);
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    for (at, byte) in text.bytes().enumerate() {
+        if is_in_string || byte == b'"' {
+            is_in_string ^= byte == b'"' && !is_escaped;
+            is_escaped = byte == b'\\' && !is_escaped;
+        } else if matches!(byte, b'{' | b'[' | b',' | b']' | b'}') {
+            member.write(&text.as_bytes()[start..at]);
+            start = at + 1;
+            if matches!(byte, b'{' | b'[') {
+                outer.push((std::mem::take(&mut sum), std::mem::take(&mut member)));
+                continue;
+            }
+            sum = sum.wrapping_add(std::mem::take(&mut member).finish());
+            if byte != b',' {
+                let container = (byte, sum);
+                (sum, member) = outer.pop().unwrap_or_default();
+                container.hash(&mut member);
+            }
+        }
+    }
+    member.write(&text.as_bytes()[start..]);
+    member.finish()
+}

@@ -1,0 +1,279 @@
+//! Serde's ways to spell a record, through real turns. `tests/objects` rolls fields out and back between processes.
+
+use crate::testkit::TestStore;
+use crate::{CodecError, Encoded, Error, KindOptions, Objects, State};
+use leasehold_shards::testkit::TestShards;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::{HashMap, HashSet};
+use tempfile::NamedTempFile;
+use tracing::subscriber::DefaultGuard;
+
+/// A row's text, as any other program may write it.
+struct Text(String);
+
+impl State for Text {
+    fn initial() -> Self {
+        Self("null".to_owned())
+    }
+
+    fn encode(&self) -> Result<Encoded, CodecError> {
+        Ok(Encoded::Json(self.0.as_str().into()))
+    }
+
+    fn decode(stored: &Encoded) -> Result<Self, CodecError> {
+        Ok(Self(String::from_utf8(stored.as_bytes().into())?))
+    }
+}
+
+/// One object, seen as a `T` and as text.
+struct Bench<T> {
+    typed: Objects<T>,
+    text: Objects<Text>,
+    log: NamedTempFile,
+    _running: (TestShards<()>, DefaultGuard),
+}
+
+impl<T: State> Bench<T> {
+    async fn new(options: KindOptions) -> Self {
+        let (cluster, log) = (TestShards::new((), 1), NamedTempFile::new().unwrap());
+        let logging = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().unwrap());
+        let logging = tracing::subscriber::set_default(logging.finish());
+        cluster.assign(0).await.unwrap();
+        let test = TestStore::start(&cluster.shards()).await;
+        let (typed, text) = (Objects::new(test.store(), "order", options), test.store().objects("order").unwrap());
+        Self { typed, text, log, _running: (cluster, logging) }
+    }
+
+    /// Stores `row`, changes it as a `T`, and returns the row after that.
+    async fn change(&self, row: impl ToString, block: impl FnOnce(&mut T)) -> Result<String, Error> {
+        let put =
+            async |it: &mut crate::Turn<Text>| Ok::<_, Error>(std::mem::replace(&mut it.state.0, row.to_string()));
+        self.text.open("a", put).await?;
+        let turn = self.typed.open("a", async |it| {
+            block(&mut it.state);
+            Ok::<_, Error>(())
+        });
+        turn.await?;
+        Ok(self.text.read("a").await?.0)
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        std::fs::read_to_string(&self.log).unwrap().lines().map(str::to_owned).collect()
+    }
+}
+
+fn strict() -> KindOptions {
+    KindOptions::default().strict(true)
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+struct Line {
+    sku: String,
+    count: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<u32>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Payment {
+    Card { number: u32 },
+    Voucher { number: u32 },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", content = "line")]
+enum Gift {
+    Wrapped(Line),
+    Loose(Line),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+enum Stage {
+    #[default]
+    Open,
+    Paid,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Order {
+    stage: Stage,
+    lines: Vec<Line>,
+    saved: HashMap<String, Line>,
+    tags: HashSet<Line>,
+    payment: Option<Payment>,
+    gift: Option<Gift>,
+}
+
+/// The field `new` says which record it belongs to.
+fn row() -> Value {
+    json!({
+        "new": "order",
+        "lines": [{"sku": "a", "new": "a", "id": null}, {"sku": "b", "id": 7, "new": "b"}, {"sku": "a", "new": "twin"}],
+        "saved": {"c": {"sku": "c", "new": "c"}, "e": {"new": "e"}},
+        "tags": Vec::from_iter(('s'..='z').map(|name| json!({"sku": name, "new": name}))),
+        "payment": {"type": "Card", "number": 1, "new": "card"},
+        "gift": {"type": "Loose", "line": {"new": "gift"}},
+    })
+}
+
+#[track_caller]
+fn assert_carried(row: &str, changes: &Value) {
+    let row: Value = serde_json::from_str(row).unwrap();
+    assert!(row["tags"].as_array().unwrap().iter().all(|tag| tag["new"] == tag["sku"]), "{row}");
+    let carried = json!({
+        "order": row["new"],
+        "lines": Vec::from_iter(row["lines"].as_array().unwrap().iter().map(|line| &line["new"])),
+        "saved": Vec::from_iter(row["saved"].as_object().unwrap().values().map(|line| &line["new"])),
+        "payment": row["payment"]["new"],
+        "gift": row["gift"]["line"]["new"],
+    });
+    let mut expected =
+        json!({"order": "order", "lines": ["a", "b", "twin"], "saved": ["c", "e"], "payment": "card", "gift": "gift"});
+    expected.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    assert_eq!(carried, expected);
+}
+
+type Block = fn(&mut Order);
+
+#[tokio::test]
+async fn k11_unknown_fields_follow_their_records() {
+    let cases: [(Block, Value); 8] = [
+        (|it| it.stage = Stage::Paid, json!({})),
+        (|it| it.saved.values_mut().for_each(|line| (line.count, line.id) = (1, Some(1))), json!({})),
+        (|it| it.lines[1].count = 2, json!({})),
+        (|it| it.payment = Some(Payment::Card { number: 2 }), json!({})),
+        (|it| it.lines.push(it.lines[0].clone()), json!({"lines": ["a", "b", "twin", null]})),
+        (|it| it.lines.truncate(0), json!({"lines": []})),
+        (|it| drop(it.saved.remove("c")), json!({"saved": ["e"]})),
+        (|it| it.payment = None, json!({"payment": null})),
+    ];
+    let bench = Bench::new(strict()).await;
+    for (block, changes) in cases {
+        assert_carried(&bench.change(row(), block).await.unwrap(), &changes);
+    }
+    let mut distinct = row();
+    distinct["lines"][2]["sku"] = "z".into();
+    let reversed = bench.change(distinct, |it| it.lines.reverse()).await.unwrap();
+    assert_carried(&reversed, &json!({"lines": ["twin", "b", "a"]}));
+    assert_eq!(bench.change(row(), |_| {}).await, Ok(row().to_string()));
+    assert_eq!(bench.warnings(), [""; 0]);
+}
+
+#[tokio::test]
+async fn k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused() {
+    let rename: Block = |it| {
+        let line = it.saved.remove("c").unwrap();
+        it.saved.insert("d".to_owned(), line);
+    };
+    let cases: [(Block, Value, &str); 5] = [
+        (|it| it.lines[1] = Line::default(), json!({"lines": ["a", null, "twin"]}), "state.lines[1].new"),
+        (|it| drop(it.lines.remove(0)), json!({"lines": ["b", null]}), "state.lines[2].new"),
+        (rename, json!({"saved": [null, "e"]}), "state.saved.c.new"),
+        (|it| it.payment = Some(Payment::Voucher { number: 1 }), json!({"payment": null}), "state.payment.new"),
+        (|it| it.gift = Some(Gift::Wrapped(Line::default())), json!({"gift": null}), "state.gift.line.new"),
+    ];
+    for (block, changes, field) in cases {
+        let refused = Bench::new(strict()).await.change(row(), block).await;
+        assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains(field)), "{refused:?}");
+        let bench = Bench::new(KindOptions::default()).await;
+        for _ in 0..2 {
+            assert_carried(&bench.change(row(), block).await.unwrap(), &changes);
+        }
+        assert!(matches!(&bench.warnings()[..], [one] if one.contains(field)), "{:?}", bench.warnings());
+    }
+}
+
+#[tokio::test]
+async fn k11_a_carried_value_keeps_its_text() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Outer {
+        n: u32,
+        inner: Empty,
+    }
+    #[derive(Default, Serialize, Deserialize)]
+    struct Empty {}
+
+    let value = r#"[123456789012345678901234567890.10, "},\\\"", {"\ud800": {}}]"#;
+    let row = format!(r#" {{"n": 0, "inner": {{"a\"": {value}, "b": 1}} }} "#);
+    let stored = Bench::new(strict()).await.change(row, |it: &mut Outer| it.n = 1).await;
+    assert_eq!(stored, Ok(format!(r#"{{"n":1,"inner":{{"a\"":{value},"b":1}}}}"#)));
+}
+
+#[tokio::test]
+async fn k11_an_alias_a_skipped_field_a_migration_or_a_codec_decides_for_itself() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Renamed {
+        #[serde(alias = "old")]
+        n: u32,
+        #[serde(rename = "gone", skip_serializing)]
+        _gone: IgnoredAny,
+    }
+    let (row, expected) = (r#"{"old":5,"gone":1,"new":1}"#, Ok(r#"{"n":6,"new":1}"#.to_owned()));
+    assert_eq!(Bench::new(strict()).await.change(row, |it: &mut Renamed| it.n += 1).await, expected);
+
+    #[derive(Default, Serialize, Deserialize)]
+    struct Plain {
+        n: u32,
+    }
+    let bench = Bench::new(strict().migrate(|row| {
+        row.as_object_mut().unwrap().remove("gone");
+        if let Some(n) = row.as_object_mut().unwrap().remove("old") {
+            row["n"] = n;
+        }
+    }));
+    assert_eq!(bench.await.change(row, |it: &mut Plain| it.n += 1).await, expected);
+    assert_eq!(Bench::new(strict()).await.change(row, |it: &mut Text| it.0 = "{}".into()).await.unwrap(), "{}");
+}
+
+#[tokio::test]
+async fn k10_a_variant_that_would_be_read_back_as_another_is_refused() {
+    #[derive(Serialize, Deserialize)]
+    struct Deposit {
+        amount: u32,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Withdrawal {
+        amount: u32,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Entry {
+        In(Deposit),
+        Out(Withdrawal),
+    }
+    let bench = Bench::<Vec<Entry>>::new(KindOptions::default()).await;
+    for amount in [5, 6] {
+        let refused = bench.change(r#"[{"amount":5}]"#, |it| it[0] = Entry::Out(Withdrawal { amount })).await;
+        assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains("Withdrawal")), "{refused:?}");
+    }
+    bench.change("[]", |it| it.push(Entry::In(Deposit { amount: 1 }))).await.unwrap();
+}
+
+#[tokio::test]
+async fn k4_an_initial_that_gives_different_values_gets_one_warning_unless_store_initial_stores_it() {
+    #[derive(Serialize, Deserialize)]
+    struct Token<const IS_RANDOM: bool>(u64, HashSet<u8>);
+    impl<const IS_RANDOM: bool> Default for Token<IS_RANDOM> {
+        fn default() -> Self {
+            Self(if IS_RANDOM { rand::random() } else { 0 }, (0..20).collect())
+        }
+    }
+    async fn five_turns<const IS_RANDOM: bool>(store_initial: bool) -> (usize, usize, bool) {
+        let bench = Bench::<Token<IS_RANDOM>>::new(KindOptions::default().store_initial(store_initial)).await;
+        let mut tokens = HashSet::new();
+        for _ in 0..5 {
+            tokens.insert(bench.typed.open("a", async |it| Ok::<_, Error>(it.state.0)).await.unwrap());
+        }
+        assert!(bench.warnings().iter().all(|it| it.contains("store_initial")));
+        (tokens.len(), bench.warnings().len(), bench.text.read("a").await.unwrap().0 != "null")
+    }
+    assert_eq!(five_turns::<false>(false).await, (1, 0, false));
+    assert_eq!(five_turns::<true>(false).await, (5, 1, false));
+    assert_eq!(five_turns::<true>(true).await, (1, 0, true));
+}
