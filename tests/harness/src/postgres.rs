@@ -1,20 +1,24 @@
 //! A PostgreSQL server of a test's own.
 
 use crate::TlsFiles;
-use crate::process::{Process, free_port, wait_until};
-use rustix::process::{Signal, geteuid};
+use crate::process::{Process, children, free_port, wait_until};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Debian's PostgreSQL 15.
 const BIN: &str = "/usr/lib/postgresql/15/bin";
 /// How long a server may take to start or to stop on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a server gets to end its children, before they are killed.
+const CHILDREN_END_WITHIN: Duration = Duration::from_secs(1);
+/// How long it gets to end, before it is killed. That leaves its shared memory behind.
+const SERVER_ENDS_WITHIN: Duration = Duration::from_secs(20);
 /// The superuser, the only role; and the database.
 const ROLE: &str = "leasehold";
 const DATABASE: &str = "leasehold";
@@ -63,6 +67,27 @@ fn own_folder() -> TempDir {
     // The socket in it is for the test, whoever runs it.
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).expect("permissions");
     folder
+}
+
+/// Ends `server` in whatever state it is.
+///
+/// One SIGQUIT is not enough. A connection that arrives during the shutdown gets a child that PostgreSQL 15 never signals, and
+/// that waits 60 s for its client's first message. A test's own client cannot send it while the test waits here.
+fn end(mut server: Process) {
+    let (began, started) = (Instant::now(), server.id());
+    wait_until("PostgreSQL has ended", PATIENCE, || {
+        // An error means that the process has just ended.
+        let send = |signal, processes: &[Pid]| processes.iter().for_each(|it| _ = kill_process(*it, signal));
+        // For root, `runuser` stands between. It stops whenever the postmaster does.
+        let postmaster = if geteuid().is_root() { children(started) } else { vec![started] };
+        if began.elapsed() > CHILDREN_END_WITHIN {
+            postmaster.iter().for_each(|it| send(Signal::KILL, &children(*it)));
+        }
+        send(if began.elapsed() > SERVER_ENDS_WITHIN { Signal::KILL } else { Signal::QUIT }, &postmaster);
+        send(Signal::CONT, &postmaster);
+        send(Signal::CONT, &[started]);
+        server.ended().is_ok_and(|ended| ended.is_some())
+    });
 }
 
 /// A fresh cluster's data, made once per machine and kept: a copy takes a tenth of the time of `initdb`, and every test
@@ -264,11 +289,13 @@ impl Postgres {
     /// Ends it at once, as `pg_ctl stop -m immediate` does: no checkpoint, the next start recovers.
     ///
     /// # Panics
-    /// When it cannot be signalled.
+    /// When it outlasts SIGKILL.
     pub fn stop(&mut self) {
-        self.signal_postmaster(Signal::QUIT);
-        if let Some(mut server) = self.server.take() {
-            wait_until("PostgreSQL has ended", PATIENCE, || server.ended().is_ok_and(|ended| ended.is_some()));
+        // The id of a process that was waited for may be another's by now.
+        if let Some(mut server) = self.server.take()
+            && matches!(server.ended(), Ok(None))
+        {
+            end(server);
         }
     }
 
@@ -382,8 +409,8 @@ impl Postgres {
     /// # Panics
     /// When it does not run.
     pub fn signal_postmaster(&self, signal: Signal) {
-        let pid = rustix::process::Pid::from_raw(self.postmaster()).expect("a process id");
-        rustix::process::kill_process(pid, signal).expect("the postmaster can be signalled");
+        let pid = Pid::from_raw(self.postmaster()).expect("a process id");
+        kill_process(pid, signal).expect("the postmaster can be signalled");
     }
 
     fn data(&self) -> PathBuf {
@@ -397,10 +424,7 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // A server that has ended has no pid file any more.
-        if self.server.is_some() && self.data().join("postmaster.pid").exists() {
-            self.stop();
-        }
+        self.stop();
         if self.mounted {
             // Lazily: a process of the server may be a moment late.
             drop(Command::new("umount").arg("--lazy").arg(self.data()).status());
@@ -421,5 +445,28 @@ mod tests {
         assert_eq!(server.sql("SELECT a FROM t"), "7");
         server.set("default_transaction_read_only", "on");
         wait_until("the setting", PATIENCE, || server.sql("SHOW transaction_read_only") == "on");
+    }
+
+    #[test]
+    fn a_server_ends_although_a_silent_client_connected_during_its_shutdown() {
+        let mut server = Postgres::start_with(&[("authentication_timeout", "600")]);
+        // A stopped child keeps the shutdown going for 5 s.
+        let child = server.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
+        let child = Pid::from_raw(child.parse().unwrap()).unwrap();
+        kill_process(child, Signal::STOP).unwrap();
+        server.signal_postmaster(Signal::QUIT);
+        wait_until("the shutdown", PATIENCE, || server.log().contains("immediate shutdown request"));
+        let _silent = std::net::TcpStream::connect(("127.0.0.1", server.port()));
+        server.restart();
+        assert_eq!(server.sql("SELECT 1"), "1");
+    }
+
+    #[test]
+    fn a_stopped_server_ends_with_its_owner() {
+        let server = Postgres::start();
+        let postmaster = PathBuf::from(format!("/proc/{}", server.postmaster()));
+        server.signal_postmaster(Signal::STOP);
+        drop(server);
+        assert!(!postmaster.exists());
     }
 }

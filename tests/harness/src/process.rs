@@ -42,13 +42,16 @@ impl Process {
         self.child.id()
     }
 
+    pub(crate) fn id(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
     /// Sends `signal`: `Signal::STOP`, `Signal::CONT`, `Signal::TERM`, `Signal::INT`. After a stop no thread of it runs any more.
     ///
     /// # Panics
     /// When the process has ended and was waited for.
     pub fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, signal).unwrap_or_else(|error| panic!("{}: {error}", self.name));
+        kill_process(self.id(), signal).unwrap_or_else(|error| panic!("{}: {error}", self.name));
         if signal == Signal::STOP {
             // Threads on another core may run on for a while.
             wait_until(&format!("{} stands still", self.name), STOPPING, || self.stands_still());
@@ -84,6 +87,13 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// The children of a process with one thread. None if it has ended.
+pub(crate) fn children(parent: Pid) -> Vec<Pid> {
+    let parent = parent.as_raw_nonzero();
+    let listed = fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap_or_default();
+    listed.split_whitespace().filter_map(|it| Pid::from_raw(it.parse().ok()?)).collect()
 }
 
 /// A port of the loopback on which nobody listens. Nobody else is given it as long as this process lives: neither by this function, in
