@@ -23,7 +23,7 @@ pub fn connect(store: impl Into<String>) -> Options {
         store: store.into(),
         namespace: None,
         connect_timeout: Duration::from_secs(60),
-        store_timeout: Duration::from_secs(10),
+        store_timeout: objects::DEFAULT_STORE_TIMEOUT,
         cache: Bounds { objects: 100_000, bytes: 256 << 20, idle: Duration::from_secs(300) },
     }
 }
@@ -80,7 +80,10 @@ impl Options {
                 self.store_timeout
             )));
         }
-        Ok(Database { store: self.retry(|| objects::open(&self.store)).await?, options: self })
+        Ok(Database {
+            store: self.retry(|| objects::open_with_timeout(&self.store, self.store_timeout)).await?,
+            options: self,
+        })
     }
 
     async fn retry<T, F>(&self, call: impl Fn() -> F) -> Result<T, Error>

@@ -12,13 +12,18 @@ pub mod election;
 pub mod etcd;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+mod migrations;
 pub mod objects;
 pub mod oplog;
+#[cfg(feature = "postgres")]
+mod postgres;
 #[doc(hidden)]
 pub mod queue;
 #[cfg(feature = "tls")]
 pub mod tls;
 pub mod url;
+mod warning;
 
 pub use cluster::{ClusterStore, StateStore};
 pub use election::Elections;

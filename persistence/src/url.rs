@@ -31,7 +31,7 @@ impl StoreUrl {
     pub fn certificate(&self) -> Option<File> {
         #[cfg(feature = "postgres")]
         if let Self::Postgres(url) = self {
-            return crate::cluster::postgres::address::Address::certificate(url);
+            return crate::postgres::address::Address::certificate(url);
         }
         None
     }

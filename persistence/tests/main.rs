@@ -41,6 +41,8 @@ mod oplogs;
 mod postgres_failover;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_outages;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod postgres_sessions;
 #[cfg(feature = "postgres")]
 mod postgres_urls;
 mod writes;

@@ -172,6 +172,42 @@ async fn w10_an_asynchronous_replica_is_a_note_without_demotion_time_and_two_wri
     assert!(problem.contains(&format!("{} on timeline 2", replica.port())), "{problem}");
 }
 
+#[tokio::test]
+async fn w10_a_commit_that_the_login_does_not_wait_for_is_not_synchronous() {
+    let primary = Postgres::start();
+    primary.sql(ORDINARY);
+    let (url, _replica) = (as_ordinary(&primary.url()), primary.synchronous_replica());
+    let notes = async |url: &str| findings(&*url.to_owned().roster()).await.notes.concat();
+    for (place, value) in [("ROLE plain", "local"), ("DATABASE leasehold", "local"), ("ROLE plain", "off")] {
+        primary.sql(&format!("ALTER {place} SET synchronous_commit = {value}"));
+        let note = notes(&url).await;
+        assert!(note.contains("can lose commits") && note.contains(&format!("synchronous_commit = {value}")), "{note}");
+        primary.sql(&format!("ALTER {place} RESET synchronous_commit"));
+    }
+    let with = |value: &str| format!("{url}?options=-c%20synchronous_commit%3D{value}");
+    assert!(notes(&with("local")).await.contains("set synchronous_commit = on"));
+    assert_eq!(notes(&with("remote_write")).await, "");
+}
+
+#[tokio::test]
+async fn w10_a_leaders_commits_wait_for_the_replica_also_after_a_reload_to_local() {
+    let primary = Postgres::start();
+    let leader = Candidate::stand(&primary.url(), 1, LONG).await;
+    leader.win().await;
+    primary.set("synchronous_commit", "local");
+    primary.set("synchronous_standby_names", "away");
+    let waiting = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let beat = async || {
+        loop {
+            assert!(matches!(leader.elections.keep_alive(leader.id).await, Ok(Kept::Held(_))));
+        }
+    };
+    tokio::select! {
+        () = beat() => {}
+        () = eventually(async || (primary.sql(waiting) == "t").then_some(())) => {}
+    }
+}
+
 /// The proxy keeps the server's side open and answers its keepalives, so only the ttl can free the lock.
 #[tokio::test]
 async fn a_leader_that_vanishes_without_a_reset_is_replaced() {

@@ -14,7 +14,7 @@ pub mod postgres;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod rows;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
-pub(crate) mod schema;
+mod schema;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 
@@ -235,7 +235,7 @@ pub trait StateStore: Send + Sync + 'static {
 pub fn check(url: &StoreUrl) -> Result<(), Error> {
     match url {
         #[cfg(feature = "postgres")]
-        StoreUrl::Postgres(url) => postgres::address::Address::parse(url).map(drop),
+        StoreUrl::Postgres(url) => Ok(crate::postgres::address::Address::parse(url).map(drop)?),
         #[cfg(not(feature = "postgres"))]
         StoreUrl::Postgres(_) => Ok(()),
         StoreUrl::Memory | StoreUrl::Sqlite(_) | StoreUrl::Redis { .. } | StoreUrl::Etcd(_) => Ok(()),

@@ -3,40 +3,24 @@
 //! Ownership is a session advisory lock on a connection of its own (see `lock`), and a token in the cluster's row that
 //! every write compares (see `writer`): docs/decisions/0007. What is acknowledged is on the server's disk.
 
-pub(crate) mod address;
-pub(crate) mod columns;
-pub(crate) mod error;
-pub(crate) mod host;
 pub(crate) mod lock;
-mod parameters;
-mod passfile;
-pub(crate) mod pooler;
-pub(crate) mod primary;
-pub(crate) mod promotions;
-mod relay;
-pub(crate) mod rows;
-pub(crate) mod server;
-mod timeline;
+mod rows;
+pub(crate) mod setup;
 mod writer;
 
 use super::jobs::Jobs;
 use super::{Counters, Error, StateStore, Transaction};
+use crate::postgres::{Server, durability, promotions};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use lock::{LockHandle, Title};
-use server::Server;
 use sqlx::postgres::PgConnection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-
-/// Overrides server defaults that no store can work with. `idle_session_timeout` exists from PostgreSQL 14 on.
-pub(crate) const SESSION_OVERRIDES: &str = "\
-    SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
-    SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
 /// How a store is opened.
 #[derive(Debug, Clone)]
@@ -91,32 +75,33 @@ impl PostgresClusterStore {
     /// credentials, a certificate or the database are wrong, when a newer build wrote the tables, or when a pooler in transaction mode is
     /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
-        let server = Arc::new(Server::new(url, cluster, options)?);
-        let mut holder = server.connect().await.map_err(|error| server.refused(&error))?.connection;
-        let mut second = server.connect().await.map_err(|error| server.refused(&error))?.connection;
-        // Before any setting is made: a pooler would give it to others.
-        pooler::refuse(&server, &mut holder, &mut second).await?;
-        server.set_up(&mut holder).await?;
-        server.set_up(&mut second).await?;
-        let key = lock::take(&server, &mut holder).await?;
-        server.prepare(&mut holder).await?;
+        let server = Arc::new(setup::server(url, cluster, &options)?);
+        let (holder, second) = server.connect_pair().await?;
+        let (mut holder, mut second) = (holder.connection, second.connection);
+        durability::check(&server, &mut holder).await?;
+        setup::session(&server, &mut holder).await?;
+        setup::session(&server, &mut second).await?;
+        let key = lock::take(&server, cluster, &mut holder).await?;
+        setup::tables(&server, &mut holder).await?;
         let token = uuid::Uuid::new_v4().into_bytes();
-        let title = lock::take_over(&server, &mut holder, token, server.options.address.as_deref()).await?;
-        let (lock, runtime) = (lock::spawn(&server, holder, key, title.timeline), Handle::current());
+        let title = lock::take_over(&server, cluster, &mut holder, token, options.address.as_deref()).await?;
+        let (lock, runtime) =
+            (lock::spawn(&server, holder, key, title.timeline, options.lock_silence), Handle::current());
         let promotions = if server.host_count() > 1 { promotions::watch(&server, &runtime) } else { JoinSet::new() };
-        Ok(Self { _promotions: promotions, ..Self::owning(server, (lock, title), second, &runtime) })
+        Ok(Self { _promotions: promotions, ..Self::owning(server, cluster, (lock, title), second, &runtime) })
     }
 
     /// The store of whoever has taken over. It writes on `runtime`, by `connection`.
     pub(crate) fn owning(
         server: Arc<Server>,
+        cluster: &ClusterName,
         (lock, title): (LockHandle, Title),
         connection: PgConnection,
         runtime: &Handle,
     ) -> Self {
-        let (cluster, counters) = (server.cluster.clone(), Arc::<Counters>::default());
+        let (cluster, counters) = (cluster.clone(), Arc::<Counters>::default());
         let (jobs, received) = Jobs::new(&counters);
-        runtime.spawn(writer::run(server, connection, title, (lock.clone(), counters), received));
+        runtime.spawn(writer::run((server, cluster.clone()), connection, title, (lock.clone(), counters), received));
         Self { cluster, jobs, lock, timeline: title.timeline, _promotions: JoinSet::new() }
     }
 

@@ -1,24 +1,18 @@
 //! Versions of a store's tables.
 
-use super::Error;
-use sqlx::SqlStr;
-use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
+#[cfg(feature = "sqlite")]
+use {
+    super::Error,
+    crate::migrations::newest_known,
+    sqlx::migrate::{MigrateError, Migrator},
+};
 
 /// The version of a cluster store that has held a quota. It has no migration: the write of the first quota records it, so that
 /// older managers can use the store until then. The next migration is number 3.
 pub(super) const WITH_QUOTAS: i64 = 2;
 
-/// A store's migrations, each as version, description and SQL. Stores keep a checksum of the SQL: never edit a released one.
-///
-/// `sqlx::migrate!` does the same, but compiles sqlx, tokio, rustls and SQLite a second time.
-pub(crate) fn migrator(migrations: &[(i64, &'static str, &'static str)]) -> Migrator {
-    let migrations = migrations.iter().map(|&(version, description, sql)| {
-        Migration::new(version, description.into(), MigrationType::Simple, SqlStr::from_static(sql), false)
-    });
-    Migrator::with_migrations(migrations.collect())
-}
-
 /// Refuses a store that a newer build wrote: `newest` is the version of its tables.
+#[cfg(feature = "sqlite")]
 pub(super) fn refuse_newer(place: &str, newest: i64, migrations: &Migrator) -> Result<(), Error> {
     let known = newest_known(migrations).max(WITH_QUOTAS);
     if newest > known {
@@ -29,16 +23,12 @@ pub(super) fn refuse_newer(place: &str, newest: i64, migrations: &Migrator) -> R
     Ok(())
 }
 
-/// The newest version that this build knows.
-pub(crate) fn newest_known(migrations: &Migrator) -> i64 {
-    migrations.iter().map(|migration| migration.version).max().unwrap_or(0)
-}
-
 /// An error of bringing the schema up to date; `unwritten` is what an error of a statement means.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "the type is open: whatever is added, the schema is not known to be right"
 )]
+#[cfg(feature = "sqlite")]
 pub(super) fn migration(place: &str, error: &MigrateError, unwritten: fn(&str, &sqlx::Error) -> Error) -> Error {
     match error {
         MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => unwritten(place, error),

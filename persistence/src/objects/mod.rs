@@ -15,9 +15,13 @@ pub use memory::{Fault, MemoryObjectStore};
 
 use async_trait::async_trait;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How long a result is kept (K6).
 pub const RESULTS_KEPT_MS: i64 = 24 * 3600 * 1000;
+
+/// How long a load or a commit may take, unless the user says otherwise.
+pub const DEFAULT_STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Names an object within a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -264,9 +268,21 @@ pub trait ObjectStore: Send + Sync + 'static {
 /// # Errors
 /// [`Error::Invalid`] if the URL, the credentials or the tables are wrong. It quotes no password.
 pub async fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
+    open_with_timeout(url, DEFAULT_STORE_TIMEOUT).await
+}
+
+/// As [`open`]. PostgreSQL gets up to `store_timeout` for a statement that is large or slow.
+///
+/// # Errors
+/// As [`open`].
+pub async fn open_with_timeout(url: &str, store_timeout: Duration) -> Result<Arc<dyn ObjectStore>, Error> {
+    // It is of use only to a backend that may not be built in.
+    let _ = store_timeout;
     match url.split_once(':').filter(|_| !url.contains(char::is_control)) {
         #[cfg(feature = "postgres")]
-        Some(("postgres" | "postgresql", _)) => Ok(Arc::new(postgres::PostgresObjectStore::open(url).await?)),
+        Some(("postgres" | "postgresql", _)) => {
+            Ok(Arc::new(postgres::PostgresObjectStore::open(url, store_timeout).await?))
+        }
         #[cfg(feature = "sqlite")]
         Some(("sqlite", path)) if !["", ":memory:"].contains(&path.trim_start_matches('/')) => {
             Ok(Arc::new(sqlite::SqliteObjectStore::open(path.strip_prefix("//").unwrap_or(path)).await?))

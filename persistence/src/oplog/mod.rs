@@ -20,8 +20,8 @@ pub mod postgres;
 pub mod redis;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
-mod warning;
 
+pub use crate::warning::Warning;
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 #[doc(hidden)]
 pub use fence::Fencing;
@@ -35,7 +35,6 @@ pub use postgres::PostgresOplogStore;
 pub use redis::RedisOplogStore;
 #[cfg(feature = "sqlite")]
 pub use sqlite::SqliteOplogStore;
-pub use warning::Warning;
 
 use async_trait::async_trait;
 use leasehold_model::{AgentId, ShardEpoch, ShardId};

@@ -33,7 +33,7 @@ impl Opened {
 pub fn check(url: &StoreUrl) -> Result<(), Error> {
     match url {
         #[cfg(feature = "postgres")]
-        StoreUrl::Postgres(url) => super::postgres::address(url).map(drop),
+        StoreUrl::Postgres(url) => Ok(crate::postgres::address::Address::parse(url).map(drop)?),
         #[cfg(not(feature = "postgres"))]
         StoreUrl::Postgres(_) => Ok(()),
         #[cfg(feature = "redis")]

@@ -21,6 +21,8 @@ pub enum Relay {
     HoldRequestsWith(&'static str),
     /// Answers are held until something else is set.
     HoldAnswers,
+    /// Requests and answers pass at so many bytes a second.
+    Throttle(u32),
     /// The first answer is thrown away, and its connection cut.
     LoseAnswers,
 }
@@ -158,6 +160,9 @@ fn relay((mut from, mut to): (TcpStream, TcpStream), (state, number): (&State, u
             while holds() {
                 thread::sleep(Duration::from_millis(2));
             }
+        }
+        if let Relay::Throttle(rate) = state.relay(number) {
+            thread::sleep(Duration::from_secs(length as u64) / rate);
         }
         state.bytes.fetch_add(length, Ordering::SeqCst);
         let passed = to.write_all(&buffer[..length]);

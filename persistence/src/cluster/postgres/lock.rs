@@ -4,11 +4,11 @@
 //! the session holds the lock, nobody else has taken over on that server. It is taken once; a connection that is lost is not made anew,
 //! because in between somebody else may have owned the store.
 
-use super::error::{code, refused, unwritten};
-use super::primary::within;
-use super::server::Server;
 use crate::cluster::Error;
 use crate::cluster::rows::signed;
+use crate::postgres::error::{code, keeps_session, refused};
+use crate::postgres::session::fetch_as_login;
+use crate::postgres::{Server, within};
 use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection};
 use sqlx::query::Query;
@@ -47,51 +47,50 @@ pub(crate) fn name(cluster: &ClusterName) -> String {
     format!("leasehold cluster {cluster}")
 }
 
-async fn key(server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
-    let key = query_scalar("SELECT hashtextextended($1, 0)").bind(name(&server.cluster)).fetch_one(connection);
-    server.bounded(key).await.map_err(|failed| unwritten(&server.place, &failed))
+async fn key(server: &Server, cluster: &ClusterName, connection: &mut PgConnection) -> Result<i64, Error> {
+    let key = query_scalar("SELECT hashtextextended($1, 0)").bind(name(cluster)).fetch_one(connection);
+    server.bounded(key).await.map_err(|failed| server.unwritten(&server.place, &failed).into())
 }
 
 /// Takes the lock on `connection`, waiting for it as long as for any other: its last holder may just be ending. Answers its key.
-pub(super) async fn take(server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
-    let key = key(server, connection).await?;
+pub(super) async fn take(server: &Server, cluster: &ClusterName, connection: &mut PgConnection) -> Result<i64, Error> {
+    let key = key(server, cluster, connection).await?;
     match server.bounded(query("SELECT pg_advisory_lock($1)").bind(key).execute(&mut *connection)).await {
         Ok(_) => Ok(key),
         // lock_not_available
-        Err(failed) if code(&failed) == Some("55P03") => Err(holder_of(server, connection, key).await),
-        Err(failed) => Err(unwritten(&server.place, &failed)),
+        Err(failed) if code(&failed) == Some("55P03") => Err(holder_of(server, cluster, connection, key).await),
+        Err(failed) => Err(server.unwritten(&server.place, &failed).into()),
     }
 }
 
 /// Takes the lock if it is free now, and answers its key.
-pub(crate) async fn try_take(server: &Server, connection: &mut PgConnection) -> Result<Option<i64>, Error> {
-    let key = key(server, connection).await?;
+pub(crate) async fn try_take(
+    server: &Server,
+    cluster: &ClusterName,
+    connection: &mut PgConnection,
+) -> Result<Option<i64>, Error> {
+    let key = key(server, cluster, connection).await?;
     let taken = server.bounded(query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection)).await;
-    taken.map(|taken: bool| taken.then_some(key)).map_err(|failed| unwritten(&server.place, &failed))
+    taken.map(|taken: bool| taken.then_some(key)).map_err(|failed| server.unwritten(&server.place, &failed).into())
 }
 
 /// Says who holds the lock, as far as can be told. The same key in another database is another lock.
-async fn holder_of(server: &Server, connection: &mut PgConnection, key: i64) -> Error {
-    const HOLDER: &str = "SELECT a.pid, a.application_name, host(a.client_addr) AS host, \
-         to_char(a.backend_start AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') AS since \
+async fn holder_of(server: &Server, cluster: &ClusterName, connection: &mut PgConnection, key: i64) -> Error {
+    let holder = format!(
+        "SELECT a.pid, a.application_name, host(a.client_addr), \
+         to_char(a.backend_start AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') \
          FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
-         AND a.datname = current_database() AND ((l.classid::bigint << 32) | l.objid::bigint) = $1 LIMIT 1";
-    let row = server.bounded(query(HOLDER).bind(key).fetch_optional(&mut *connection)).await;
+         AND a.datname = current_database() AND ((l.classid::bigint << 32) | l.objid::bigint) = '{key}' LIMIT 1"
+    );
+    let row = server.bounded(fetch_as_login(connection, &holder)).await;
     let who = row.ok().flatten().map_or_else(
         || "another session".to_owned(),
-        |row| {
-            let text = |name| row.try_get::<Option<String>, _>(name).ok().flatten();
-            let pid = row.try_get::<i32, _>("pid").map_or_else(|_| "?".to_owned(), |pid| pid.to_string());
-            let host = text("host").unwrap_or_else(|| "a local socket".to_owned());
-            let (name, since) = (text("application_name"), text("since"));
-            format!(
-                "session {pid} ({}) from {host} since {}",
-                name.unwrap_or_else(|| "?".to_owned()),
-                since.unwrap_or_else(|| "?".to_owned())
-            )
+        |(pid, name, host, since): (i32, Option<String>, Option<String>, Option<String>)| {
+            let [name, since] = [name, since].map(|it| it.unwrap_or_else(|| "?".to_owned()));
+            format!("session {pid} ({name}) from {} since {since}", host.as_deref().unwrap_or("a local socket"))
         },
     );
-    let stored = query("SELECT owner_address FROM head WHERE cluster = $1").bind(server.cluster.as_str());
+    let stored = query("SELECT owner_address FROM head WHERE cluster = $1").bind(cluster.as_str());
     let stored = server.bounded(stored.fetch_optional(connection)).await.ok().flatten();
     let address = stored.and_then(|row| row.try_get::<Option<String>, _>(0).ok().flatten());
     let address = address.map_or(String::new(), |address| format!(", gRPC {address}"));
@@ -103,6 +102,7 @@ async fn holder_of(server: &Server, connection: &mut PgConnection, key: i64) -> 
 /// lands, not even one that is still under way.
 pub(crate) async fn take_over(
     server: &Server,
+    cluster: &ClusterName,
     connection: &mut PgConnection,
     owner: [u8; 16],
     address: Option<&str>,
@@ -110,11 +110,11 @@ pub(crate) async fn take_over(
     const TAKE: &str = "INSERT INTO head (cluster, owner, writer, owner_address) VALUES ($1, $2, 0, $3) \
          ON CONFLICT (cluster) DO UPDATE \
          SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id";
-    let take = query_scalar(TAKE).bind(server.cluster.as_str()).bind(owner).bind(address);
+    let take = query_scalar(TAKE).bind(cluster.as_str()).bind(owner).bind(address);
     // `fetch_one` may return before the commit.
     let id =
         server.bounded(async { take.fetch_all(&mut *connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
-    let id = id.map_err(|failed| unwritten(&format!("{}, table head", server.place), &failed))?;
+    let id = id.map_err(|failed| server.unwritten(&format!("{}, table head", server.place), &failed))?;
     let timeline = server.timeline(connection).await?;
     if timeline.is_none() {
         tracing::warn!(
@@ -190,7 +190,7 @@ impl LockHandle {
 struct Holder {
     connection: PgConnection,
     key: i64,
-    place: String,
+    server: Arc<Server>,
     silence: Duration,
     lost: Arc<OnceLock<String>>,
 }
@@ -219,11 +219,14 @@ impl Holder {
         if let Some(why) = self.lost.get() {
             return Err(Error::NotOwner(why.clone()));
         }
-        let place = &self.place;
-        let why = match within(self.silence, statement.fetch_all(&mut self.connection)).await {
+        let place = &self.server.place;
+        let answer = within(self.silence, statement.fetch_all(&mut self.connection)).await;
+        let is_kept = keeps_session(&answer);
+        let why = match answer {
             Ok(rows) if rows.is_empty() => format!("{place}: {otherwise}"),
             Ok(_) => return Ok(()),
-            Err(failed) if refused(&failed) => return Err(Error::Unavailable(format!("{place}: {failed}"))),
+            Err(failed) if is_kept => return Err(self.server.outage(place, &failed).into()),
+            Err(failed) if refused(&failed) => format!("{place}: the session that held the lock is closed: {failed}"),
             Err(failed) => format!(
                 "{place}: the session that held the lock has ended ({failed}); another manager may own the store by now"
             ),
@@ -257,11 +260,17 @@ impl Holder {
 
 /// Gives the connection to a task, which ends when every handle is gone. W10: it also ends as soon as a server on a later
 /// timeline than `timeline` is seen to accept writes.
-pub(crate) fn spawn(server: &Server, connection: PgConnection, key: i64, timeline: Option<u32>) -> LockHandle {
+pub(crate) fn spawn(
+    server: &Arc<Server>,
+    connection: PgConnection,
+    key: i64,
+    timeline: Option<u32>,
+    silence: Duration,
+) -> LockHandle {
     let (asking, asked) = mpsc::channel(MAX_ASKING);
     let lost = Arc::<OnceLock<String>>::default();
-    let (place, silence) = (server.place.clone(), server.options.lock_silence);
-    let holder = Holder { connection, key, place: place.clone(), silence, lost: Arc::clone(&lost) };
+    let place = server.place.clone();
+    let holder = Holder { connection, key, server: Arc::clone(server), silence, lost: Arc::clone(&lost) };
     let (primary, reason) = (server.primary.clone(), Arc::clone(&lost));
     let replaced = async move {
         let why = format!("{place}: {}", primary.wait_until_replaced(timeline).await);

@@ -1,10 +1,10 @@
 //! The statements on the tables of a cluster.
 
-use super::error::Failed;
 use super::lock::Title;
-use super::server::Server;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
 use crate::cluster::{Error, Transaction, history, schema};
+use crate::postgres::schema::Table;
+use crate::postgres::{Failed, Server};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
@@ -132,25 +132,10 @@ pub(super) async fn write(
     Ok(u64::try_from(rows).unwrap_or(0))
 }
 
-/// A table's name and columns.
-pub(crate) type Table = (&'static str, &'static str);
-
 pub(super) const HISTORY: Table =
     ("history", "cluster INTEGER, revision BIGINT, entry BYTEA NOT NULL, PRIMARY KEY (cluster, revision)");
 pub(super) const RECORDS: Table =
     ("records", r#"cluster INTEGER, key TEXT COLLATE "C", value TEXT NOT NULL, PRIMARY KEY (cluster, key)"#);
-
-/// Adds a table unless it is there. This is no migration: older builds would refuse a newer schema version.
-pub(crate) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> Result<(), sqlx::Error> {
-    if query("SELECT 1 WHERE to_regclass($1) IS NOT NULL").bind(name).fetch_all(&mut *connection).await?.is_empty() {
-        // One transaction. The lock keeps the managers of two clusters from creating it at once, and blocks no write.
-        let add = format!(
-            "LOCK TABLE _sqlx_migrations IN SHARE UPDATE EXCLUSIVE MODE; CREATE TABLE IF NOT EXISTS {name} ({columns})"
-        );
-        raw_sql(sqlx::AssertSqlSafe(add)).execute(connection).await?;
-    }
-    Ok(())
-}
 
 pub(super) async fn read_history(
     connection: &mut PgConnection,

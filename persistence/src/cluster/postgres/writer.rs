@@ -4,17 +4,18 @@
 //! anew, and the cluster's row is told so before anything else is asked on it (see [`rows::REJOIN`]): what may still be under way on
 //! the old one has landed by then, or never will.
 
-use super::error::{Failed, of_commit, refused, unwritten};
 use super::lock::{LockHandle, Title};
-use super::rows;
-use super::server::Server;
+use super::{rows, setup};
 use crate::cluster::jobs::{Job, Worker};
 use crate::cluster::{Counters, Error, Transaction};
+use crate::postgres::error::{hit_read_only, keeps_session};
+use crate::postgres::schema::add_table;
+use crate::postgres::{Failed, Server};
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::PgConnection;
-use sqlx::{Connection, Row, query};
+use sqlx::{Connection, Row, query, query_scalar};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -25,6 +26,7 @@ const LOADING: u32 = 3;
 
 struct Writer {
     server: Arc<Server>,
+    cluster: ClusterName,
     lock: LockHandle,
     title: Title,
     /// Counts connections: which of them may write.
@@ -32,26 +34,38 @@ struct Writer {
     connection: Option<PgConnection>,
     /// Whether the cluster's row knows the connection.
     joined: bool,
+    /// Whether the last connection was closed for being read-only, so that nothing can be under way on it.
+    was_read_only: bool,
     /// Whether the table `records` is known to exist.
     has_records: bool,
 }
 
 /// Does the jobs until every sender is gone.
 pub(super) async fn run(
-    server: Arc<Server>,
+    (server, cluster): (Arc<Server>, ClusterName),
     connection: PgConnection,
     title: Title,
     (lock, counters): (LockHandle, Arc<Counters>),
     mut jobs: mpsc::Receiver<Job>,
 ) {
     let connection = Some(connection);
-    let mut writer = Writer { server, lock, title, writer: 0, connection, joined: false, has_records: false };
+    let mut writer = Writer {
+        server,
+        cluster,
+        lock,
+        title,
+        writer: 0,
+        connection,
+        joined: false,
+        was_read_only: false,
+        has_records: false,
+    };
     while let Some(job) = jobs.recv().await {
         job.done_by(&mut writer, &counters).await;
     }
     // The lock goes after this connection: its handle is dropped with the writer.
     if let Some(connection) = writer.connection.take() {
-        let _ = timeout(writer.server.options.connect_timeout, connection.close()).await;
+        let _ = timeout(writer.server.timeouts().connect, connection.close()).await;
     }
 }
 
@@ -62,13 +76,7 @@ impl Writer {
         let place = format!("{}, table head", self.server.place);
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => {
-                self.joined = false;
-                let fresh = self.server.connect().await;
-                let mut fresh = fresh.map_err(|failed| self.server.failure(&self.server.place, &failed))?.connection;
-                self.server.set_up(&mut fresh).await?;
-                fresh
-            }
+            None => self.reconnect().await?,
         };
         if !self.joined {
             self.check_timeline(&mut connection).await?;
@@ -83,6 +91,21 @@ impl Writer {
             self.joined = true;
         }
         Ok(connection)
+    }
+
+    /// After a read-only connection the new one takes its number, so that the store can be read while the primary refuses writes.
+    /// One on a replica does not: it must fail to rejoin, because its reads may be stale.
+    async fn reconnect(&mut self) -> Result<PgConnection, Error> {
+        let (server, takes_number) = (&self.server, std::mem::take(&mut self.was_read_only));
+        self.joined = false;
+        let mut fresh = server.connect().await.map_err(|failed| server.failure(&server.place, &failed))?.connection;
+        setup::session(server, &mut fresh).await?;
+        if takes_number {
+            self.check_timeline(&mut fresh).await?;
+            let is_primary = server.bounded(query_scalar("SELECT NOT pg_is_in_recovery()").fetch_one(&mut fresh)).await;
+            self.joined = is_primary.map_err(|failed| server.failure(&server.place, &failed))?;
+        }
+        Ok(fresh)
     }
 
     /// A promoted replica has this owner's token too, but not its lock.
@@ -102,9 +125,10 @@ impl Writer {
         ))
     }
 
-    /// Keeps the connection after an answer, or after an error that left it as it was.
+    /// Keeps the connection after an answer, or after an error that left it usable.
     fn keep<T>(&mut self, connection: PgConnection, answer: Result<T, Failed>) -> Result<T, Failed> {
-        if answer.as_ref().err().is_none_or(refused) {
+        self.was_read_only = answer.as_ref().is_err_and(hit_read_only);
+        if keeps_session(&answer) {
             self.connection = Some(connection);
         }
         answer
@@ -130,7 +154,7 @@ impl Writer {
                 Error::Conflict { expected: write.expected, found: Revision(u64::try_from(found).unwrap_or(0)) }
             }
             Ok(None) => self.displaced(),
-            Err(failed) => unwritten(&place, &failed),
+            Err(failed) => self.server.unwritten(&place, &failed).into(),
         }
     }
 }
@@ -138,12 +162,12 @@ impl Writer {
 impl Worker for Writer {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         let mut connection = self.connection().await?;
-        let patience: Duration = self.server.options.silence * LOADING;
+        let patience: Duration = self.server.timeouts().silence * LOADING;
         let place = &self.server.place;
         let state =
             timeout(patience, rows::read_state(&mut connection, &self.server, (self.title, cluster), shard_count))
                 .await;
-        let state = state.unwrap_or_else(|_| Err(unwritten(place, &Failed::Silent(patience))));
+        let state = state.unwrap_or_else(|_| Err(self.server.unwritten(place, &Failed::Silent(patience)).into()));
         // After an error a transaction may be open: the next job takes a fresh connection.
         if state.is_ok() || matches!(state, Err(Error::Incompatible(_))) && rows::end(&mut connection).await {
             self.connection = Some(connection);
@@ -155,7 +179,7 @@ impl Worker for Writer {
         let mut connection = self.connection().await?;
         let page = self.server.bounded(rows::read_history(&mut connection, self.title, after)).await;
         self.keep(connection, page)
-            .map_err(|failed| self.server.failure(&format!("{}, table history", self.server.place), &failed))
+            .map_err(|failed| self.server.failure(&format!("{}, table history", self.server.place), &failed).into())
     }
 
     async fn outcome(&mut self, tag: u128) -> Result<bool, Error> {
@@ -164,26 +188,27 @@ impl Worker for Writer {
         let asked =
             query("SELECT tag FROM head WHERE id = $1 AND owner = $2").bind(self.title.id).bind(self.title.owner);
         let answer = self.server.bounded(asked.fetch_all(&mut connection)).await;
-        let found = self.keep(connection, answer).map_err(|failed| unwritten(&place, &failed))?;
+        let found = self.keep(connection, answer).map_err(|failed| self.server.unwritten(&place, &failed))?;
         let Some(row) = found.first() else { return Err(self.displaced()) };
-        let stored: Option<&[u8]> = row.try_get("tag").map_err(|error| unwritten(&place, &Failed::Sql(error)))?;
+        let stored: Option<&[u8]> =
+            row.try_get("tag").map_err(|error| self.server.unwritten(&place, &Failed::Sql(error)))?;
         Ok(stored.is_some_and(|stored| stored == tag.to_be_bytes()))
     }
 
     async fn commit(&mut self, write: &Transaction) -> Result<u64, Error> {
-        if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.server.cluster) {
+        if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
         }
         if !self.has_records && !write.records.is_empty() {
             let mut connection = self.connection().await?;
-            let added = self.server.bounded(rows::add_table(&mut connection, rows::RECORDS)).await;
+            let added = self.server.bounded(add_table(&mut connection, rows::RECORDS)).await;
             self.keep(connection, added)
-                .map_err(|failed| unwritten(&format!("{}, table records", self.server.place), &failed))?;
+                .map_err(|failed| self.server.unwritten(&format!("{}, table records", self.server.place), &failed))?;
             self.has_records = true;
         }
         let mut connection = self.connection().await?;
         let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write)).await;
-        let rows = self.keep(connection, written).map_err(|failed| of_commit(&self.server.place, &failed))?;
+        let rows = self.keep(connection, written).map_err(|failed| self.server.failed_write(&failed))?;
         if rows == 0 {
             return Err(self.refusal(write).await);
         }
@@ -194,6 +219,8 @@ impl Worker for Writer {
     async fn execute(&mut self, sql: String) -> Result<(), Error> {
         let mut connection = self.connection().await?;
         let done = self.server.bounded(sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut connection)).await;
-        self.keep(connection, done).map(drop).map_err(|failed| unwritten(&self.server.place, &failed))
+        self.keep(connection, done)
+            .map(drop)
+            .map_err(|failed| self.server.unwritten(&self.server.place, &failed).into())
     }
 }

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
     let mut migrator =
-        schema::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]);
+        crate::migrations::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]);
     // `WITH_QUOTAS` has no migration. `check_file` refuses what is newer.
     migrator.set_ignore_missing(true);
     migrator

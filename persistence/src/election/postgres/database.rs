@@ -3,11 +3,11 @@
 use super::observation::READ_ONLY;
 use super::{PostgresOptions, locked};
 use crate::cluster::Error;
-use crate::cluster::postgres::error::{Failed, is_transient};
-use crate::cluster::postgres::primary::{Connected, Role, within};
-use crate::cluster::postgres::rows::{Table, add_table};
-use crate::cluster::postgres::server::Server;
-use crate::cluster::postgres::{Options, pooler};
+use crate::cluster::postgres::{Options, setup};
+use crate::postgres::error::is_transient;
+use crate::postgres::primary::Role;
+use crate::postgres::schema::{Table, add_table};
+use crate::postgres::{Failed, Server, Session, pooler, within};
 use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, Postgres, raw_sql};
@@ -36,13 +36,6 @@ const MANAGERS: Table = (
 /// A statement whose rows are read as `T`.
 pub(super) type Query<'q, T> = sqlx::query::QueryAs<'q, Postgres, T, PgArguments>;
 
-/// A session on a server that accepted writes when it was opened.
-pub(super) struct Session {
-    pub connection: PgConnection,
-    endpoint: String,
-    timeline: Option<u32>,
-}
-
 /// Reports what looks like damage as an outage. A server that is being restored or replaced can answer anything.
 pub(super) fn as_outage(error: Error) -> Error {
     if let Error::Corrupt { place, what } = error { Error::Unavailable(format!("{place}: {what}")) } else { error }
@@ -51,6 +44,7 @@ pub(super) fn as_outage(error: Error) -> Error {
 /// The database of an election.
 pub(super) struct Database {
     pub server: Arc<Server>,
+    pub cluster: ClusterName,
     pub ttl: Ttl,
     pub request_timeout: Duration,
     pub has_demotion_time: bool,
@@ -63,14 +57,14 @@ pub(super) struct Database {
 impl Database {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
         let PostgresOptions { url, ttl, request_timeout, is_witness, has_demotion_time } = options.clone();
-        let (connect_timeout, lock_silence) = (request_timeout, ttl.as_duration());
-        let options = Options { connect_timeout, lock_silence, always_replicate: true, ..Options::default() };
-        let server = Arc::new(Server::new(&url, cluster, options)?);
+        let options = Options { connect_timeout: request_timeout, always_replicate: true, ..Options::default() };
+        let server = Arc::new(setup::server(&url, cluster, &options)?);
         if is_witness {
             server.outlast_errors();
         }
         Ok(Self {
             server,
+            cluster: cluster.clone(),
             ttl,
             request_timeout,
             has_demotion_time,
@@ -89,33 +83,33 @@ impl Database {
     }
 
     async fn open(&self) -> Result<Session, Error> {
-        let (server, mut connected) = (&self.server, self.connect().await?);
-        let role = server.primary.role(&mut connected, self.request_timeout).await;
-        let Role::Writable(timeline) = role.map_err(|failed| self.outage(&failed))? else {
+        let (server, mut session) = (&self.server, self.connect().await?);
+        let role = server.primary.role(&mut session, self.request_timeout).await;
+        if role.map_err(|failed| self.outage(&failed))? == Role::ReadOnly {
             return Err(Error::Unavailable(format!("{}: {READ_ONLY}", server.place)));
-        };
-        let Connected { connection: mut session, endpoint } = connected;
-        if !self.reached.load(Ordering::Relaxed) {
-            pooler::refuse(server, &mut session, &mut self.connect().await?.connection).await?;
         }
-        if let Some(version) = session.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
+        let connection = &mut session.connection;
+        if !self.reached.load(Ordering::Relaxed) {
+            pooler::refuse(server, connection, &mut self.connect().await?.connection).await?;
+        }
+        if let Some(version) = connection.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
             let why = format!("leadership.standbys needs PostgreSQL {OLDEST_VERSION} or later, and this is {version}");
             return Err(Error::Incompatible(format!("{}: {why}", server.place)));
         }
-        server.set_up(&mut session).await?;
-        server.prepare(&mut session).await?;
+        setup::session(server, connection).await?;
+        setup::tables(server, connection).await?;
         for table in [HEARTBEATS, MANAGERS] {
-            server.bounded(add_table(&mut session, table)).await.map_err(|failed| server.refused(&failed))?;
+            server.bounded(add_table(connection, table)).await.map_err(|failed| server.refused(&failed))?;
         }
-        self.set_idle_timeout(&mut session, Some(self.ttl)).await?;
+        self.set_idle_timeout(connection, Some(self.ttl)).await?;
         self.reached.store(true, Ordering::Relaxed);
         // A later refusal is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
         server.outlast_errors();
-        Ok(Session { connection: session, endpoint, timeline })
+        Ok(session)
     }
 
-    async fn connect(&self) -> Result<Connected, Error> {
-        self.server.connect().await.map_err(|failed| self.server.refused(&failed))
+    async fn connect(&self) -> Result<Session, Error> {
+        self.server.connect().await.map_err(|failed| self.server.refused(&failed).into())
     }
 
     /// Has the server end the session after so long a silence, or never.
@@ -124,18 +118,13 @@ impl Database {
         within(self.request_timeout, set.execute(connection)).await.map(drop).map_err(|failed| self.outage(&failed))
     }
 
-    /// Whether no server on a later timeline has replaced that of `session`.
-    pub fn is_current(&self, session: &Session) -> bool {
-        self.server.primary.replaced(session.timeline).is_none()
-    }
-
     /// Whether the host `endpoint` has answered a query that was sent after `since`.
     pub fn has_answered(&self, endpoint: &str, since: Instant) -> bool {
         locked(&self.answered).as_ref().is_some_and(|(host, sent)| host == endpoint && *sent >= since)
     }
 
     pub fn outage(&self, failed: &Failed) -> Error {
-        Error::Unavailable(format!("{}: {failed}", self.server.place))
+        self.server.outage(&self.server.place, failed).into()
     }
 
     /// The rows of `query`, within the request timeout.
@@ -166,7 +155,7 @@ impl Link {
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         let mut kept = self.session.lock().await;
-        let mut session = match kept.take().filter(|it| self.database.is_current(it)) {
+        let mut session = match kept.take().filter(|it| self.database.server.is_current(it)) {
             Some(session) => session,
             None => self.database.session().await?,
         };

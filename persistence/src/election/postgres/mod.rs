@@ -13,10 +13,10 @@ pub use roster::PostgresRoster;
 
 use super::Elections;
 use crate::cluster::postgres::lock::{self, Heartbeat};
-use crate::cluster::postgres::promotions;
 use crate::cluster::{Error, PostgresClusterStore, StateStore, check_head};
+use crate::postgres::{Session, promotions};
 use async_trait::async_trait;
-use database::{Database, Link, Session, as_outage};
+use database::{Database, Link, as_outage};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
@@ -150,7 +150,7 @@ impl PostgresElections {
     }
 
     async fn look(&self) -> Result<Vacancy, Error> {
-        let judged = self.judge(self.link.fetch(Observation::query(&self.database.server.cluster)).await?.remove(0));
+        let judged = self.judge(self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0));
         if judged.is_err() {
             // Another host may be the primary by now.
             self.link.disconnect().await;
@@ -179,11 +179,11 @@ impl PostgresElections {
     /// Takes the lock if this process may lead on the server of `session`, which may be another than that of the last look.
     async fn try_lock(&self, session: &mut Session) -> Result<Option<i64>, Error> {
         let (database, server) = (&self.database, &self.database.server);
-        let observed = database.fetch(session, Observation::query(&server.cluster)).await;
+        let observed = database.fetch(session, Observation::query(&database.cluster)).await;
         if self.judge(observed.map_err(|failed| database.outage(&failed))?.remove(0))? != Vacancy::Open {
             return Ok(None);
         }
-        lock::try_take(server, &mut session.connection).await
+        lock::try_take(server, &database.cluster, &mut session.connection).await
     }
 
     /// Takes the lock, writes the token and commits the first heartbeat, all in one session. `None` if it may not lead.
@@ -201,14 +201,14 @@ impl PostgresElections {
         };
         let (mut session, mut writer) = (session.connection, writer.connection);
         self.database.set_idle_timeout(&mut writer, None).await?;
-        let token = observation::token(candidacy.id);
-        let title = lock::take_over(server, &mut session, token, Some(address.as_str())).await?;
-        let lock = lock::spawn(server, session, key, title.timeline);
+        let (cluster, token) = (&self.database.cluster, observation::token(candidacy.id));
+        let title = lock::take_over(server, cluster, &mut session, token, Some(address.as_str())).await?;
+        let lock = lock::spawn(server, session, key, title.timeline, self.database.ttl.as_duration());
         let heartbeat = Heartbeat { title, ttl: self.database.ttl };
         lock.beat(heartbeat)
             .await
             .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
-        let store = PostgresClusterStore::owning(Arc::clone(server), (lock, title), writer, &self.storing);
+        let store = PostgresClusterStore::owning(Arc::clone(server), cluster, (lock, title), writer, &self.storing);
         candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
         Ok(Some(observation::leading(&token, address.clone())))
     }
@@ -223,7 +223,7 @@ impl Elections for PostgresElections {
         let Some(stored) = stored.and_then(|(count,)| ShardCount::new(count.try_into().ok()?).ok()) else {
             return Ok(());
         };
-        let head = Head { cluster: self.database.server.cluster.clone(), shard_count: stored, revision: Revision(0) };
+        let head = Head { cluster: self.database.cluster.clone(), shard_count: stored, revision: Revision(0) };
         check_head(&head, cluster, shard_count)
     }
 
@@ -270,7 +270,7 @@ impl Elections for PostgresElections {
 
     fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
         let won = self.candidacy(leading.candidacy).and_then(|candidacy| Some(Arc::clone(&candidacy.won.get()?.0)));
-        won.unwrap_or_else(|| Arc::new(PostgresClusterStore::lost(&self.database.server.cluster)))
+        won.unwrap_or_else(|| Arc::new(PostgresClusterStore::lost(&self.database.cluster)))
     }
 
     async fn leave(&self, id: CandidacyId) -> Result<(), Error> {

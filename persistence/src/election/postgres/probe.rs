@@ -1,10 +1,12 @@
 //! Asks the servers of the URL what they are, for `status`.
 
 use super::database::Database;
-use crate::cluster::postgres::error::{Failed, code, refused};
-use crate::cluster::postgres::host::Host;
-use crate::cluster::postgres::primary::{self, within};
-use sqlx::{Connection, query_as, query_scalar};
+use crate::postgres::durability::Durability;
+use crate::postgres::error::{code, refused};
+use crate::postgres::host::Host;
+use crate::postgres::session::fetch_as_login;
+use crate::postgres::{Failed, primary, within};
+use sqlx::{Connection, query_scalar};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -39,8 +41,15 @@ pub(super) struct Writable {
     pub timeline: Option<u32>,
     /// Whether its commits wait for a synchronous replica.
     pub is_blocked: bool,
-    /// Whether it has replicas, and waits for none.
-    pub can_lose_commits: bool,
+    /// Why a failover to one of its replicas can lose commits.
+    pub loss: Option<Loss>,
+}
+
+#[derive(Clone)]
+pub(super) enum Loss {
+    NoSynchronousReplica,
+    /// It has one, but the login has this value of `synchronous_commit`.
+    NotAwaited(String),
 }
 
 impl Probe {
@@ -69,24 +78,29 @@ impl Probe {
 }
 
 async fn ask(database: &Database, host: &Host) -> Result<State, Failed> {
-    const COMMITS: &str = "SELECT pg_postmaster_start_time()::text, current_setting('synchronous_standby_names') = '', \
+    const COMMITS: &str = "SELECT pg_postmaster_start_time()::text, \
          EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < now() - interval '2 seconds')";
     const HAS_REPLICAS: &str = "SELECT EXISTS (SELECT FROM pg_stat_replication \
          FULL JOIN pg_replication_slots ON pid = active_pid WHERE slot_type IS DISTINCT FROM 'logical')";
     let server = &database.server;
-    let mut connected = server.primary.dial(host, DEADLINE).await?;
-    let (role, mut connection) = (server.primary.role(&mut connected, DEADLINE).await?, connected.connection);
+    let mut session = server.primary.dial(host, DEADLINE).await?;
+    let (role, mut connection) = (server.primary.role(&mut session, DEADLINE).await?, session.connection);
     let mut state = State::ReadOnly;
     if let primary::Role::Writable(timeline) = role {
-        let (started, is_asynchronous, is_blocked) =
-            within(DEADLINE, query_as(COMMITS).fetch_one(&mut connection)).await?;
+        let commits = within(DEADLINE, fetch_as_login(&mut connection, COMMITS)).await?;
+        let (started, is_blocked) = commits.ok_or(Failed::Sql(sqlx::Error::RowNotFound))?;
+        let durability = within(DEADLINE, Durability::of(&mut connection)).await?;
         let has_replicas = match within(DEADLINE, query_scalar(HAS_REPLICAS).fetch_one(&mut connection)).await {
             // A server that hides its replicas may have some.
             Err(failed) if refused(&failed) => true,
             answer => answer? || server.host_count() > 1,
         };
-        let can_lose_commits = is_asynchronous && has_replicas;
-        state = State::Writable(Writable { started, timeline, is_blocked, can_lose_commits });
+        let loss = match durability {
+            _ if !has_replicas || durability.waits_for_replica => None,
+            Durability { names_replicas: true, synchronous_commit, .. } => Some(Loss::NotAwaited(synchronous_commit)),
+            Durability { names_replicas: false, .. } => Some(Loss::NoSynchronousReplica),
+        };
+        state = State::Writable(Writable { started, timeline, is_blocked, loss });
     }
     within(DEADLINE, connection.close()).await.map(|()| state)
 }

@@ -1,9 +1,9 @@
 //! The two sessions that a standby needs to lead. It opens them early, because the server may have none left at a takeover.
 
-use super::database::{Database, Session};
+use super::database::Database;
 use crate::cluster::Error;
-use crate::cluster::postgres::error::is_transient;
-use crate::cluster::postgres::primary::{is_read_only, within};
+use crate::postgres::Session;
+use crate::postgres::error::is_transient;
 
 /// The sessions for the lock and for writes.
 #[derive(Default)]
@@ -35,9 +35,9 @@ impl Reserve {
 }
 
 async fn usable(kept: Option<Session>, database: &Database) -> Result<Session, Error> {
-    if let Some(mut session) = kept.filter(|it| database.is_current(it)) {
-        let answer = within(database.request_timeout, is_read_only(&mut session.connection)).await;
-        if answer.map_or_else(|failed| is_transient(&failed), |read_only| !read_only) {
+    if let Some(mut session) = kept.filter(|it| database.server.is_current(it)) {
+        let checked = database.server.check_writable(&mut session, database.request_timeout).await;
+        if checked.as_ref().err().is_none_or(is_transient) {
             return Ok(session);
         }
     }

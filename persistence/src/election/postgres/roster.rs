@@ -6,10 +6,10 @@
 use super::PostgresOptions;
 use super::database::{Database, Link};
 use super::observation::Observation;
-use super::probe::{DEADLINE, Probe, State, Writable};
+use super::probe::{DEADLINE, Loss, Probe, State, Writable};
 use crate::cluster::Error;
-use crate::cluster::postgres::error::Failed;
 use crate::election::{Findings, Roster};
+use crate::postgres::Failed;
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
@@ -51,6 +51,25 @@ fn several_primaries(probes: &[Probe]) -> Option<String> {
     Some(format!("more than one PostgreSQL server is writable ({named}): shut the former primary down"))
 }
 
+/// The note, if a failover can lose commits and W9 does not guard against that.
+fn lost_commits(loss: &Loss, timeline: Option<u32>, has_demotion_time: bool) -> Option<String> {
+    let advice = match (has_demotion_time, timeline) {
+        (false, _) => "leadership.demotion_time is off: set it",
+        (true, None) => "the server does not tell its timeline: grant EXECUTE on pg_walfile_name(pg_lsn)",
+        (true, Some(_)) => return None,
+    };
+    let (cause, remedy) = match loss {
+        Loss::NoSynchronousReplica => (String::new(), "use a synchronous replica"),
+        Loss::NotAwaited(setting) => (
+            format!(" for this login (synchronous_commit = {setting}, which managers override for themselves)"),
+            "set synchronous_commit = on",
+        ),
+    };
+    Some(format!(
+        "PostgreSQL replicates asynchronously{cause}, so a failover can lose commits, and {advice}, or {remedy}"
+    ))
+}
+
 impl PostgresRoster {
     /// The roster of `cluster`, for a process that takes no part in the election. Connects when it is first used.
     ///
@@ -65,7 +84,7 @@ impl PostgresRoster {
     }
 
     fn cluster(&self) -> &str {
-        self.database.server.cluster.as_str()
+        self.database.cluster.as_str()
     }
 
     /// Waits for no replica: each attempt would leave a session behind while that is down.
@@ -129,7 +148,7 @@ impl Roster for PostgresRoster {
              ORDER BY present DESC, address LIMIT 1024";
         let silence = (self.database.ttl.as_duration() + RENEW_EVERY).as_secs_f64();
         let read = async {
-            let observation = self.link.fetch(Observation::query(&self.database.server.cluster)).await?.remove(0);
+            let observation = self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0);
             let listed =
                 self.link.fetch(query_as::<_, (String, bool)>(LIST).bind(self.cluster()).bind(silence)).await?;
             Ok((observation.leader().map(|leader| leader.address), listed))
@@ -195,15 +214,10 @@ impl Roster for PostgresRoster {
                 "PostgreSQL server {endpoint} serves open sessions but gave no new one: check max_connections and its log"
             ));
         }
-        let lossy = probes.iter().filter_map(Probe::writable).find(|it| it.can_lose_commits);
-        let unguarded = lossy.and_then(|it| match (self.database.has_demotion_time, it.timeline) {
-            (false, _) => Some("leadership.demotion_time is off: set it"),
-            (true, None) => Some("the server does not tell its timeline: grant EXECUTE on pg_walfile_name(pg_lsn)"),
-            (true, Some(_)) => None,
-        });
-        findings.notes.extend(unguarded.map(|advice| {
-            format!("PostgreSQL replicates asynchronously, so a failover can lose commits, and {advice}, or use a synchronous replica")
-        }));
+        let lossy = probes.iter().filter_map(Probe::writable).find_map(|it| Some((it.loss.as_ref()?, it.timeline)));
+        findings
+            .notes
+            .extend(lossy.and_then(|(loss, timeline)| lost_commits(loss, timeline, self.database.has_demotion_time)));
         findings
     }
 }

@@ -3,96 +3,102 @@
 use super::{
     Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, Write, Written, columns,
 };
-use crate::cluster::postgres::error::{Failed, code};
-use crate::cluster::schema::migrator;
-use crate::oplog;
-use crate::oplog::postgres::Settings;
-use crate::oplog::postgres::error::{Outcome, of_write, unwritten};
-use crate::oplog::postgres::server::{Purpose, Schema, Server};
-use crate::oplog::postgres::sessions::Sessions;
-use crate::oplog::postgres::unsettled::Unsettled;
+use crate::postgres::error::{code, is_rolled_back};
+use crate::postgres::server::Keepalives;
+use crate::postgres::unsettled::Unsettled;
+use crate::postgres::{self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability};
 use async_trait::async_trait;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::HashSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-static OBJECTS: Schema = Schema {
-    name: "leasehold_objects",
-    lock: "leasehold object schema",
-    application: "leasehold-objects",
-    migrations: LazyLock::new(|| {
-        migrator(&[(1, "objects", include_str!("../../../migrations/objects_postgres/0001_objects.sql"))])
-    }),
-};
+const SCHEMA: Schema = Schema { name: "leasehold_objects", lock: "leasehold object schema" };
 
-/// Below a lease with witnesses, and short enough to look a lost answer up within the default deadline of a commit.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-const SILENCE: Duration = Duration::from_secs(4);
+const TABLES: TableGroup =
+    TableGroup::first(&[(1, "objects", include_str!("../../../migrations/objects_postgres/0001_objects.sql"))]);
+
+const TIMEOUTS: Timeouts = Timeouts {
+    connect: Duration::from_secs(5),
+    lock: Duration::from_secs(2),
+    // The least. A longer `store_timeout` replaces it.
+    statement: Duration::from_secs(3),
+    // Below a lease with witnesses (K2).
+    idle_transaction: Duration::from_secs(3),
+    // Short enough to look a lost answer up within the default deadline of a commit.
+    silence: Duration::from_secs(4),
+    keepalives: Keepalives::RELAXED,
+};
 const WRITERS: usize = 3;
 const READERS: usize = 2;
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 
 pub(super) struct PostgresObjectStore {
-    writers: Sessions,
-    readers: Sessions,
-    unsettled: Arc<Unsettled>,
+    writers: Pool,
+    readers: Pool,
+    /// It needs no keys, because a new generation of the fence rules a lost write out.
+    unsettled: Arc<Unsettled<()>>,
 }
 
 impl PostgresObjectStore {
-    pub async fn open(url: &str) -> Result<Self, Error> {
-        let settings = Settings { statement_timeout: STATEMENT_TIMEOUT, silence: SILENCE, ..Settings::default() };
-        let server = Arc::new(Server::new(url, &OBJECTS, None, settings)?);
-        let (opened, warnings) = server.open().await?;
+    pub async fn open(url: &str, store_timeout: Duration) -> Result<Self, Error> {
+        let timeouts = Timeouts { statement: store_timeout.max(TIMEOUTS.statement), ..TIMEOUTS };
+        let setup =
+            Setup { application: "leasehold-objects".into(), schema: &SCHEMA, timeouts, always_replicate: false };
+        let server = Arc::new(Server::new(url, None, setup)?);
+        let (mut first, second) = server.connect_pair().await?;
+        let warnings = durability::check(&server, &mut first.connection).await?;
+        let writers = Pool::open(&server, WRITERS, Purpose::Lookups, first).await?;
+        let readers = Pool::open(&server, READERS, Purpose::Lookups, second).await?;
+        writers.prepare(&TABLES).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let [writers, readers] =
-            [WRITERS, READERS].map(|size| Sessions::new(Arc::clone(&server), size, Purpose::Lookups));
-        for (sessions, (mut connection, backend)) in [&writers, &readers].into_iter().zip(opened) {
-            server.set_up(&mut connection, Purpose::Lookups).await.map_err(|it| unwritten(&server.place, &it))?;
-            sessions.add(connection, backend);
-        }
-        Ok(Self { writers, readers, unsettled: Arc::default() })
+        Ok(Self { writers, readers, unsettled: Unsettled::new() })
     }
 
-    async fn run<T>(&self, sessions: &Sessions, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
+    /// Runs a statement that carries no states.
+    async fn run<T>(&self, sessions: &Pool, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        self.transfer(sessions, statement, 0).await
+    }
+
+    /// Runs a statement that sends or receives up to `bytes` of states.
+    async fn transfer<T>(&self, sessions: &Pool, statement: Statement<'_, T>, bytes: usize) -> Result<Vec<T>, Error>
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         let mut lent = sessions.lend().await?;
-        let answer = sessions.server.bounded(statement.fetch_all(&mut lent.session.connection)).await;
+        let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         // A lost session may keep records locked, and it takes up a connection at the server.
         if let Some(lost) = sessions.give_back(lent, &answer)
             && let Some(lost) = sessions.bury(lost).await
         {
             self.unsettled.watch(&sessions.server, lost, HashSet::new());
         }
-        answer.map_err(|failed| failure(&sessions.server.place, &failed))
+        answer.map_err(|failed| failure(&sessions.server, &failed))
     }
 }
 
-fn failure(place: &str, failed: &Failed) -> Error {
+fn failure(server: &Server, failed: &Failed) -> Error {
     // A bad value, a constraint, a limit of the server, an exception in a user's trigger, a damaged row.
     const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
-    let is_of_one_row = code(failed).is_some_and(|code| OF_ONE_ROW.iter().any(|class| code.starts_with(class)));
-    match of_write(place, failed) {
-        Outcome::Unknown(error) => error.into(),
-        Outcome::OneOfThem(_) | Outcome::Taken if is_of_one_row => Error::Invalid(failed.to_string()),
-        Outcome::OneOfThem(_) | Outcome::Taken | Outcome::Locked => Error::Unavailable(format!("{place}: {failed}")),
+    match code(failed) {
+        _ if !is_rolled_back(failed) => server.failed_write(failed).into(),
+        Some(code) if OF_ONE_ROW.iter().any(|class| code.starts_with(class)) => Error::Invalid(failed.to_string()),
+        _ => server.outage(&server.place, failed).into(),
     }
 }
 
-impl From<oplog::Error> for Error {
-    fn from(error: oplog::Error) -> Self {
+impl From<postgres::Error> for Error {
+    fn from(error: postgres::Error) -> Self {
         match error {
-            oplog::Error::Unavailable(why) => Self::Unavailable(why),
-            oplog::Error::Unknown(why) => Self::Unknown(why),
-            oplog::Error::Corrupt { place, what } => Self::Invalid(format!("{place}: {what}")),
-            oplog::Error::Invalid(_) | oplog::Error::Fenced { .. } | oplog::Error::IndexConflict { .. } => {
-                Self::Invalid(error.to_string())
-            }
+            postgres::Error::Unavailable(why) => Self::Unavailable(why),
+            postgres::Error::Unknown(why) => Self::Unknown(why),
+            postgres::Error::Corrupt { .. } | postgres::Error::Misconfigured(_) => Self::Invalid(error.to_string()),
         }
     }
 }
@@ -158,7 +164,8 @@ impl ObjectStore for PostgresObjectStore {
             .bind(each(reads, |it| &*it.id.key))
             .bind(each(reads, |it| it.idempotency_key.as_deref()))
             .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
-        Ok(self.run(&self.readers, statement).await?.into_iter().map(columns::found).collect())
+        let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
+        Ok(self.transfer(&self.readers, statement, bytes).await?.into_iter().map(columns::found).collect())
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
@@ -182,7 +189,8 @@ impl ObjectStore for PostgresObjectStore {
             "locked" => Written::Locked,
             _ => Written::OtherFence,
         };
-        Ok(self.run(&self.writers, statement).await?.into_iter().map(written).collect())
+        let bytes = commits.iter().map(|it| it.bytes()).sum();
+        Ok(self.transfer(&self.writers, statement, bytes).await?.into_iter().map(written).collect())
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {

@@ -1,20 +1,18 @@
 //! The oplogs of a cluster, read without a fence.
 
 use super::chunks::chunk_if_any;
-use super::error::{corrupt, unusable, unwritten};
-use super::server::{OPLOGS, Purpose, Server};
-use super::sessions::Sessions;
+use super::error::{corrupt, unusable};
+use super::setup::{self, TABLES};
 use super::{Settings, rows};
-use crate::cluster::postgres::error::{Failed, refused};
 use crate::oplog::audit::{AgentStatus, ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record, in_order};
 use crate::oplog::{EntryIndex, Error, Writer, signed};
+use crate::postgres::{Failed, Pool, Purpose};
 use async_trait::async_trait;
 use leasehold_model::{ClusterName, ShardId};
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::Query;
 use sqlx::{Postgres, Row, query};
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Sessions, and so calls at once.
@@ -58,7 +56,7 @@ const CLEAR: &str = "UPDATE records SET epoch = $3, executor = $4 \
 
 /// The oplogs of one cluster. Executors may be using them.
 pub struct PostgresAudit {
-    sessions: Sessions,
+    sessions: Pool,
     cluster: i32,
 }
 
@@ -78,13 +76,11 @@ impl PostgresAudit {
     /// [`Error::Unavailable`] when the server is away.
     pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
         let settings = Settings { statement_timeout: STATEMENT, silence: STATEMENT * 2, ..Settings::default() };
-        let server = Arc::new(Server::new(url, &OPLOGS, Some(cluster), settings)?);
-        let mut first = server.connect().await.map_err(|failed| server.refused(&failed))?;
-        let backend = server.set_up(&mut first, Purpose::Reads).await;
-        let backend = backend.map_err(|failed| unwritten(&server.place, &failed))?;
-        let newest =
-            server.bounded(OPLOGS.stored_version(&mut first)).await.map_err(|failed| server.refused(&failed))?;
-        let known = OPLOGS.known_version();
+        let server = setup::server(url, cluster, &settings)?;
+        let first = server.connect().await.map_err(|failed| server.refused(&failed))?;
+        let sessions = Pool::open(&server, SESSIONS, Purpose::Inspection, first).await?;
+        let mut lent = sessions.lend().await?;
+        let (newest, known) = (TABLES.stored_version(&server, lent.connection()).await?, TABLES.newest_usable);
         if newest == 0 {
             return Err(unusable(&server.place, "no oplogs are here: the schema leasehold_oplogs is missing"));
         }
@@ -94,8 +90,8 @@ impl PostgresAudit {
             return Err(unusable(&server.place, why));
         }
         let place = format!("{}, table clusters", server.place);
-        let listed = server.bounded(query(CLUSTERS).fetch_all(&mut first)).await;
-        let listed = listed.map_err(|failed| unwritten(&place, &failed))?;
+        let listed = server.bounded(query(CLUSTERS).fetch_all(lent.connection())).await;
+        let listed = listed.map_err(|failed| server.unwritten(&place, &failed))?;
         let mut names = Vec::new();
         let mut number = None;
         for row in &listed {
@@ -113,23 +109,20 @@ impl PostgresAudit {
                 format!("this cluster has no oplogs here; clusters that have: {there}"),
             ));
         };
-        let sessions = Sessions::new(server, SESSIONS, Purpose::Reads);
-        sessions.add(first, backend);
+        sessions.put_back(lent);
         Ok(Self { sessions, cluster })
     }
 
     async fn rows(&self, asked: Asked) -> Result<Vec<PgRow>, Error> {
-        let mut lent = self.sessions.lend().await?;
-        let answer = self.sessions.server.bounded(asked.fetch_all(&mut lent.session.connection)).await;
-        // A lost session that read leaves nothing behind.
-        let _ = self.sessions.give_back(lent, &answer);
-        answer.map_err(|failed| unwritten(&self.sessions.server.place, &failed))
+        Ok(self.sessions.read(asked).await?)
     }
 
     async fn number(&self, asked: Asked) -> Result<u64, Error> {
         let rows = self.rows(asked).await?;
         let value = rows.first().map_or(Ok(0), |row| row.try_get::<i64, _>(0));
-        value.map(i64::unsigned_abs).map_err(|error| unwritten(&self.place(), &Failed::Sql(error)))
+        value
+            .map(i64::unsigned_abs)
+            .map_err(|error| self.sessions.server.unwritten(&self.place(), &Failed::Sql(error)).into())
     }
 }
 
@@ -219,15 +212,12 @@ impl OplogAudit for PostgresAudit {
         let bytes = |writer: Writer| writer.executor.as_bytes().to_vec();
         let asked = query(CLEAR).bind(self.cluster).bind(name).bind(signed(to.epoch.get())).bind(bytes(to));
         let asked = asked.bind(signed(found.epoch.get())).bind(bytes(found));
-        let answer = self.sessions.server.bounded(asked.fetch_optional(&mut lent.session.connection)).await;
+        let answer = self.sessions.server.bounded(asked.fetch_optional(lent.connection())).await;
         if let Some(lost) = self.sessions.give_back(lent, &answer) {
             // Nothing is read back here: whoever clears an oplog is told that nobody knows, and clears it again.
             drop(self.sessions.bury(lost).await);
         }
-        answer.map(|row| row.is_some()).map_err(|failed| {
-            let unwritten = unwritten(&self.place(), &failed);
-            if refused(&failed) { unwritten } else { Error::Unknown(unwritten.to_string()) }
-        })
+        answer.map(|row| row.is_some()).map_err(|failed| self.sessions.server.failed_write(&failed).into())
     }
 }
 

@@ -58,7 +58,7 @@ impl ChunkStore for PostgresOplogStore {
     }
 
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
-        self.unsettled.settled(agent, &self.readers).await?;
+        self.settled(agent).await?;
         let asked = sqlx::query(rows::READ).bind(self.cluster).bind(agent.as_str().to_owned());
         // A limit of 0 would hide the record too.
         let rows = self.rows(asked.bind(signed(from.0)).bind(i64::from(limit.max(1)))).await?;
@@ -72,7 +72,7 @@ impl ChunkStore for PostgresOplogStore {
 
     async fn chunks(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Vec<Chunk>, Error> {
         let limit = limit.min(MAX_CHUNKS_PER_READ);
-        self.unsettled.settled(agent, &self.readers).await?;
+        self.settled(agent).await?;
         let asked = sqlx::query(CHUNKS).bind(self.cluster).bind(agent.as_str().to_owned());
         let rows = self.rows(asked.bind(signed(from.0)).bind(i64::from(limit.max(1)))).await?;
         let place = rows::at_oplog(self.place(), agent);
@@ -81,7 +81,7 @@ impl ChunkStore for PostgresOplogStore {
     }
 
     async fn look_up(&self, agent: &AgentId, writer: Writer, key: &str) -> Result<Option<Found>, Error> {
-        self.unsettled.settled(agent, &self.readers).await?;
+        self.settled(agent).await?;
         let asked = sqlx::query(rows::FIND).bind(self.cluster).bind(agent.as_str().to_owned()).bind(key.to_owned());
         let rows = self.rows(asked).await?;
         let place = rows::at_oplog(self.place(), agent);

@@ -4,17 +4,18 @@
 //! the queue. It does not wait in the server, where it would hold up the others.
 
 use super::ends::Ends;
-use super::error::{Outcome, of_write, unwritten};
+use super::error::{Outcome, of_write};
 use super::rows::{self, Broken, RecordRow, at_oplog};
-use super::sessions::Sessions;
-use super::unsettled::Unsettled;
 use super::writes::{self, Done, Kind};
 use super::{Counters, Settings};
-use crate::cluster::postgres::error::Failed;
 use crate::oplog::call::Call;
 use crate::oplog::fence::{self, Record};
 use crate::oplog::{Append, Claimed, EntryIndex, Error, key_taken};
+use crate::postgres::pool::Lent;
+use crate::postgres::unsettled::Unsettled;
+use crate::postgres::{Failed, Pool};
 use crate::queue::{self, Queued, Reply};
+use leasehold_model::AgentId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -57,11 +58,12 @@ impl Queued for Job {
 
 /// What the batches share.
 pub(super) struct Carrier {
-    pub sessions: Sessions,
+    pub sessions: Pool,
+    pub settings: Settings,
     pub cluster: i32,
     pub counters: Arc<Counters>,
     pub ends: Ends,
-    pub unsettled: Arc<Unsettled>,
+    pub unsettled: Arc<Unsettled<AgentId>>,
 }
 
 /// How a round on one session ended for the calls that are not answered yet.
@@ -73,12 +75,12 @@ enum Round {
 }
 
 impl Carrier {
-    pub fn settings(&self) -> &Settings {
-        &self.sessions.server.settings
-    }
-
     fn place(&self) -> &str {
         &self.sessions.server.place
+    }
+
+    fn unwritten(&self, failed: &Failed) -> Error {
+        self.sessions.server.unwritten(self.place(), failed).into()
     }
 
     /// Returns the calls that are to be tried again.
@@ -102,7 +104,7 @@ impl Carrier {
     /// Tries a locked call again after a while, unless that was long enough.
     fn again(&self, mut job: Job) -> Option<Job> {
         let now = Instant::now();
-        let patience = self.settings().lock_timeout;
+        let patience = self.settings.lock_timeout;
         if now.duration_since(*job.locked.get_or_insert(now)) < patience {
             job.not_before = Some(now + TRY_LOCKED_AFTER);
             return Some(job);
@@ -120,18 +122,18 @@ impl Carrier {
         let mut lent = match self.sessions.lend().await {
             Ok(lent) => lent,
             Err(error) => {
-                batch.into_iter().for_each(|job| job.answer(Err(error.clone())));
+                batch.into_iter().for_each(|job| job.answer(Err(error.clone().into())));
                 return Round::Locked(Vec::new());
             }
         };
         let Some(kind) = batch.first().map(|job| Kind::of(&job.call)) else { return Round::Locked(batch) };
-        if let (Kind::Append | Kind::AppendChunk, Some(gate)) = (kind, &self.settings().hold) {
+        if let (Kind::Append | Kind::AppendChunk, Some(gate)) = (kind, &self.settings.hold) {
             gate.pass().await;
         }
         let calls: Vec<_> = batch.iter().map(|job| &job.call).collect();
-        let server = lent.session.backend.started;
-        let fencing = self.settings().fencing;
-        let connection = &mut lent.session.connection;
+        let server = lent.backend().started;
+        let fencing = self.settings.fencing;
+        let connection = lent.connection();
         let written = match self.ends.continued_by(&calls, server) {
             Some(appends) => self.sessions.server.bounded(writes::go_on(connection, fencing, &appends)).await,
             None => {
@@ -155,7 +157,7 @@ impl Carrier {
             }
             Err(failed) => failed,
         };
-        match of_write(self.place(), &failed) {
+        match of_write(&self.sessions.server, &failed) {
             Outcome::Taken | Outcome::OneOfThem(_) if batch.len() > 1 => {
                 let _ = self.sessions.give_back(lent, &Err::<(), _>(failed));
                 Round::Apart(batch)
@@ -185,11 +187,11 @@ impl Carrier {
     }
 
     /// Answers a call that was carried out, and finishes a deletion (F5). What stays of it is invisible, and removed by the next claim.
-    async fn done(&self, lent: &mut super::sessions::Lent, job: Job, done: Done) {
+    async fn done(&self, lent: &mut Lent, job: Job, done: Done) {
         if done.leftovers {
             let oplog = done.oplog;
             for _ in 0..MAX_PURGES {
-                match self.sessions.server.bounded(rows::purge(&mut lent.session.connection, oplog)).await {
+                match self.sessions.server.bounded(rows::purge(lent.connection(), oplog)).await {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(failed) => {
@@ -203,14 +205,14 @@ impl Carrier {
     }
 
     /// Says of calls that were not carried out why; returns those that only somebody's lock can have stopped.
-    async fn judge(&self, mut lent: super::sessions::Lent, refused: Vec<Job>) -> Vec<Job> {
+    async fn judge(&self, mut lent: Lent, refused: Vec<Job>) -> Vec<Job> {
         if refused.is_empty() {
-            let _ = self.sessions.give_back(lent, &Ok(()));
+            self.sessions.put_back(lent);
             return refused;
         }
         let agents: Vec<_> = refused.iter().map(|job| job.call.agent()).collect();
         let asked = self.sessions.server.bounded(async {
-            match rows::standing(&mut lent.session.connection, (self.cluster, self.place()), &agents).await {
+            match rows::standing(lent.connection(), (self.cluster, self.place()), &agents).await {
                 Ok(found) => Ok(Ok(found)),
                 Err(Broken::Corrupt(error)) => Ok(Err(error)),
                 Err(Broken::Sql(error)) => Err(error),
@@ -218,7 +220,7 @@ impl Carrier {
         });
         let asked = asked.await;
         let _ = self.sessions.give_back(lent, &asked);
-        let found = asked.map_err(|failed| unwritten(self.place(), &failed)).and_then(|found| found);
+        let found = asked.map_err(|failed| self.unwritten(&failed)).and_then(|found| found);
         let found = match found {
             Ok(found) => found,
             Err(error) => {
@@ -237,7 +239,7 @@ impl Carrier {
     }
 
     /// An index or a key was there already: says which, or removes what a deleted life left in its way.
-    async fn find_taken(&self, mut lent: super::sessions::Lent, batch: Vec<Job>) -> Vec<Job> {
+    async fn find_taken(&self, mut lent: Lent, batch: Vec<Job>) -> Vec<Job> {
         let mut locked = Vec::new();
         for job in batch {
             let Some(append) = writes::append(&job.call) else {
@@ -246,7 +248,7 @@ impl Carrier {
             };
             let asked = self.sessions.server.bounded(async {
                 let agents = [&append.agent];
-                let connection = &mut lent.session.connection;
+                let connection = lent.connection();
                 let standing = match rows::standing(connection, (self.cluster, self.place()), &agents).await {
                     Ok(found) => found.first().copied().flatten(),
                     Err(Broken::Corrupt(error)) => return Ok(Some(error)),
@@ -266,14 +268,14 @@ impl Carrier {
                 Ok(Some(error)) => job.answer(Err(error)),
                 Ok(None) => locked.push(job),
                 Err(failed) => {
-                    let error = unwritten(self.place(), &failed);
+                    let error = self.unwritten(&failed);
                     job.answer(Err(error));
                     let _ = self.sessions.give_back(lent, &Err::<(), Failed>(failed));
                     return locked;
                 }
             }
         }
-        let _ = self.sessions.give_back(lent, &Ok(()));
+        self.sessions.put_back(lent);
         locked
     }
 }

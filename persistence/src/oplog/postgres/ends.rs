@@ -20,7 +20,7 @@ struct End {
     oplog: i64,
     next: EntryIndex,
     writer: Writer,
-    /// Which server said so, see [`super::server::Backend::started`].
+    /// Which server said so, see [`crate::postgres::backend::Backend::started`].
     server: i64,
 }
 

@@ -2,8 +2,8 @@
 
 use super::PostgresOplogStore;
 use super::error::corrupt;
-use crate::cluster::postgres::columns;
 use crate::oplog::Error;
+use crate::postgres::schema::add_text;
 use leasehold_model::StoreMark;
 use sqlx::postgres::PgConnection;
 use sqlx::{query, query_scalar};
@@ -12,7 +12,7 @@ impl PostgresOplogStore {
     /// The store's mark, which becomes `fresh` if it has none.
     pub(in crate::oplog) async fn mark(&self, fresh: StoreMark) -> Result<StoreMark, Error> {
         let (server, mut lent) = (&self.readers.server, self.readers.lend().await?);
-        let answer = server.bounded(mark(&mut lent.session.connection, self.cluster, fresh)).await;
+        let answer = server.bounded(mark(lent.connection(), self.cluster, fresh)).await;
         // If a lost session still writes the mark, the next opening reads it.
         let _ = self.readers.give_back(lent, &answer);
         let text = answer.map_err(|failed| server.refused(&failed))?;
@@ -21,7 +21,7 @@ impl PostgresOplogStore {
 }
 
 async fn mark(connection: &mut PgConnection, cluster: i32, fresh: StoreMark) -> Result<String, sqlx::Error> {
-    columns::add_text(connection, "clusters", "mark").await?;
+    add_text(connection, "clusters", "mark").await?;
     let set = query("UPDATE clusters SET mark = $2 WHERE id = $1 AND mark IS NULL");
     set.bind(cluster).bind(fresh.to_string()).execute(&mut *connection).await?;
     query_scalar("SELECT mark FROM clusters WHERE id = $1").bind(cluster).fetch_one(connection).await

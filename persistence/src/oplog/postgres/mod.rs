@@ -24,29 +24,25 @@ mod audit;
 mod chunks;
 mod dispatch;
 mod ends;
-pub(crate) mod error;
+mod error;
 mod mark;
 mod rows;
 mod schedule;
-pub(crate) mod server;
-pub(crate) mod sessions;
-pub(crate) mod unsettled;
+mod setup;
 mod writes;
 
 pub use audit::PostgresAudit;
-pub(super) use server::address;
 
 use super::call::Call;
 use super::layers::ChunkStore;
 use super::{Append, Claimed, Entry, EntryIndex, Error, Fencing, Gate, OplogStore, Warning, Writer, check_writer};
+use crate::postgres::unsettled::Unsettled;
+use crate::postgres::{Pool, Purpose, durability};
 use crate::queue::{self, Submitter};
 use async_trait::async_trait;
 use dispatch::{Carrier, Job};
 use ends::Ends;
-use error::unwritten;
 use leasehold_model::{AgentId, ClusterName, ShardId};
-use server::{OPLOGS, Purpose, Server};
-use sessions::Sessions;
 use sqlx::Postgres;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::Query;
@@ -54,7 +50,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use unsettled::Unsettled;
 
 /// What the store may take.
 #[derive(Debug, Clone)]
@@ -106,8 +101,8 @@ pub(crate) struct Counters {
 /// A process's handle on the store. Dropping it answers what was sent, then ends.
 pub struct PostgresOplogStore {
     jobs: Submitter<Job>,
-    readers: Sessions,
-    unsettled: Arc<Unsettled>,
+    readers: Pool,
+    unsettled: Arc<Unsettled<AgentId>>,
     cluster: i32,
     counters: Arc<Counters>,
     warnings: Vec<Warning>,
@@ -130,22 +125,21 @@ impl PostgresOplogStore {
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let sizes = (settings.writers.max(1), settings.readers.max(1));
         let settings = Settings { writers: sizes.0, readers: sizes.1, ..settings };
-        let server = Arc::new(Server::new(url, &OPLOGS, Some(cluster), settings)?);
-        let ([mut first, second], warnings) = server.open().await?;
-        let number = server.cluster_number(&mut first.0, cluster).await?;
-        server.set_up(&mut first.0, Purpose::Writes).await.map_err(|failed| unwritten(&server.place, &failed))?;
-        let (writers, readers) = (
-            Sessions::new(Arc::clone(&server), sizes.0, Purpose::Writes),
-            Sessions::new(Arc::clone(&server), sizes.1, Purpose::Reads),
-        );
-        writers.add(first.0, first.1);
-        readers.add(second.0, second.1);
+        let server = setup::server(url, cluster, &settings)?;
+        let (mut first, second) = server.connect_pair().await?;
+        let warnings = durability::check(&server, &mut first.connection).await?;
+        let writers = Pool::open(&server, sizes.0, Purpose::Writes, first).await?;
+        let readers = Pool::open(&server, sizes.1, Purpose::Reads, second).await?;
+        // Others may be making the tables: that is waited for with a reader's patience.
+        readers.prepare(&setup::TABLES).await?;
+        let number = setup::cluster_number(&readers, cluster).await?;
         let counters = Arc::new(Counters::default());
         let (jobs, queue) = queue::channel(&server.place, schedule::BATCH);
         let (counted, ends) = (Arc::clone(&counters), Ends::default());
-        let unsettled = Arc::new(Unsettled::default());
+        let unsettled = Unsettled::new();
         let shared = Arc::clone(&unsettled);
-        let carrier = Carrier { sessions: writers, cluster: number, counters: counted, ends, unsettled: shared };
+        let carrier =
+            Carrier { sessions: writers, settings, cluster: number, counters: counted, ends, unsettled: shared };
         tokio::spawn(schedule::run(Arc::new(carrier), queue));
         Ok(Self { jobs, readers, unsettled, cluster: number, counters, warnings })
     }
@@ -185,11 +179,12 @@ impl PostgresOplogStore {
 
     /// The rows of one statement, which writes nothing.
     async fn rows(&self, asked: Asked) -> Result<Vec<PgRow>, Error> {
-        let mut lent = self.readers.lend().await?;
-        let answer = self.readers.server.bounded(asked.fetch_all(&mut lent.session.connection)).await;
-        // A lost session that read leaves nothing behind.
-        let _ = self.readers.give_back(lent, &answer);
-        answer.map_err(|failed| unwritten(self.place(), &failed))
+        Ok(self.readers.read(asked).await?)
+    }
+
+    /// See [`Unsettled::settled`].
+    async fn settled(&self, agent: &AgentId) -> Result<(), Error> {
+        Ok(self.unsettled.settled(agent, &self.readers, || rows::at_oplog(self.place(), agent)).await?)
     }
 }
 

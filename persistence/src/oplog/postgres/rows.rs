@@ -1,8 +1,9 @@
 //! What is read, and how rows become values: every row is checked before it leaves this module.
 
-use super::error::{corrupt, of_driver};
+use super::error::corrupt;
 use crate::oplog::fence::{self, Record};
 use crate::oplog::{Append, Entry, EntryIndex, EntryKind, Error, NewEntry, Writer};
+use crate::postgres::error::told;
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{Row, query};
@@ -140,7 +141,7 @@ pub(super) fn get<'r, T: sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Pos
     column: &str,
     place: &str,
 ) -> Result<T, Error> {
-    row.try_get(column).map_err(|error| corrupt(place, of_driver(&error)))
+    row.try_get(column).map_err(|error| corrupt(place, told(&error)))
 }
 
 fn state(row: &PgRow, place: &str) -> Result<i16, Error> {

@@ -51,7 +51,7 @@ pub(super) async fn run(carrier: Arc<Carrier>, queue: Queue<Job>) {
 
 impl Scheduler {
     fn free_sessions(&self) -> usize {
-        self.carrier.settings().writers - self.batches.len()
+        self.carrier.settings.writers - self.batches.len()
     }
 
     /// Starts what can start. Returns when to look again, if calls wait for nothing but time.

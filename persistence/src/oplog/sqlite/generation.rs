@@ -2,7 +2,7 @@
 //! documentation; this file keeps its order of events.
 
 use super::{Point, Settings};
-use crate::cluster::schema::{migrator, newest_known};
+use crate::migrations::{migrator, newest_known};
 use crate::oplog::Error;
 use futures::future::BoxFuture;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};

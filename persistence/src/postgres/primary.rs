@@ -3,14 +3,14 @@
 use super::address::Address;
 use super::error::{Failed, is_misconfiguration};
 use super::host::Host;
-use super::timeline;
+use super::session::is_read_only;
+use super::{Session, timeline, within};
 use futures::stream::{FuturesUnordered, StreamExt};
-use sqlx::postgres::PgConnection;
-use sqlx::{Connection, Row, raw_sql};
+use sqlx::Connection;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// How long the other hosts may take to answer once one accepts writes.
 const OTHERS_WITHIN: Duration = Duration::from_millis(200);
@@ -21,12 +21,6 @@ pub(crate) enum Role {
     ReadOnly,
     /// With its timeline, unless it refuses to say.
     Writable(Option<u32>),
-}
-
-/// A connection, and the host that it reaches.
-pub(crate) struct Connected {
-    pub connection: PgConnection,
-    pub endpoint: String,
 }
 
 #[derive(Debug)]
@@ -43,7 +37,7 @@ pub(crate) struct Primary(watch::Sender<Option<Latest>>);
 impl Primary {
     /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs little time.
     /// `limit` counts unless the URL has a `connect_timeout`.
-    pub async fn connect(&self, address: &Address, limit: Duration) -> Result<Connected, Failed> {
+    pub async fn connect(&self, address: &Address, limit: Duration) -> Result<Session, Failed> {
         let limit = address.connect_timeout.unwrap_or(limit);
         if let [only] = &address.hosts[..] {
             return self.dial(only, limit).await;
@@ -52,7 +46,7 @@ impl Primary {
         let mut attempts: FuturesUnordered<_> = address.hosts.iter().map(attempt).collect();
         let mut answers = Vec::new();
         while let Some(answer) = attempts.next().await {
-            let is_usable = matches!(&answer.1, Ok(Some((_, timeline))) if self.replaced(*timeline).is_none());
+            let is_usable = matches!(&answer.1, Ok(Some(session)) if self.replaced(session.timeline).is_none());
             answers.push(answer);
             if is_usable {
                 break;
@@ -62,8 +56,8 @@ impl Primary {
         let (mut reasons, mut misconfigured, mut is_outage) = (Vec::new(), None, false);
         for (endpoint, answer) in answers {
             let why = match answer {
-                Ok(Some((connected, timeline))) => match self.replaced(timeline) {
-                    None => return Ok(connected),
+                Ok(Some(session)) => match self.replaced(session.timeline) {
+                    None => return Ok(session),
                     Some(why) => format!("{endpoint} is a former primary: {why}"),
                 },
                 Ok(None) => format!("{endpoint} is read-only"),
@@ -80,36 +74,33 @@ impl Primary {
         Err(misconfigured.filter(|_| !is_outage).unwrap_or(Failed::NoPrimary(reasons)))
     }
 
-    async fn connect_if_writable(
-        &self,
-        host: &Host,
-        limit: Duration,
-    ) -> Result<Option<(Connected, Option<u32>)>, Failed> {
-        let mut connected = self.dial(host, limit).await?;
-        match self.role(&mut connected, limit).await? {
-            Role::Writable(timeline) => Ok(Some((connected, timeline))),
-            Role::ReadOnly => within(limit, connected.connection.close()).await.map(|()| None),
+    async fn connect_if_writable(&self, host: &Host, limit: Duration) -> Result<Option<Session>, Failed> {
+        let mut session = self.dial(host, limit).await?;
+        match self.role(&mut session, limit).await? {
+            Role::Writable(_) => Ok(Some(session)),
+            Role::ReadOnly => within(limit, session.connection.close()).await.map(|()| None),
         }
     }
 
     /// Connects to `host`, whatever its role.
-    pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Connected, Failed> {
+    pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Session, Failed> {
         let (connection, endpoint) = (within(limit, host.connect()).await, host.endpoint());
         if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
             self.record(&endpoint, None);
         }
-        Ok(Connected { connection: connection?, endpoint })
+        Ok(Session { connection: connection?, endpoint, timeline: None })
     }
 
     /// Asks the server, and remembers its answer.
-    pub async fn role(&self, connected: &mut Connected, limit: Duration) -> Result<Role, Failed> {
-        let Connected { connection, endpoint } = connected;
+    pub async fn role(&self, session: &mut Session, limit: Duration) -> Result<Role, Failed> {
+        let Session { connection, endpoint, .. } = session;
         if within(limit, is_read_only(connection)).await? {
             self.record(endpoint, None);
             return Ok(Role::ReadOnly);
         }
         let timeline = timeline::read(connection, limit).await?;
         self.record(endpoint, timeline);
+        session.timeline = timeline;
         Ok(Role::Writable(timeline))
     }
 
@@ -139,14 +130,4 @@ impl Primary {
             }
         }
     }
-}
-
-/// Not prepared: a pooler that takes no prepared statements is refused later, with advice.
-pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    raw_sql("SELECT current_setting('transaction_read_only')::boolean").fetch_one(connection).await?.try_get(0)
-}
-
-/// Awaits the driver for at most `limit`.
-pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = sqlx::Result<T>>) -> Result<T, Failed> {
-    timeout(limit, call).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
 }

@@ -1,7 +1,7 @@
 //! The timeline on which a primary writes. Each promotion begins a later one.
 
 use super::error::{Failed, is_transient, refused};
-use super::primary::within;
+use super::within;
 use sqlx::postgres::PgConnection;
 use sqlx::{Row, raw_sql};
 use std::time::Duration;

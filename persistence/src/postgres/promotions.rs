@@ -1,8 +1,7 @@
 //! Watches each host of the URL for a promotion. Sessions on a former primary would not notice one.
 
-use super::error::Failed;
-use super::primary::{Role, within};
-use super::server::Server;
+use super::primary::Role;
+use super::{Failed, Server, within};
 use sqlx::Connection;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,12 +43,12 @@ async fn watch_host(server: Arc<Server>, index: usize) {
 }
 
 async fn wait_until_writable(server: &Server, index: usize) -> Result<Option<u32>, Failed> {
-    let (address, limit) = (server.address().await, server.options.connect_timeout);
-    let mut connected = server.primary.dial(&address.hosts[index], address.connect_timeout.unwrap_or(limit)).await?;
+    let (address, limit) = (server.address().await, server.timeouts().connect);
+    let mut session = server.primary.dial(&address.hosts[index], address.connect_timeout.unwrap_or(limit)).await?;
     loop {
-        match server.primary.role(&mut connected, limit).await? {
+        match server.primary.role(&mut session, limit).await? {
             Role::ReadOnly => sleep(ASK_EVERY).await,
-            Role::Writable(timeline) => return within(limit, connected.connection.close()).await.map(|()| timeline),
+            Role::Writable(timeline) => return within(limit, session.connection.close()).await.map(|()| timeline),
         }
     }
 }

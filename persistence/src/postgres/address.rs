@@ -1,9 +1,9 @@
 //! The URL of a database: its hosts, its password and its parameters.
 
+use super::Error;
 use super::host::Host;
 use super::parameters::{ENCODE, Parameters};
 use super::relay::{ChannelBinding, Relay};
-use crate::cluster::Error;
 use leasehold_credentials::{File, Reread};
 use leasehold_model::ClusterName;
 use leasehold_model::secret::keyword_password;
@@ -71,9 +71,9 @@ fn host(driver: PgConnectOptions, relay: Relay) -> Result<Host, String> {
 
 impl Address {
     /// # Errors
-    /// [`Error::Incompatible`] names what is wrong with `url`, or with a file that it names.
+    /// [`Error::Misconfigured`] names what is wrong with `url`, or with a file that it names.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        Self::of(url).map_err(|why| Error::Incompatible(format!("the URL of the PostgreSQL server: {why}")))
+        Self::of(url).map_err(|why| Error::Misconfigured(format!("the URL of the PostgreSQL server: {why}")))
     }
 
     /// The address for each new connection. Sessions are named `application`, unless the URL names them.
@@ -153,7 +153,7 @@ mod tests {
 
     fn refused(url: &str) -> String {
         match Address::parse(url).map(|it| it.tls) {
-            Err(Error::Incompatible(why)) => why,
+            Err(Error::Misconfigured(why)) => why,
             other => panic!("{url}: {other:?}"),
         }
     }

@@ -78,7 +78,7 @@ impl Listener {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use crate::cluster::postgres::address::Address;
+    use crate::postgres::address::Address;
 
     #[tokio::test]
     async fn the_keepalives_of_a_url_are_set_on_its_socket() {

@@ -1,35 +1,24 @@
 //! Finds out whether a pooler in transaction mode is between: it would give each statement any session, and the lock with it.
 
-use super::error::{Failed, state, told, unwritten};
-use super::primary::within;
-use super::server::Server;
-use crate::cluster::Error;
+use super::error::{state, told};
+use super::{Error, Server, within};
 use sqlx::postgres::PgConnection;
 use sqlx::{Row, raw_sql};
-use std::time::Duration;
 
 /// With several idle sessions a pooler may happen to give us the right one; hardly so often.
 const ROUNDS: usize = 4;
 
 /// Refuses a pooler in transaction (or statement) mode.
 pub(crate) async fn refuse(server: &Server, first: &mut PgConnection, second: &mut PgConnection) -> Result<(), Error> {
-    match seen(server.options.silence, first, second).await {
+    match within(server.timeouts().silence * 4, look(first, second)).await {
         Ok(None) => Ok(()),
         Ok(Some(seen)) => Err(pooled(server, &seen)),
-        Err(failed) => Err(unwritten(&format!("{} (or a pooler before it)", server.place), &failed)),
+        Err(failed) => Err(server.unwritten(&format!("{} (or a pooler before it)", server.place), &failed)),
     }
 }
 
 /// What tells of a pooler, if anything does. Between two of the first connection's statements the second one takes a
 /// session for a transaction: a pooler either gives it the first one's, or the first one another than before.
-pub(crate) async fn seen(
-    silence: Duration,
-    first: &mut PgConnection,
-    second: &mut PgConnection,
-) -> Result<Option<String>, Failed> {
-    within(silence * 4, look(first, second)).await
-}
-
 async fn look(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
     let mut own = None;
     for _ in 0..ROUNDS {
@@ -50,9 +39,10 @@ async fn look(first: &mut PgConnection, second: &mut PgConnection) -> Result<Opt
 }
 
 fn pooled(server: &Server, seen: &str) -> Error {
-    Error::Incompatible(format!(
-        "{}: a pooler in transaction mode is between ({seen}); the manager holds a lock of its session, which such a pooler \
-         gives to others. Connect to PostgreSQL itself, or let the pooler use session mode (pgbouncer: pool_mode = session)",
+    Error::Misconfigured(format!(
+        "{}: a pooler in transaction mode is between ({seen}); this process relies on the locks and settings of its \
+         sessions, which such a pooler gives to others. Connect to PostgreSQL itself, or let the pooler use session mode \
+         (pgbouncer: pool_mode = session)",
         server.place
     ))
 }

@@ -1,11 +1,32 @@
-//! What an error of PostgreSQL means to a manager.
+//! Why a call failed, and what that says of its write and of its session.
 
-use crate::cluster::Error;
 use leasehold_credentials::explain_refusal;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
+
+/// The SQLSTATE of "permission denied".
+pub(super) const DENIED: &str = "42501";
+/// The SQLSTATE of a write on a read-only session.
+const READ_ONLY: &str = "25006";
+
+/// What a failure means to a store, which turns it into an error of its own.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    /// Nothing was written, and the same may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It may have been written, or may be yet.
+    #[error("{0}")]
+    Unknown(String),
+    /// Nothing was written, because the tables are not as we made them.
+    #[error("{place}: {what}")]
+    Corrupt { place: String, what: String },
+    /// The store cannot be opened until somebody changes the URL, the server or the build.
+    #[error("{0}")]
+    Misconfigured(String),
+}
 
 /// Why a call to the server brought no answer.
 #[derive(Debug)]
@@ -16,6 +37,8 @@ pub(crate) enum Failed {
     Silent(Duration),
     /// Why each of several hosts is not the primary.
     NoPrimary(Vec<String>),
+    /// This host gave a session that cannot write.
+    ReadOnly(String),
 }
 
 impl fmt::Display for Failed {
@@ -24,6 +47,7 @@ impl fmt::Display for Failed {
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
             Self::NoPrimary(reasons) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
+            Self::ReadOnly(endpoint) => write!(f, "{endpoint} is read-only"),
         }
     }
 }
@@ -45,13 +69,13 @@ pub(super) fn state(error: &sqlx::Error) -> Option<&str> {
 pub(crate) fn code(failed: &Failed) -> Option<&str> {
     match failed {
         Failed::Sql(error) => state(error),
-        Failed::Silent(_) | Failed::NoPrimary(_) => None,
+        Failed::Silent(_) | Failed::NoPrimary(_) | Failed::ReadOnly(_) => None,
     }
 }
 
 /// Whether a connection failed for its credentials, its certificates or its database, which waiting does not mend.
 pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
-    is_tls(failed) || matches!(code(failed), Some("28000" | "28P01" | "3D000" | "42501"))
+    is_tls(failed) || matches!(code(failed), Some("28000" | "28P01" | "3D000" | DENIED))
 }
 
 /// Whether a connection failed for the way that TLS is set up.
@@ -60,7 +84,7 @@ pub(super) fn is_tls(failed: &Failed) -> bool {
         Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
         // What the TLS library says of the other side; nothing else in making a connection reports this kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
-        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(_) => false,
+        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(_) | Failed::ReadOnly(_) => false,
     }
 }
 
@@ -77,36 +101,31 @@ pub(crate) fn is_transient(failed: &Failed) -> bool {
         && code(failed).is_some_and(|code| ["40", "53", "55P03", "57"].iter().any(|it| code.starts_with(it)))
 }
 
-/// No answer, after which provably nothing was written.
-pub(crate) fn unwritten(place: &str, failed: &Failed) -> Error {
-    match failed {
-        Failed::Sql(error) => of_statement(place, error),
-        Failed::Silent(_) | Failed::NoPrimary(_) => Error::Unavailable(format!("{place}: {failed}")),
-    }
+/// Whether the server refused a write because the session is read-only.
+pub(crate) fn hit_read_only(failed: &Failed) -> bool {
+    code(failed) == Some(READ_ONLY)
 }
 
-/// An error after which provably nothing was written.
-pub(super) fn of_statement(place: &str, error: &sqlx::Error) -> Error {
-    // Our statements are fixed and tested: a table, a column or a value that is not as we made it (classes 22, 23 and 42), or data that the server
-    // finds damaged. But a privilege that was taken away (42501) can be given back.
+/// Whether a session may be used again after `answer`. W11: a read-only one may not, because a new one may reach the primary.
+pub(crate) fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
+    answer.as_ref().err().is_none_or(|failed| refused(failed) && !hit_read_only(failed))
+}
+
+/// Whether a statement that commits by itself has surely written nothing. A cancellation (class 57) may come while the commit is
+/// already on the disk, and a session that ended may have committed before.
+pub(crate) fn is_rolled_back(failed: &Failed) -> bool {
+    refused(failed) && code(failed).is_some_and(|code| !code.starts_with("57"))
+}
+
+/// Whether a table, a column or a value is not as we made it (classes 22, 23 and 42: our statements are fixed and tested), or the
+/// server finds data damaged. A privilege that was taken away is no damage, because it can be given back.
+pub(super) fn is_damage(failed: &Failed) -> bool {
     const CORRUPT: [&str; 5] = ["22", "23", "42", "XX001", "XX002"];
-    let corrupt = match state(error) {
-        Some(state) => state != "42501" && CORRUPT.iter().any(|class| state.starts_with(class)),
-        None => {
-            matches!(error, sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::ColumnNotFound(_))
-        }
-    };
-    if corrupt {
-        return Error::Corrupt { place: place.to_owned(), what: told(error) };
+    match code(failed) {
+        Some(code) => code != DENIED && CORRUPT.iter().any(|class| code.starts_with(class)),
+        None => matches!(
+            failed,
+            Failed::Sql(sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::ColumnNotFound(_))
+        ),
     }
-    Error::Unavailable(format!("{place}: {}", told(error)))
-}
-
-/// An error of the statement that commits. Refused: it was rolled back. But a cancellation may come while the commit is already on the
-/// disk (class 57), and a session that ended may have committed before.
-pub(super) fn of_commit(place: &str, failed: &Failed) -> Error {
-    if refused(failed) && code(failed).is_some_and(|code| !code.starts_with("57")) {
-        return unwritten(place, failed);
-    }
-    Error::Unknown(format!("{place}: {failed}"))
 }

@@ -1,0 +1,87 @@
+//! What a manager asks of its sessions, and the tables that it needs.
+
+use super::{Options, rows};
+use crate::cluster::{Error, schema};
+use crate::postgres::schema::{add_table, add_text};
+use crate::postgres::server::Keepalives;
+use crate::postgres::{self, Schema, Server, Setup, TableGroup, Timeouts};
+use leasehold_model::ClusterName;
+use sqlx::postgres::PgConnection;
+
+const SCHEMA: Schema = Schema { name: "leasehold", lock: "leasehold schema" };
+
+const TABLES: TableGroup = TableGroup {
+    newest_usable: schema::WITH_QUOTAS,
+    ..TableGroup::first(&[(1, "cluster", include_str!("../../../migrations/cluster_postgres/0001_cluster.sql"))])
+};
+
+/// The server frees the lock of a vanished machine after 6 s, so a successor can renew `lan` leases before they lapse.
+const KEEPALIVES: Keepalives = Keepalives { idle: 3, interval: 1, count: 3 };
+
+/// The database of `cluster`.
+///
+/// # Errors
+/// [`Error::Incompatible`] when `url` is none, or names a file that cannot be used.
+pub(crate) fn server(url: &str, cluster: &ClusterName, options: &Options) -> Result<Server, Error> {
+    let application = match &options.address {
+        Some(address) => format!("leasehold-manager {address}"),
+        None => "leasehold-manager".to_owned(),
+    };
+    let timeouts = Timeouts {
+        connect: options.connect_timeout,
+        lock: options.lock_timeout,
+        statement: options.statement_timeout,
+        idle_transaction: options.statement_timeout,
+        silence: options.silence,
+        keepalives: KEEPALIVES,
+    };
+    let setup = Setup { application, schema: &SCHEMA, timeouts, always_replicate: options.always_replicate };
+    Ok(Server::new(url, Some(cluster), setup)?)
+}
+
+/// Sets a new session up.
+pub(crate) async fn session(server: &Server, connection: &mut PgConnection) -> Result<(), Error> {
+    Ok(server.set_up(connection).await.map_err(|failed| server.failure(&server.place, &failed))?)
+}
+
+/// Makes the tables, unless they are there; refuses those of a newer build.
+pub(crate) async fn tables(server: &Server, connection: &mut PgConnection) -> Result<(), Error> {
+    TABLES.prepare(server, connection).await?;
+    for column in ["oplog_mark", "oplog_location"] {
+        server.bounded(add_text(connection, "head", column)).await.map_err(|failed| server.refused(&failed))?;
+    }
+    Ok(server.bounded(add_table(connection, rows::HISTORY)).await.map_err(|failed| server.refused(&failed))?)
+}
+
+impl From<postgres::Error> for Error {
+    fn from(error: postgres::Error) -> Self {
+        match error {
+            postgres::Error::Unavailable(why) => Self::Unavailable(why),
+            postgres::Error::Unknown(why) => Self::Unknown(why),
+            postgres::Error::Corrupt { place, what } => Self::Corrupt { place, what },
+            postgres::Error::Misconfigured(why) => Self::Incompatible(why),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_harness::Postgres;
+    use leasehold_model::lease::Profile;
+    use sqlx::{Row, query};
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn a_sessions_tcp_timeouts_are_below_two_thirds_of_a_lan_lease() {
+        const LONGEST_MS: &str = "SELECT greatest(current_setting('tcp_user_timeout')::int, 1000 * \
+            (current_setting('tcp_keepalives_idle')::int \
+            + current_setting('tcp_keepalives_interval')::int * current_setting('tcp_keepalives_count')::int))";
+        let postgres = Postgres::start();
+        let server = server(&postgres.url(), &ClusterName::new("c").unwrap(), &Options::default()).unwrap();
+        let mut connection = server.connect().await.unwrap().connection;
+        server.set_up(&mut connection).await.unwrap();
+        let longest: i32 = query(LONGEST_MS).fetch_one(&mut connection).await.unwrap().get(0);
+        assert!(Duration::from_millis(longest.try_into().unwrap()) < Profile::Lan.duration() * 2 / 3, "{longest} ms");
+    }
+}

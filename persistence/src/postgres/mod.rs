@@ -1,0 +1,37 @@
+//! What every store on PostgreSQL needs. Nothing here knows a store.
+//!
+//! | Part | Job |
+//! | --- | --- |
+//! | `address`, `parameters`, `passfile`, `host`, `relay` | What a URL says, and how one host is connected to |
+//! | `primary`, `timeline`, `promotions` | Which host is the primary |
+//! | `server` | One store's database: its timeouts, new sessions, and errors that say what to do |
+//! | `session`, `backend` | A connection, and its process at the server |
+//! | `pool`, `progress`, `unsettled` | Shared sessions, slow statements, and sessions that were lost during a write |
+//! | `schema` | Groups of tables and their versions |
+//! | `pooler`, `durability` | Checks of the server at the start |
+//! | `error` | Whether a failed write was refused, or has an unknown outcome |
+
+pub(crate) mod address;
+pub(crate) mod backend;
+pub(crate) mod durability;
+pub(crate) mod error;
+pub(crate) mod host;
+mod parameters;
+mod passfile;
+pub(crate) mod pool;
+pub(crate) mod pooler;
+pub(crate) mod primary;
+mod progress;
+pub(crate) mod promotions;
+mod relay;
+pub(crate) mod schema;
+pub(crate) mod server;
+pub(crate) mod session;
+mod timeline;
+pub(crate) mod unsettled;
+
+pub(crate) use error::{Error, Failed};
+pub(crate) use pool::{Pool, Purpose};
+pub(crate) use schema::{Schema, TableGroup};
+pub(crate) use server::{Server, Setup, Timeouts};
+pub(crate) use session::{Session, within};

@@ -1,0 +1,246 @@
+//! A few sessions of one purpose, handed out one at a time.
+//!
+//! Reads and writes have sessions of their own, so that neither waits for the other's.
+
+use super::backend::{Backend, Fate};
+use super::error::{hit_read_only, keeps_session};
+use super::{Error, Failed, Server, Session, TableGroup, progress};
+use sqlx::postgres::{PgArguments, PgConnection, PgRow};
+use sqlx::query::Query;
+use sqlx::{AssertSqlSafe, Connection, Postgres, raw_sql};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+/// A session that was idle for so long is checked before anything is written on it: else the first write
+/// after a restart of the server had an unknown outcome.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+
+/// How often the end of a lost session is looked for.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// How long a batch of writes waits for a lock. Other calls stand behind it.
+const WRITERS_WAIT: Duration = Duration::from_millis(50);
+
+/// What the sessions of a pool are for. No plan of theirs reads a whole table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Statements that find what belongs to one record.
+    Reads,
+    /// The same for a tool, which may be pointed at a replica. Only these sessions may be read-only.
+    Inspection,
+    /// Statements that write many records at once. What they look up one by one they say themselves, with LATERAL; their joins
+    /// would compare each row with each if they were not hashed.
+    Writes,
+    /// Statements that look up every row by its key. They are planned once.
+    Lookups,
+}
+
+impl Purpose {
+    /// SQL that sets a session to it.
+    fn settings(self) -> String {
+        let own = match self {
+            Self::Reads | Self::Inspection => "SET enable_nestloop = on".to_owned(),
+            Self::Writes => format!("SET enable_nestloop = off; SET lock_timeout = {}", WRITERS_WAIT.as_millis()),
+            Self::Lookups => "SET enable_nestloop = on; SET plan_cache_mode = force_generic_plan".to_owned(),
+        };
+        format!("SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_hashjoin = on; SET jit = off; {own}")
+    }
+}
+
+/// A session of the pool.
+struct Member {
+    session: Session,
+    backend: Backend,
+    used: Instant,
+    /// [`Server::read_only_sessions`] before this one was last checked.
+    checked_after: u64,
+}
+
+/// See the module's documentation.
+pub(crate) struct Pool {
+    pub server: Arc<Server>,
+    purpose: Purpose,
+    permits: Arc<Semaphore>,
+    idle: Mutex<Vec<Member>>,
+}
+
+/// A session in use. Unless it is given back it is closed.
+pub(crate) struct Lent {
+    member: Member,
+    permit: OwnedSemaphorePermit,
+}
+
+impl Lent {
+    pub const fn connection(&mut self) -> &mut PgConnection {
+        &mut self.member.session.connection
+    }
+
+    pub const fn backend(&self) -> Backend {
+        self.member.backend
+    }
+}
+
+impl Pool {
+    /// A pool of up to `size` sessions, of which `first` is one. That is not set up yet.
+    pub async fn open(server: &Arc<Server>, size: usize, purpose: Purpose, first: Session) -> Result<Self, Error> {
+        let permits = Arc::new(Semaphore::new(size));
+        let pool = Self { server: Arc::clone(server), purpose, permits, idle: Mutex::default() };
+        pool.put(pool.set_up(first).await.map_err(|failed| server.unwritten(&server.place, &failed))?);
+        Ok(pool)
+    }
+
+    /// See [`TableGroup::prepare`].
+    pub async fn prepare(&self, tables: &TableGroup) -> Result<(), Error> {
+        let mut lent = self.lend().await?;
+        tables.prepare(&self.server, lent.connection()).await?;
+        self.put_back(lent);
+        Ok(())
+    }
+
+    /// The rows of one statement that writes nothing.
+    pub async fn read(&self, statement: Query<'_, Postgres, PgArguments>) -> Result<Vec<PgRow>, Error> {
+        let mut lent = self.lend().await?;
+        let answer = self.server.bounded(statement.fetch_all(lent.connection())).await;
+        // A lost session that read leaves nothing behind.
+        let _ = self.give_back(lent, &answer);
+        answer.map_err(|failed| self.server.unwritten(&self.server.place, &failed))
+    }
+
+    /// Awaits a statement on the session of `backend`, for up to the statement timeout while it makes progress. It sends and
+    /// receives about `bytes`.
+    pub async fn await_answer<T>(
+        &self,
+        backend: Backend,
+        bytes: usize,
+        answer: impl Future<Output = sqlx::Result<T>>,
+    ) -> Result<T, Failed> {
+        progress::await_answer(&self.server, backend, bytes, answer).await
+    }
+
+    fn put(&self, member: Member) {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(member);
+    }
+
+    fn pop(&self) -> Option<Member> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    }
+
+    /// A session that lives and is on the primary, as far as can be told.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] when there is none.
+    pub async fn lend(&self) -> Result<Lent, Error> {
+        let limit = self.server.timeouts().silence;
+        let waiting = timeout(limit, Arc::clone(&self.permits).acquire_owned()).await;
+        let permit = match waiting {
+            Ok(Ok(permit)) => permit,
+            // The semaphore is never closed.
+            Ok(Err(_)) | Err(_) => {
+                let what = format!("{}: no session was free within {limit:?}", self.server.place);
+                return Err(Error::Unavailable(what));
+            }
+        };
+        while let Some(mut member) = self.pop() {
+            // Reads never fail for being on a read-only server, so they rely on what other sessions have found.
+            let is_trusted =
+                member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
+            if self.server.is_current(&member.session) && (is_trusted || self.check(&mut member).await.is_ok()) {
+                return Ok(Lent { member, permit });
+            }
+        }
+        let member = self.fresh().await.map_err(|failed| self.server.unwritten(&self.server.place, &failed))?;
+        Ok(Lent { member, permit })
+    }
+
+    async fn fresh(&self) -> Result<Member, Failed> {
+        self.set_up(self.server.connect().await?).await
+    }
+
+    async fn set_up(&self, mut session: Session) -> Result<Member, Failed> {
+        let (server, connection) = (&self.server, &mut session.connection);
+        server.set_up(connection).await?;
+        server.bounded(raw_sql(AssertSqlSafe(self.purpose.settings())).execute(&mut *connection)).await?;
+        let backend = server.bounded(Backend::of(connection)).await?;
+        let mut member = Member { session, backend, used: Instant::now(), checked_after: 0 };
+        self.check(&mut member).await.map(|()| member)
+    }
+
+    /// W11: a read-only session is closed. Its writes would fail for good, and its reads may be stale.
+    async fn check(&self, member: &mut Member) -> Result<(), Failed> {
+        member.checked_after = self.server.read_only_sessions();
+        match self.server.check_writable(&mut member.session, self.server.timeouts().silence).await {
+            Err(Failed::ReadOnly(_)) if self.purpose == Purpose::Inspection => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Takes back a session whose statements were all answered.
+    pub fn put_back(&self, mut lent: Lent) {
+        lent.member.used = Instant::now();
+        self.put(lent.member);
+    }
+
+    /// Takes a session back after an answer, or after an error that left it as it was. A read-only or lost one is closed.
+    pub fn give_back<T>(&self, lent: Lent, answer: &Result<T, Failed>) -> Option<Lost> {
+        if keeps_session(answer) {
+            self.put_back(lent);
+            return None;
+        }
+        if answer.as_ref().is_err_and(hit_read_only) {
+            self.server.note_read_only();
+            return None;
+        }
+        Some(Lost { backend: lent.backend(), permit: Some(lent.permit) })
+    }
+
+    /// Ends a lost session at the server and waits until it is gone: what it had under way is committed by then, or never will be. If that
+    /// cannot be had it is given back, to be [watched](super::unsettled::Unsettled::watch).
+    pub async fn bury(&self, mut lost: Lost) -> Option<Lost> {
+        let ended = timeout(self.server.timeouts().silence, self.end(lost.backend)).await;
+        let why = match ended {
+            Ok(Ok(Fate::Ended)) => return None,
+            Ok(Ok(Fate::Ending | Fate::Committing)) => "its commit may wait for a synchronous standby".to_owned(),
+            Ok(Err(failed)) => {
+                // The server is away. Whoever calls meanwhile is to be told so at once, and not to wait for a place.
+                lost.permit = None;
+                failed.to_string()
+            }
+            Err(_) => "it goes on".to_owned(),
+        };
+        let session = lost.backend.process;
+        tracing::warn!(place = self.server.place, session, why, "a lost session could not be ended");
+        Some(lost)
+    }
+
+    async fn end(&self, backend: Backend) -> Result<Fate, Failed> {
+        let mut member = self.fresh().await?;
+        loop {
+            match self.server.bounded(backend.end(&mut member.session.connection)).await? {
+                Fate::Ending => tokio::time::sleep(LOOK_EVERY).await,
+                Fate::Committing => return Ok(Fate::Committing),
+                Fate::Ended => {
+                    self.put(member);
+                    return Ok(Fate::Ended);
+                }
+            }
+        }
+    }
+
+    /// Says good-bye, so that the server need not notice.
+    pub async fn close(&self) {
+        while let Some(member) = self.pop() {
+            let _ = timeout(self.server.timeouts().connect, member.session.connection.close()).await;
+        }
+    }
+}
+
+/// A session whose fate is unknown.
+#[must_use]
+#[derive(Debug)]
+pub(crate) struct Lost {
+    pub backend: Backend,
+    /// Its place among the sessions: as long as it is at the server, no other one is made in its stead.
+    permit: Option<OwnedSemaphorePermit>,
+}

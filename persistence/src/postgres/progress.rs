@@ -1,0 +1,50 @@
+//! Tells a slow statement from one whose answer is lost. The first gets the whole statement timeout. The second is given up
+//! after the silence, so that its caller still has time to look it up.
+
+use super::backend::Backend;
+use super::{Failed, Server, Timeouts};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// A statement that moves so many bytes may take the whole statement timeout for that. The server shows no progress meanwhile.
+const LARGE_BYTES: u32 = 1 << 20;
+/// How long asking the server about a statement may take, on a new session.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+/// How long after the statement timeout the server's own error is waited for.
+const ERROR_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long a statement that sends and receives `bytes` may stay unanswered before the server is asked about it.
+fn first_wait(timeouts: &Timeouts, bytes: usize) -> Duration {
+    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(LARGE_BYTES);
+    timeouts.silence + timeouts.statement * bytes / LARGE_BYTES
+}
+
+/// Awaits the answer of a statement on the session of `backend`, which sends and receives about `bytes`.
+pub(super) async fn await_answer<T>(
+    server: &Server,
+    backend: Backend,
+    bytes: usize,
+    answer: impl Future<Output = sqlx::Result<T>>,
+) -> Result<T, Failed> {
+    let (timeouts, began) = (server.timeouts(), Instant::now());
+    let stalled = async {
+        sleep(first_wait(timeouts, bytes)).await;
+        // Boxed, because connecting would enlarge the future of every statement.
+        while Box::pin(is_working(server, backend)).await {
+            sleep(timeouts.silence).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = answer => answer.map_err(Failed::Sql),
+        _ = timeout(timeouts.silence.max(timeouts.statement + ERROR_WITHIN), stalled) => {
+            Err(Failed::Silent(Duration::from_secs(began.elapsed().as_secs())))
+        }
+    }
+}
+
+/// `false` also if the server cannot be asked. Ending the session is tried next, and logs why.
+async fn is_working(server: &Server, backend: Backend) -> bool {
+    let ask = async { backend.is_working(&mut server.connect().await.ok()?.connection).await.ok() };
+    timeout(ASK_WITHIN, ask).await == Ok(Some(true))
+}

@@ -1,0 +1,158 @@
+//! A store's schema, its groups of tables, and their versions.
+//!
+//! A build refuses a group of a newer version, and ignores groups, tables and columns that it does not know. So what older
+//! builds must run beside goes into a new group, which is made when it is first needed.
+
+use super::{Error, Failed, Server};
+use crate::migrations::migrator;
+use sqlx::migrate::MigrateError;
+use sqlx::postgres::PgConnection;
+use sqlx::{AssertSqlSafe, query, query_scalar, raw_sql};
+use tokio::time::timeout;
+
+/// Where the first group of a schema records its versions.
+const FIRST_VERSIONS: &str = "_sqlx_migrations";
+
+/// The schema of one kind of store.
+pub(crate) struct Schema {
+    pub name: &'static str,
+    /// The advisory lock by which processes take turns to create it.
+    pub lock: &'static str,
+}
+
+/// Tables that are made together, and share a version.
+pub(crate) struct TableGroup {
+    /// The table that records its versions. Each group of a schema has its own.
+    pub versions: &'static str,
+    /// Version, description and SQL, oldest first. A version before the first cannot be migrated. Never edit released SQL.
+    pub migrations: &'static [(i64, &'static str, &'static str)],
+    /// The newest version that this build can use. It is above the last migration if the store raises the version itself.
+    pub newest_usable: i64,
+}
+
+impl TableGroup {
+    /// A group that records its versions in the table `versions`.
+    pub const fn new(versions: &'static str, migrations: &'static [(i64, &'static str, &'static str)]) -> Self {
+        Self { versions, migrations, newest_usable: migrations[migrations.len() - 1].0 }
+    }
+
+    /// The first group of a schema.
+    pub const fn first(migrations: &'static [(i64, &'static str, &'static str)]) -> Self {
+        Self::new(FIRST_VERSIONS, migrations)
+    }
+
+    /// The version that is there, or 0 if the group is not made yet.
+    pub async fn stored_version(&self, server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
+        let table = format!("{}.{}", server.setup.schema.name, self.versions);
+        let read = async {
+            if !exists(connection, &table).await? {
+                return Ok(0);
+            }
+            query_scalar(AssertSqlSafe(format!("SELECT coalesce(max(version), 0) FROM {table}")))
+                .fetch_one(connection)
+                .await
+        };
+        server.bounded(read).await.map_err(|failed| server.refused(&failed))
+    }
+
+    /// Makes or migrates the tables, and refuses those of another build. Close the session after an error: it may hold a lock.
+    pub async fn prepare(&self, server: &Server, connection: &mut PgConnection) -> Result<(), Error> {
+        let (stored, usable, place) =
+            (self.stored_version(server, connection).await?, self.newest_usable, self.place(server));
+        if stored > usable {
+            let why = format!("this build knows up to {usable}: use a newer build");
+            return Err(Error::Misconfigured(format!("{place} has schema version {stored}, {why}")));
+        }
+        if stored > 0 && self.migrations.iter().all(|(version, ..)| stored < *version) {
+            let why = format!(
+                "an older build's, and this build reads {usable}: use the older build, or name another database"
+            );
+            return Err(Error::Misconfigured(format!("{place} has schema version {stored}, {why}")));
+        }
+        if self.migrations.iter().all(|(version, ..)| stored >= *version) {
+            return Ok(());
+        }
+        let created = server.bounded(add_schema(connection, server.setup.schema)).await;
+        created.map_err(|failed| server.refused_schema(&failed))?;
+        let (mut migrations, limit) = (migrator(self.migrations), server.timeouts().silence);
+        migrations.dangerous_set_table_name(self.versions);
+        match timeout(limit, migrations.run_direct(None, connection, false)).await {
+            Ok(migrated) => migrated.map_err(|error| self.failed_migration(server, error)),
+            Err(_) => Err(server.unwritten(&place, &Failed::Silent(limit))),
+        }
+    }
+
+    fn place(&self, server: &Server) -> String {
+        if self.versions == FIRST_VERSIONS {
+            server.place.clone()
+        } else {
+            format!("{}, table {}", server.place, self.versions)
+        }
+    }
+
+    #[allow(
+        clippy::wildcard_enum_match_arm,
+        reason = "the type is open: whatever is added, the schema is not known to be right"
+    )]
+    fn failed_migration(&self, server: &Server, error: MigrateError) -> Error {
+        let place = self.place(server);
+        match error {
+            MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
+                server.unwritten(&format!("{place}: making the tables"), &Failed::Sql(error))
+            }
+            MigrateError::VersionMismatch(version) => {
+                Error::Misconfigured(format!("{place}: schema version {version} is not the one that this build knows"))
+            }
+            MigrateError::Dirty(version) => Error::Corrupt {
+                place: format!("{}, table {}, version {version}", server.place, self.versions),
+                what: "the migration was not completed".into(),
+            },
+            other => Error::Misconfigured(format!("{place}: {other}")),
+        }
+    }
+}
+
+async fn exists(connection: &mut PgConnection, table: &str) -> sqlx::Result<bool> {
+    query_scalar("SELECT to_regclass($1) IS NOT NULL").bind(table).fetch_one(connection).await
+}
+
+/// The name and columns of a table that has no version.
+pub(crate) type Table = (&'static str, &'static str);
+
+/// Adds a table unless it is there. The first group must be made.
+pub(crate) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> sqlx::Result<()> {
+    if !exists(connection, name).await? {
+        // One transaction. The lock keeps two processes from creating it at once, and blocks no write.
+        let add = format!(
+            "LOCK TABLE {FIRST_VERSIONS} IN SHARE UPDATE EXCLUSIVE MODE; CREATE TABLE IF NOT EXISTS {name} ({columns})"
+        );
+        raw_sql(AssertSqlSafe(add)).execute(connection).await?;
+    }
+    Ok(())
+}
+
+/// Creates a schema unless it is there. Looks first, because even `IF NOT EXISTS` needs `CREATE` on the database.
+async fn add_schema(connection: &mut PgConnection, Schema { name, lock }: &Schema) -> sqlx::Result<()> {
+    const THERE: &str = "SELECT 1 WHERE to_regnamespace($1) IS NOT NULL";
+    if query(THERE).bind(name).fetch_all(&mut *connection).await?.is_empty() {
+        let add = format!(
+            "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('{lock}', 0)); CREATE SCHEMA IF NOT EXISTS {name}; COMMIT"
+        );
+        raw_sql(AssertSqlSafe(add)).execute(connection).await?;
+    }
+    Ok(())
+}
+
+/// Adds a nullable text column unless it is there. Looks first, because `ALTER TABLE` locks the table and is for its owner only.
+pub(crate) async fn add_text(
+    connection: &mut PgConnection,
+    table: &'static str,
+    column: &'static str,
+) -> Result<(), sqlx::Error> {
+    const THERE: &str = "SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2";
+    if query(THERE).bind(table).bind(column).fetch_all(&mut *connection).await?.is_empty() {
+        let add = format!("ALTER TABLE IF EXISTS {table} ADD COLUMN IF NOT EXISTS {column} TEXT");
+        raw_sql(AssertSqlSafe(add)).execute(connection).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! One store's database: how it is reached, what every session is set to, and what a failure there means.
+
+use super::address::Address;
+use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
+use super::error::{DENIED, code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
+use super::primary::Primary;
+use super::session::is_read_only;
+use super::{Error, Failed, Schema, Session, pooler, timeline, within};
+use leasehold_credentials::Reread;
+use leasehold_model::ClusterName;
+use sqlx::postgres::{PgConnection, PgSslMode};
+use sqlx::{Row, raw_sql};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// PostgreSQL cuts names of applications there.
+const MAX_NAME: usize = 63;
+
+/// How long a store waits for what.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timeouts {
+    /// Making a connection, unless the URL has a `connect_timeout`.
+    pub connect: Duration,
+    /// A statement's wait for a lock.
+    pub lock: Duration,
+    /// The server's work on one statement.
+    pub statement: Duration,
+    /// The server's wait for the next statement of an open transaction.
+    pub idle_transaction: Duration,
+    /// The wait for an answer, after which the session is given up.
+    pub silence: Duration,
+    /// How the server finds out that this machine has vanished.
+    pub keepalives: Keepalives,
+}
+
+/// The server's TCP keepalives, in seconds. It ends a session after `idle + interval * count`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Keepalives {
+    pub idle: u32,
+    pub interval: u32,
+    pub count: u32,
+}
+
+impl Keepalives {
+    /// For sessions that hold no lock between statements: 13 s.
+    pub const RELAXED: Self = Self { idle: 5, interval: 2, count: 4 };
+}
+
+/// What a store asks of all its sessions.
+pub(crate) struct Setup {
+    /// Their `application_name`, unless the URL has one.
+    pub application: String,
+    pub schema: &'static Schema,
+    pub timeouts: Timeouts,
+    /// Whether commits wait for synchronous replicas even where the login has `synchronous_commit = local`.
+    pub always_replicate: bool,
+}
+
+/// Where a store is.
+pub(crate) struct Server {
+    address: Reread<Address>,
+    pub(super) setup: Setup,
+    /// Names the store in errors; without a password.
+    pub place: String,
+    pub primary: Primary,
+    /// The role whose rights the sessions have. After `SET role` it is not the URL's user.
+    role: OnceLock<String>,
+    /// See [`Self::outlast_errors`].
+    outlasts_errors: AtomicBool,
+    /// See [`Self::read_only_sessions`].
+    read_only_sessions: AtomicU64,
+}
+
+/// `name` as SQL needs it.
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+impl Server {
+    /// `cluster` is named in errors.
+    ///
+    /// # Errors
+    /// As [`Address::parse`].
+    pub fn new(url: &str, cluster: Option<&ClusterName>, setup: Setup) -> Result<Self, Error> {
+        let name = &setup.application[..setup.application.floor_char_boundary(MAX_NAME)];
+        let address = Address::for_sessions(url, name.to_owned())?;
+        let place = cluster.map_or_else(|| address.last().database(), |cluster| address.last().place(cluster));
+        let (primary, role, outlasts_errors, read_only_sessions) = Default::default();
+        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions })
+    }
+
+    pub const fn timeouts(&self) -> &Timeouts {
+        &self.setup.timeouts
+    }
+
+    /// How each host of the URL is reached now.
+    pub async fn address(&self) -> Address {
+        self.address.fresh().await
+    }
+
+    pub fn host_count(&self) -> usize {
+        self.address.last().hosts.len()
+    }
+
+    /// A new session, as the server makes it.
+    pub async fn connect(&self) -> Result<Session, Failed> {
+        self.primary.connect(&self.address().await, self.timeouts().connect).await
+    }
+
+    /// The first two sessions of a store. Refuses a pooler before any setting is made, which it would give to others.
+    pub async fn connect_pair(&self) -> Result<(Session, Session), Error> {
+        let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;
+        let mut second = self.connect().await.map_err(|failed| self.refused(&failed))?;
+        pooler::refuse(self, &mut first.connection, &mut second.connection).await?;
+        Ok((first, second))
+    }
+
+    /// Sets a session's schema, timeouts and durability. `idle_session_timeout` exists from PostgreSQL 14 on.
+    pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Failed> {
+        let Setup { schema: Schema { name: schema, .. }, timeouts, always_replicate, .. } = &self.setup;
+        let [lock, statement, idle_transaction] =
+            [timeouts.lock, timeouts.statement, timeouts.idle_transaction].map(|it| it.as_millis().max(1));
+        let Keepalives { idle, interval, count } = timeouts.keepalives;
+        let unacknowledged = 1000 * (idle + interval * count);
+        let durability = if *always_replicate { WAIT_FOR_REPLICAS } else { WAIT_FOR_DISK };
+        let sql = format!(
+            "SET search_path TO {schema}; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
+             SET idle_in_transaction_session_timeout = {idle_transaction}; SET default_transaction_isolation = 'read committed'; \
+             SET tcp_keepalives_idle = {idle}; SET tcp_keepalives_interval = {interval}; SET tcp_keepalives_count = {count}; \
+             SET tcp_user_timeout = {unacknowledged}; {durability}; \
+             SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
+             SELECT current_user::text"
+        );
+        let rows = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).fetch_all(connection)).await?;
+        let role = rows.last().map_or(Err(sqlx::Error::RowNotFound), |row| row.try_get(0)).map_err(Failed::Sql)?;
+        self.role.get_or_init(|| role);
+        Ok(())
+    }
+
+    /// Awaits an answer for as long as a session may be silent.
+    pub async fn bounded<T>(&self, ask: impl Future<Output = sqlx::Result<T>>) -> Result<T, Failed> {
+        within(self.timeouts().silence, ask).await
+    }
+
+    /// The timeline of the primary behind `connection`.
+    pub async fn timeline(&self, connection: &mut PgConnection) -> Result<Option<u32>, Error> {
+        timeline::read(connection, self.timeouts().silence).await.map_err(|failed| self.failure(&self.place, &failed))
+    }
+
+    /// Whether no server on a later timeline is known to have replaced that of `session`.
+    pub fn is_current(&self, session: &Session) -> bool {
+        self.primary.replaced(session.timeline).is_none()
+    }
+
+    /// Fails unless `session` answers within `limit`, and accepts writes.
+    pub async fn check_writable(&self, session: &mut Session, limit: Duration) -> Result<(), Failed> {
+        if within(limit, is_read_only(&mut session.connection)).await? {
+            self.note_read_only();
+            return Err(Failed::ReadOnly(session.endpoint.clone()));
+        }
+        Ok(())
+    }
+
+    /// How many sessions have turned out to be read-only. When it rises, the others may be so too.
+    pub(super) fn read_only_sessions(&self) -> u64 {
+        self.read_only_sessions.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_read_only(&self) {
+        self.read_only_sessions.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// What failures mean.
+impl Server {
+    /// From now on [`Self::failure`] and [`Self::refused`] report every error of the server as an outage, which ends no process.
+    pub fn outlast_errors(&self) {
+        self.outlasts_errors.store(true, Ordering::Relaxed);
+    }
+
+    /// A statement that failed at `place` and wrote nothing.
+    pub fn unwritten(&self, place: &str, failed: &Failed) -> Error {
+        if is_damage(failed) {
+            return Error::Corrupt { place: place.to_owned(), what: failed.to_string() };
+        }
+        self.outage(place, failed)
+    }
+
+    /// As [`Self::unwritten`], but see [`Self::outlast_errors`].
+    pub fn failure(&self, place: &str, failed: &Failed) -> Error {
+        if self.outlasts_errors.load(Ordering::Relaxed) && code(failed).is_some() {
+            return self.outage(place, failed);
+        }
+        self.unwritten(place, failed)
+    }
+
+    /// A failure at `place` that is tried again, whatever its cause.
+    pub fn outage(&self, place: &str, failed: &Failed) -> Error {
+        Error::Unavailable(format!("{place}: {failed}{}", self.missing_grant(failed)))
+    }
+
+    /// A statement that commits by itself has failed: it was refused, or its outcome is unknown.
+    pub fn failed_write(&self, failed: &Failed) -> Error {
+        if is_rolled_back(failed) {
+            return self.unwritten(&self.place, failed);
+        }
+        Error::Unknown(format!("{}: {failed}", self.place))
+    }
+
+    /// A failure while the store is opened. Wrong credentials, certificates or privileges will not get right by waiting.
+    pub fn refused(&self, failed: &Failed) -> Error {
+        if !is_misconfiguration(failed) {
+            return self.unwritten(&self.place, failed);
+        }
+        let Address { hosts, has_password, tls, .. } = self.address.last();
+        let advice = match code(failed) {
+            _ if is_tls(failed) => format!(" ({tls})"),
+            Some("28P01") if !has_password => {
+                "; no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL".into()
+            }
+            Some("28P01") => "; a password in the URL must be percent-encoded, such as %25 for %".into(),
+            // No line of pg_hba.conf fits: whether it asks for TLS is not said.
+            Some("28000") if matches!(hosts[0].driver.get_ssl_mode(), PgSslMode::Disable) => {
+                format!(
+                    " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
+                )
+            }
+            _ => self.missing_grant(failed),
+        };
+        self.misconfigured(failed, &advice)
+    }
+
+    /// As [`Self::refused`], for the statement that creates the schema.
+    pub(super) fn refused_schema(&self, failed: &Failed) -> Error {
+        if code(failed) != Some(DENIED) {
+            return self.refused(failed);
+        }
+        let ([database, _, role], schema) = (self.names(), self.setup.schema.name);
+        let advice = format!(
+            "; run GRANT CREATE ON DATABASE {database} TO {role}, or CREATE SCHEMA {schema} AUTHORIZATION {role}"
+        );
+        self.misconfigured(failed, &advice)
+    }
+
+    fn misconfigured(&self, failed: &Failed, advice: &str) -> Error {
+        let why = format!("{}: {failed}{advice}", self.place);
+        if self.outlasts_errors.load(Ordering::Relaxed) { Error::Unavailable(why) } else { Error::Misconfigured(why) }
+    }
+
+    /// The remedy for "permission denied". Empty for any other failure.
+    fn missing_grant(&self, failed: &Failed) -> String {
+        if code(failed) != Some(DENIED) {
+            return String::new();
+        }
+        let ([database, user, role], schema) = (self.names(), self.setup.schema.name);
+        if !refused(failed) {
+            // The login failed, not a statement.
+            return format!(
+                "; run GRANT CONNECT ON DATABASE {database} TO {user}, and grant it any role that the URL sets"
+            );
+        }
+        format!(
+            "; let {role} own the schema {schema} and its tables, or run GRANT USAGE, CREATE ON SCHEMA {schema} TO {role}; \
+             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role}"
+        )
+    }
+
+    /// The database, the user that logs in, and the role whose rights count.
+    fn names(&self) -> [String; 3] {
+        let driver = self.address.last().hosts.swap_remove(0).driver;
+        let user = driver.get_username();
+        [driver.get_database().unwrap_or(user), user, self.role.get().map_or(user, String::as_str)].map(quoted)
+    }
+}
