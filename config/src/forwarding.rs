@@ -27,7 +27,14 @@ key!(
     "route.key",
     Kind::AgentTypes,
     unset "only the header Leasehold-Key" e.g. "path:/rooms/{key}",
-    "Where a request without Leasehold-Key has its key. The first that is present counts."
+    "Where a request has its key. The first that is present and not empty counts."
+);
+key!(
+    TRUST_KEY_HEADER,
+    "route.trust_key_header",
+    Kind::OneOf(&["false", "true"]),
+    unset "true, with a warning if route.key is set" e.g. "false",
+    "Whether a caller's Leasehold-Key overrides route.key. With false, it is dropped unless route.key lists it."
 );
 key!(
     KEYLESS,
@@ -99,6 +106,7 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
         _ => None,
     });
     settings.keys = list(reader, &KEY, |entry| entry.parse().ok());
+    settings.distrusts_key_header = !trusts_key_header(reader);
     settings.keyless = keyless(reader);
     settings.check_hosts = reader.value(&CHECK_HOSTS, kind::yes);
     settings.cors_origins = list(reader, &CORS_ORIGINS, origin);
@@ -124,6 +132,25 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
         .into_iter()
         .for_each(|key| reader.show_unset(key, "", "unset"));
     settings
+}
+
+/// Warns if callers can override `route.key` and the operator has not chosen that, or if no request can have a key.
+fn trusts_key_header(reader: &mut Reader) -> bool {
+    let trusts = reader.optional(&TRUST_KEY_HEADER, kind::yes);
+    reader.show_unset(&TRUST_KEY_HEADER, "true", "unset");
+    let warning = match (trusts, reader.is_set(&KEY)) {
+        (None, true) => Some(
+            "any caller can override route.key with the header Leasehold-Key, and so reach another key than its \
+             request names; set route.trust_key_header to false, or to true if that is wanted",
+        ),
+        (Some(false), false) => Some(
+            "no request has a key: route.trust_key_header is false and route.key is unset; \
+             set route.key, for example to header:Leasehold-Key",
+        ),
+        (None | Some(true), false) | (Some(_), true) => None,
+    };
+    reader.warnings.extend(warning.map(str::to_owned));
+    trusts.unwrap_or(true)
 }
 
 fn keyless(reader: &mut Reader) -> Keyless {
@@ -172,6 +199,22 @@ mod tests {
         assert!(read("listen.api=0.0.0.0:7491").unwrap_err().to_string().contains("its own port"));
         let origins = read("route.cors_origins=https://App.test:443/, http://localhost:5173").unwrap().cors_origins;
         assert_eq!(origins, ["https://app.test", "http://localhost:5173"]);
+    }
+
+    #[test]
+    fn f9_route_key_without_a_choice_about_the_key_header_gets_a_warning() {
+        let (key, trust, distrust) = ("route.key=query:k", "route.trust_key_header=true", "route.trust_key_header=false");
+        for (settings, distrusts, warns) in [
+            (&[][..], false, false),
+            (&[key], false, true),
+            (&[key, trust], false, false),
+            (&[key, distrust], true, false),
+            (&[distrust], true, true),
+        ] {
+            let loaded = load::<GatewayConfig>(&flags(settings)).unwrap();
+            let warned = loaded.warnings.iter().any(|it| it.contains("route.trust_key_header"));
+            assert_eq!((loaded.forwarding.distrusts_key_header, warned), (distrusts, warns), "{settings:?}");
+        }
     }
 
     #[test]

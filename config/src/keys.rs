@@ -562,6 +562,7 @@ pub(crate) static GATEWAY: &[&Key] = &[
     &ROUTE_DEADLINE,
     &crate::forwarding::FORWARD,
     &crate::forwarding::KEY,
+    &crate::forwarding::TRUST_KEY_HEADER,
     &crate::forwarding::KEYLESS,
     &crate::forwarding::CHECK_HOSTS,
     &crate::forwarding::CORS_ORIGINS,

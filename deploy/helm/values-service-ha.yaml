@@ -22,8 +22,10 @@ gateway:
     # If your service serves TLS, use https, and set route.server_name to a name in its certificate.
     route.forward: http
     route.check_hosts: true
-    # Where a request without the header Leasehold-Key has its key. This is the example's route.
+    # Where a request has its key. This is the example's route.
     route.key: path:/visits/{key}
+    # Recommended. Without it, a caller can name any other key in the header Leasehold-Key:
+    # route.trust_key_header: false
     # Sends requests without a key, such as a login, to any ready pod. The gateway's own routes move to port 7493:
     # route.keyless: any
     # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off:

@@ -16,8 +16,10 @@ pub const ACCEPTED_KEYS: &str =
 pub struct Settings {
     /// How services without a tunnel are reached. `None`: their callers are redirected.
     pub scheme: Option<Scheme>,
-    /// Where a request without `Leasehold-Key` has its key. The first that is present counts.
+    /// Where a request has its key. The first that is present counts.
     pub keys: Vec<KeySource>,
+    /// Whether a caller's `Leasehold-Key` counts only where [`Self::keys`] lists it. By default it comes before them.
+    pub distrusts_key_header: bool,
     /// Peers whose `X-Forwarded-*` headers are kept.
     pub trusted_proxies: Vec<IpNet>,
     /// The authorities of the services' certificates, if not the cluster's.

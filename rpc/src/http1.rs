@@ -3,6 +3,7 @@
 //! Between the first gateway and the service's own connection, a WebSocket is an ordinary request with the header
 //! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is what the service sends.
 
+use crate::middleware;
 use futures::{FutureExt, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -18,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::SetOnce;
 use tokio_util::io::ReaderStream;
 use tonic::body::Body;
-use tonic::codegen::http::header::{self, HeaderName, HeaderValue};
+use tonic::codegen::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use tonic::codegen::http::{Request, Response, StatusCode};
 
 /// Marks a WebSocket's request and answer.
@@ -39,6 +40,12 @@ impl Continue {
     pub fn give(&self) {
         self.0.set(()).ok();
     }
+}
+
+/// Removes `Expect`, and the mark of one that a gateway has added. Returns whether there was one.
+pub fn remove_expect(headers: &mut HeaderMap) -> bool {
+    headers.remove(middleware::EXPECT);
+    headers.remove(header::EXPECT).is_some()
 }
 
 /// One connection to a service. It closes when this is dropped and the last answer has ended.

@@ -8,6 +8,8 @@ pub const MEMBER: HeaderName = HeaderName::from_static("leasehold-member");
 pub const SHARD: HeaderName = HeaderName::from_static("leasehold-shard");
 /// With the value [`UNKNOWN`], the request may or may not have run.
 pub const OUTCOME: HeaderName = HeaderName::from_static("leasehold-outcome");
+/// With the value [`ADDED`], the request's `Expect` is the gateway's own. Middleware hides both from the application.
+pub const EXPECT: HeaderName = HeaderName::from_static("leasehold-expect");
 
 /// Middleware answers a GET of this path itself, with 204 and [`MEMBER`].
 pub const PROBE_PATH: &str = "/.well-known/leasehold-member";
@@ -16,3 +18,5 @@ pub const PROBE_PATH: &str = "/.well-known/leasehold-member";
 pub const NONE: &str = "none";
 /// The value of [`OUTCOME`].
 pub const UNKNOWN: &str = "unknown";
+/// The value of [`EXPECT`].
+pub const ADDED: &str = "added";

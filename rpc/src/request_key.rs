@@ -26,7 +26,7 @@ impl<'a> EncodedKey<'a> {
         Self::among(None, headers.get_all(KEY).into_iter().map(HeaderValue::as_bytes))
     }
 
-    /// The key at `source`.
+    /// The key at `source`. An empty value is no key.
     #[must_use]
     pub fn at(source: &'a KeySource, uri: &'a Uri, headers: &'a HeaderMap) -> Option<Self> {
         let value_of = |name: &str, pair: &'a [u8]| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"=");
@@ -42,7 +42,7 @@ impl<'a> EncodedKey<'a> {
                 let pairs =
                     headers.get_all(header::COOKIE).into_iter().flat_map(|it| it.as_bytes().split(|b| *b == b';'));
                 // A browser sends one for each matching path, the most specific first.
-                Self::among(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1))
+                Self::among(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1).map(unquoted))
             }
             KeySource::Path(prefix) => Self::among(Some(source), in_path(prefix, uri).map(str::as_bytes).into_iter()),
             _ => None,
@@ -50,13 +50,16 @@ impl<'a> EncodedKey<'a> {
     }
 
     fn among(source: Option<&'a KeySource>, mut values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        Some(Self { source, first: values.next()?, count: 1 + values.count() })
+        let first = values.next()?;
+        // An empty value beside another is an error: frameworks differ in which one they take.
+        let (count, bytes) = values.fold((1, first.len()), |(count, bytes), value| (count + 1, bytes + value.len()));
+        (bytes > 0).then_some(Self { source, first, count })
     }
 
     /// Decodes the key as a web framework would decode its place.
     ///
     /// # Errors
-    /// It is empty, not UTF-8, or given more than once.
+    /// It is not UTF-8, or given more than once.
     pub fn decode(self) -> Result<String, InvalidValue> {
         let Self { source, first, count } = self;
         let (field, decoded): (&str, Cow<'_, [u8]>) = match source {
@@ -65,19 +68,20 @@ impl<'a> EncodedKey<'a> {
                 let spaced: Vec<_> = first.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
                 (name, percent_decode(&spaced).collect())
             }
-            Some(KeySource::Cookie(name)) => {
-                let unquoted = first.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-                (name, percent_decode(unquoted.unwrap_or(first)).into())
-            }
+            Some(KeySource::Cookie(name)) => (name, percent_decode(first).into()),
             Some(_) => ("path", percent_decode(first).into()),
             None => ("leasehold-key", percent_decode(first).into()),
         };
         if count > 1 {
             return Err(InvalidValue::new(field, format!("{count} values"), "one key"));
         }
-        let key = String::from_utf8(decoded.into_owned()).ok().filter(|key| !key.is_empty());
+        let key = String::from_utf8(decoded.into_owned()).ok();
         key.ok_or_else(|| InvalidValue::new(field, String::from_utf8_lossy(first), "a key in percent-encoded UTF-8"))
     }
+}
+
+fn unquoted(cookie: &[u8]) -> &[u8] {
+    cookie.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(cookie)
 }
 
 /// The segment after `prefix`, as it is in the path.

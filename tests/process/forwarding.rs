@@ -1,6 +1,7 @@
 //! The gateway as an HTTP intermediary, seen from the caller's socket and from the service.
 
 mod applications;
+mod keys;
 
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process, free_address, refused, wait_for};
@@ -113,9 +114,14 @@ struct Cluster {
 
 impl Cluster {
     fn start(way: Way, settings: &[&str]) -> Self {
+        Self::start_at(way, &free_address(), settings)
+    }
+
+    /// The same with the tunnel port, if there is one, at `tunnels`.
+    fn start_at(way: Way, tunnels: &str, settings: &[&str]) -> Self {
         let (place, runtime) = (Place::new(), Runtime::new().unwrap());
         let mut processes = vec![place.manager_with(&["--set=cluster.shard_count=1"])];
-        let (manager, tunnels, certificates) = (processes[0].address(), free_address(), Certificates::make("service"));
+        let (manager, certificates) = (processes[0].address(), Certificates::make("service"));
         let mut gateway = |own: &[String]| {
             let settings = own.iter().map(String::as_str).chain(settings.iter().copied()).flat_map(|it| ["--set", it]);
             let args = ["route", "--manager", &manager, "--grpc", "127.0.0.1:0", "--http", "127.0.0.1:0"];
@@ -137,7 +143,7 @@ impl Cluster {
         let service = runtime.block_on(async {
             let builder = join(&manager).name("h1");
             if matches!(way, Way::Tunnel | Way::Relay) {
-                return builder.gateways(&tunnels).start_tunnelled(handler, |_| routes).await.unwrap();
+                return builder.gateways(tunnels).start_tunnelled(handler, |_| routes).await.unwrap();
             }
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let builder = builder.address(listener.local_addr().unwrap());
@@ -297,6 +303,24 @@ fn a_long_body_waits_for_the_services_100_continue_and_so_survives_a_hand_over()
         assert!(caller.until("\r\n\r\n").starts_with("HTTP/1.1 100"), "{way:?}");
         caller.write(b"hi");
         caller.until("2 bytes\n");
+    }
+}
+
+#[test]
+fn f10_only_the_gateways_own_expect_is_marked_as_added() {
+    for way in [Way::Direct, Way::Tunnel, Way::Relay] {
+        let cluster = Cluster::start(way, &[]);
+        for (headers, expected) in [
+            ("Content-Length: 100000", &["expect: 100-continue", "leasehold-expect: added"][..]),
+            ("Content-Length: 100000|Expect: 100-continue|Leasehold-Expect: added", &["expect: 100-continue"]),
+            ("Leasehold-Expect: added", &[]),
+        ] {
+            let seen = cluster.send(&format!("PUT / HTTP/1.1|Host: a|Leasehold-Key: k|{headers}")).until("\n.\n");
+            let mut found = Vec::from_iter(seen.lines().filter(|line| line.contains("expect")));
+            found.sort_unstable();
+            // The end of a tunnel answers `Expect` itself.
+            assert_eq!(found, if way == Way::Direct { expected } else { &[] }, "{way:?} {headers}");
+        }
     }
 }
 

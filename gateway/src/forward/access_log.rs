@@ -1,6 +1,6 @@
 //! One log line for each forwarded request. It has no header, query or key, because those may be secrets.
 
-use super::key;
+use super::key::Sources;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use leasehold_model::forwarding::Settings;
@@ -36,7 +36,7 @@ impl Visit {
                 began: Instant::now(),
                 caller: peer.host(),
                 method: head.method.clone(),
-                path: key::path_without_key(&settings.keys, &head.uri, &head.headers),
+                path: Sources::of(settings).path_without_key(&head.uri, &head.headers),
                 shard: None,
                 owner: None,
                 attempts: 0,

@@ -4,6 +4,7 @@ use axum::http::header::{self, Entry};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Version};
 use leasehold_model::InvalidValue;
+use leasehold_rpc::http1::remove_expect;
 use leasehold_rpc::server::Peer;
 use leasehold_rpc::tunnel::{Body, remove_connection_headers};
 
@@ -50,7 +51,7 @@ pub(super) fn prepare(head: &mut Parts, peer: &Peer, sender: Sender) -> Result<(
     let (version, headers) = (std::mem::replace(&mut head.version, Version::HTTP_11), &mut head.headers);
     remove_connection_headers(headers);
     headers.remove(header::PROXY_AUTHORIZATION);
-    headers.remove(header::EXPECT);
+    remove_expect(headers);
     if version == Version::HTTP_2 {
         join(headers, header::COOKIE, b"; ", None);
     }

@@ -6,7 +6,7 @@ use crate::http::unauthorized;
 use crate::problem::{EXECUTOR, Problem};
 use crate::router::{Host, Router, gateway_refused};
 use crate::tunnels::registry::Link;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
 use axum::response::IntoResponse;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
@@ -14,7 +14,7 @@ use leasehold_model::refusal::Credential;
 use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{Address, ExecutorId, Revision};
 use leasehold_rpc::channel::{Channel, Dialer};
-use leasehold_rpc::http1::{Connection, Continue};
+use leasehold_rpc::http1::{Connection, Continue, remove_expect};
 use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::security::{Denied, Security, TokenKind};
 use leasehold_rpc::tunnel::{Body, Serves};
@@ -119,7 +119,7 @@ impl Hops {
         // The channel between gateways does not carry `100 Continue`.
         request.extensions_mut().remove::<Continue>().inspect(Continue::give);
         let headers = request.headers_mut();
-        headers.remove(header::EXPECT);
+        remove_expect(headers);
         // Room for headers is short. The other gateway needs one of these two, and names the member again.
         if headers.contains_key(KEY) {
             headers.remove(MEMBER);

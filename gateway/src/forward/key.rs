@@ -1,8 +1,8 @@
 //! Where a request has its key.
 
-use axum::http::{HeaderMap, HeaderValue, Uri};
+use axum::http::{HeaderMap, HeaderName, Uri};
 use leasehold_model::InvalidValue;
-use leasehold_model::forwarding::KeySource;
+use leasehold_model::forwarding::{KeySource, Settings};
 pub(super) use leasehold_rpc::request_key::KEY;
 use leasehold_rpc::request_key::{EncodedKey, in_path};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
@@ -10,33 +10,75 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 /// What [`KEY`] cannot hold as it is.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 
-/// The key at the first source that a request has.
-fn find<'a>(sources: &'a [KeySource], uri: &'a Uri, headers: &'a HeaderMap) -> Option<EncodedKey<'a>> {
-    EncodedKey::in_header(headers).or_else(|| sources.iter().find_map(|source| EncodedKey::at(source, uri, headers)))
+/// CGI and its heirs read this as [`KEY`].
+const KEY_WITH_UNDERSCORE: HeaderName = HeaderName::from_static("leasehold_key");
+
+/// The places that count for one request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sources<'a> {
+    /// Whether [`KEY`] comes before the listed ones.
+    trusts_header: bool,
+    listed: &'a [KeySource],
 }
 
-pub(super) fn is_present(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> bool {
-    find(sources, uri, headers).is_some()
+impl<'a> Sources<'a> {
+    /// For a request whose key another gateway has found.
+    pub(super) const HEADER: Self = Self { trusts_header: true, listed: &[] };
+
+    /// F9: for a caller's request, the operator says where the key is.
+    pub(super) fn of(settings: &'a Settings) -> Self {
+        Self { trusts_header: !settings.distrusts_key_header, listed: &settings.keys }
+    }
+
+    /// The key at the first source that a request has.
+    fn find(self, uri: &'a Uri, headers: &'a HeaderMap) -> Option<EncodedKey<'a>> {
+        let trusted = self.trusts_header.then(|| EncodedKey::in_header(headers)).flatten();
+        trusted.or_else(|| self.listed.iter().find_map(|source| EncodedKey::at(source, uri, headers)))
+    }
+
+    pub(super) fn is_present(self, uri: &Uri, headers: &HeaderMap) -> bool {
+        self.find(uri, headers).is_some()
+    }
+
+    /// Whether the request has a [`KEY`] that counts.
+    pub(super) fn is_in_header(self, headers: &HeaderMap) -> bool {
+        let is_header = |source: &KeySource| matches!(source, KeySource::Header(name) if KEY == name.as_str());
+        (self.trusts_header || self.listed.iter().any(is_header)) && EncodedKey::in_header(headers).is_some()
+    }
+
+    /// The request's key, decoded as a web framework would decode that place.
+    pub(super) fn read(self, uri: &Uri, headers: &HeaderMap) -> Result<Option<String>, InvalidValue> {
+        self.find(uri, headers).map(EncodedKey::decode).transpose()
+    }
+
+    /// The error for a request that needs a key and has none.
+    pub(super) fn absent(self) -> InvalidValue {
+        if self.trusts_header {
+            InvalidValue::new("leasehold-key", "absent", "a key in percent-encoded UTF-8")
+        } else {
+            InvalidValue::new("key", "absent", "a key in a place that route.key lists")
+        }
+    }
+
+    /// The path with `{key}` in place of the key. Whoever knows a key that was made at random may have access by it.
+    pub(super) fn path_without_key(self, uri: &Uri, headers: &HeaderMap) -> String {
+        let key = self.read(uri, headers).ok().flatten();
+        let is_key = |segment: &str| {
+            let is_at = |it: &KeySource| matches!(it, KeySource::Path(prefix) if in_path(prefix, uri) == Some(segment));
+            key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes())) || self.listed.iter().any(is_at)
+        };
+        Vec::from_iter(uri.path().split('/').map(|segment| if is_key(segment) { "{key}" } else { segment })).join("/")
+    }
 }
 
-/// The request's key, decoded as a web framework would decode that place.
-pub(super) fn read(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> Result<Option<String>, InvalidValue> {
-    find(sources, uri, headers).map(EncodedKey::decode).transpose()
-}
-
-/// The path with `{key}` in place of the key. Whoever knows a key that was made at random may have access by it.
-pub(super) fn path_without_key(sources: &[KeySource], uri: &Uri, headers: &HeaderMap) -> String {
-    let key = read(sources, uri, headers).ok().flatten();
-    let is_key = |segment: &str| {
-        key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()))
-            || sources.iter().any(|it| matches!(it, KeySource::Path(prefix) if in_path(prefix, uri) == Some(segment)))
-    };
-    Vec::from_iter(uri.path().split('/').map(|segment| if is_key(segment) { "{key}" } else { segment })).join("/")
-}
-
-/// The value of [`KEY`] for `key`.
-pub(super) fn encoded(key: &str) -> HeaderValue {
-    utf8_percent_encode(key, ENCODED).to_string().try_into().expect("it is visible ASCII")
+/// Makes [`KEY`] hold `key` and nothing else. The service and the next gateway find it there, wherever the caller had it.
+pub(super) fn write(headers: &mut HeaderMap, key: Option<&str>) {
+    headers.remove(KEY_WITH_UNDERSCORE);
+    let Some(key) = key else { return drop(headers.remove(KEY)) };
+    // A caller's own encoding of the key stays.
+    let given = headers.get(KEY).filter(|given| percent_decode(given.as_bytes()).eq(key.bytes())).cloned();
+    let encoded = || utf8_percent_encode(key, ENCODED).to_string().try_into().expect("it is visible ASCII");
+    headers.insert(KEY, given.unwrap_or_else(encoded));
 }
 
 #[cfg(test)]
@@ -50,7 +92,7 @@ mod tests {
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());
         let key = |uri: &str, header: (&str, &str)| {
             let request = Request::get(uri).header(header.0, header.1).body(()).unwrap();
-            read(&sources, request.uri(), request.headers()).unwrap_or_else(|it| Some(format!("bad {}", it.field)))
+            Sources { trusts_header: true, listed: &sources }.read(request.uri(), request.headers()).unwrap_or_else(|it| Some(format!("bad {}", it.field)))
         };
         let none = ("accept", "*/*");
         for (uri, header, expected) in [
@@ -61,7 +103,7 @@ mod tests {
             ("/v1/eu/roomsx/a", none, None),
             ("/?bedroom=x&room=a+b%26c", none, Some("a b&c")),
             ("/?room=a&room=b", none, Some("bad room")),
-            ("/?room=", none, Some("bad room")),
+            ("/?room=&room=b", none, Some("bad room")),
             ("/v1/eu/rooms/%FF", none, Some("bad path")),
             ("/", ("cookie", "xsid=1; sid=\"a%20b\"; sid=c"), Some("a b")),
         ] {

@@ -40,10 +40,10 @@ use head::Sender;
 use hop::{Destination, Hops};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
-use key::KEY;
+use key::{KEY, Sources};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::forwarding::{Keyless, Settings};
-use leasehold_model::{ExecutorId, InvalidValue};
+use leasehold_model::ExecutorId;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
 use leasehold_rpc::middleware::MEMBER;
@@ -144,13 +144,13 @@ impl Forwarder {
     #[must_use]
     pub fn is_probe<B>(&self, request: &Request<B>) -> bool {
         let has_path = matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics");
-        has_path && self.shares_port() && !request.headers().contains_key(KEY)
+        has_path && self.shares_port() && !Sources::of(&self.settings).is_in_header(request.headers())
     }
 
     /// Whether a request is one to forward.
     #[must_use]
     pub fn wants<B>(&self, request: &Request<B>) -> bool {
-        let has_key = || key::is_present(&self.settings.keys, request.uri(), request.headers());
+        let has_key = || Sources::of(&self.settings).is_present(request.uri(), request.headers());
         !self.shares_port() || (has_key() && !self.is_probe(request))
     }
 
@@ -246,8 +246,6 @@ impl Forwarder {
         visit: &mut Visit,
     ) -> Result<Answer, Problem> {
         let (mut head, body) = request.into_parts();
-        let sources = if port == Port::Http { &self.settings.keys[..] } else { &[] };
-        let key = key::read(sources, &head.uri, &head.headers)?;
         let (deadline, body) = self.deadline(within(&head.headers)?, body);
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
         let waits = head::lists(&head.headers, header::EXPECT, "100-continue");
@@ -259,6 +257,8 @@ impl Forwarder {
         } else {
             head.headers.remove(UPGRADE);
         }
+        let sources = self.key_sources(port, sender);
+        let key = sources.read(&head.uri, &head.headers)?;
         head::prepare(&mut head, peer, sender)?;
         if !head::count_hop(&mut head) {
             return Ok(Answer {
@@ -267,12 +267,10 @@ impl Forwarder {
                 patience: None,
             });
         }
-        if let Some(key) = &key {
-            // The service and the next gateway find it there, wherever the caller had it.
-            head.headers.entry(KEY).or_insert_with(|| key::encoded(key));
-        } else if port != Port::Http && relayed_for.is_none() {
-            return Err(InvalidValue::new("leasehold-key", "absent", "a key in percent-encoded UTF-8").into());
+        if key.is_none() && port != Port::Http && relayed_for.is_none() {
+            return Err(sources.absent().into());
         }
+        key::write(&mut head.headers, key.as_deref());
         if is_websocket {
             head.headers.insert(UPGRADE, WEBSOCKET);
             head.headers.remove(header::CONTENT_LENGTH);
@@ -306,6 +304,12 @@ impl Forwarder {
             frame
         };
         (deadline, Body::new(upload.map_frame(moving)))
+    }
+
+    /// Callers reach the tunnel port too, so an untrusted `Leasehold-Key` counts there only from another gateway.
+    fn key_sources(&self, port: Port, sender: Sender) -> Sources<'_> {
+        let is_header_enough = sender == Sender::Gateway || (port != Port::Http && !self.settings.distrusts_key_header);
+        if is_header_enough { Sources::HEADER } else { Sources::of(&self.settings) }
     }
 
     fn sender(&self, port: Port, peer: &Peer, headers: &HeaderMap, is_relayed: bool) -> Sender {

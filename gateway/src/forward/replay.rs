@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Frame;
 use leasehold_rpc::http1::{Continue, UPGRADE};
+use leasehold_rpc::middleware;
 use leasehold_rpc::tunnel::{Body, headers};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,11 +26,18 @@ pub(super) struct Replay {
     pub(super) head: Parts,
     /// `None` without a body.
     recording: Option<Shared>,
-    /// Whether the body waits for `100 Continue`.
-    expects: bool,
+    /// `None` unless the body waits for `100 Continue`.
+    expects: Option<Expect>,
     /// Lets the body of the last attempt go on.
     proceed: Option<Continue>,
     repeatable: bool,
+}
+
+/// Who has asked for `100 Continue`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Expect {
+    Caller,
+    Gateway,
 }
 
 #[derive(Clone)]
@@ -47,10 +55,11 @@ impl Replay {
     /// If the caller `waits` for `100 Continue`, it gets that only when the service has sent it.
     pub(super) fn new(head: Parts, body: Body, waits: bool) -> Self {
         if body.is_end_stream() {
-            return Self { head, recording: None, expects: false, proceed: None, repeatable: true };
+            return Self { head, recording: None, expects: None, proceed: None, repeatable: true };
         }
         let length = head.headers.get(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
         let expects = !head.headers.contains_key(UPGRADE) && (waits || length.is_none_or(|it| it > KEPT as u64));
+        let expects = expects.then_some(if waits { Expect::Caller } else { Expect::Gateway });
         let recording = Recording { unread: body, kept: Some(Vec::new()), attempt: 0 };
         Self {
             head,
@@ -65,9 +74,12 @@ impl Replay {
     pub(super) fn request(&mut self) -> Request<Body> {
         let mut request = Request::from_parts(self.head.clone(), Body::empty());
         let Some(shared) = &self.recording else { return request };
-        let proceed = self.expects.then(|| {
+        let proceed = self.expects.map(|expect| {
             let proceed = self.proceed.insert(Continue::default()).clone();
             request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+            if expect == Expect::Gateway {
+                request.headers_mut().insert(middleware::EXPECT, HeaderValue::from_static(middleware::ADDED));
+            }
             request.extensions_mut().insert(proceed.clone());
             async move { timeout(CONTINUE_PATIENCE, proceed.0.wait()).map(drop).await }.boxed()
         });
@@ -94,7 +106,7 @@ impl Replay {
 
     /// Sends later attempts without `Expect`. Returns whether earlier ones had it.
     pub(super) fn stop_expecting(&mut self) -> bool {
-        std::mem::take(&mut self.expects)
+        self.expects.take().is_some()
     }
 }
 

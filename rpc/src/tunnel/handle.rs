@@ -3,7 +3,7 @@
 use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
 use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
-use crate::http1::Continue;
+use crate::http1::{Continue, remove_expect};
 use futures::FutureExt;
 use futures::future::{Either, select};
 use h2::Reason;
@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::timeout;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::{Request, Response, Version, header};
+use tonic::codegen::http::{Request, Response, Version};
 
 /// Sends requests to the executor that opened a tunnel. Cheap to clone. It closes after its last clone and call.
 #[derive(Debug, Clone)]
@@ -94,7 +94,7 @@ impl Tunnel {
         // An executor of an earlier release would never say so.
         if proceed.take_if(|_| !self.0.sender.is_extended_connect_protocol_enabled()).inspect(Continue::give).is_some()
         {
-            head.headers.remove(header::EXPECT);
+            remove_expect(&mut head.headers);
         }
         // `h2` accepts a URI without an authority only under this version.
         head.version = Version::HTTP_11;

@@ -4,7 +4,7 @@ use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
 use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, answering, headers};
 use crate::channel::Io;
-use crate::http1::{Continue, UPGRADE};
+use crate::http1::{Continue, UPGRADE, remove_expect};
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use h2::server::SendResponse;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 use tonic::codegen::Bytes;
-use tonic::codegen::http::{Request, Response, StatusCode, header};
+use tonic::codegen::http::{Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
 
 /// How long open calls may go on after the executor's life has ended.
@@ -125,7 +125,7 @@ async fn accept(
             None => return "the gateway closed it".to_owned(),
         };
         let mut request = request.map(|stream| receive_body(stream, ()));
-        let proceed = request.headers_mut().remove(header::EXPECT).map(|_| Continue::default());
+        let proceed = remove_expect(request.headers_mut()).then(Continue::default);
         if let Some(proceed) = &proceed {
             request = request.map(|body| answering::continuing(body, proceed.clone()));
         }

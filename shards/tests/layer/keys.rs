@@ -40,7 +40,7 @@ async fn a_wrong_source_and_a_malformed_key_are_refused_by_name() {
     let app = App::new(async || "ran").await;
     let error = app.test.shards().layer().key_from("/rooms/{room}").unwrap_err().to_string();
     assert!(error.contains("/rooms/{room}") && error.contains("path:/PREFIX/{key}"), "{error}");
-    for path in ["/?key=%FF", "/?key=", "/?key=a&key=b"] {
+    for path in ["/?key=%FF", "/?key=&key=a", "/?key=a&key=b"] {
         let answer = app.call(get(path)).await;
         assert_eq!(verdict(&answer), (400, None));
         assert_eq!(problem(answer).await["field"], "key");

@@ -207,7 +207,7 @@ async fn bad_requests_are_named_and_none_reaches_an_executor_of_agents() {
     world.executor(0, &["g1"]).await;
     for (request, named) in [
         (Request::get("/").header("leasehold-key", "%FF"), "leasehold-key"),
-        (Request::get("/").header("leasehold-key", ""), "leasehold-key"),
+        (Request::get("/").header("leasehold-key", "").header("leasehold-key", "a"), "leasehold-key"),
         (Request::get("/").header("host", "a").header("host", "b"), "host"),
         (Request::post("/").header("transfer-encoding", "gzip, chunked"), "transfer-encoding"),
         (Request::get("/").header("via", ["1.1 leasehold"; 8].join(", ")), "a loop"),
