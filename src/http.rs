@@ -5,6 +5,7 @@ mod exchange;
 mod overflow;
 mod server;
 mod socket;
+mod targets;
 #[cfg(test)]
 mod tests;
 

@@ -9,11 +9,19 @@ use crate::security;
 use leasehold_model::forwarding::{Keyless, Scheme, Settings};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 pub(crate) const ACCEPTED_PROXIES: &str = "IP addresses and ranges, such as 10.0.0.0/8";
 pub(crate) const ACCEPTED_ORIGINS: &str = "origins without a path or a wildcard, such as https://app.example.com";
 const API_PORT: u16 = 7493;
 
+key!(
+    STOP_GRACE,
+    "route.stop_grace",
+    Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
+    unset "10s for HTTP and 2s for gRPC, or tunnels.grace with tunnels.address" e.g. "60s",
+    "How long a stopping gateway lets requests and calls finish. Allow 10 s more before SIGKILL."
+);
 key!(
     FORWARD,
     "route.forward",
@@ -49,6 +57,20 @@ key!(
     Kind::Listen,
     unset "port 7493 on the host of listen.http" e.g. "127.0.0.1:7493",
     "With route.keyless: where /livez, /readyz, /metrics and /v1 are served."
+);
+key!(
+    BUFFER_UPLOADS,
+    "route.buffer_uploads",
+    Kind::OneOf(&["false", "true"]),
+    "false",
+    "Whether a long body without a length is collected in a file under TMPDIR, so that the service gets its length."
+);
+key!(
+    BUFFER_SPACE,
+    "route.buffer_space_mib",
+    Kind::Whole { min: 1, max: 1_048_576 },
+    "1024",
+    "With route.buffer_uploads: how many MiB all these files may take together."
 );
 key!(
     CHECK_HOSTS,
@@ -108,6 +130,9 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     settings.keys = list(reader, &KEY, |entry| entry.parse().ok());
     settings.distrusts_key_header = !trusts_key_header(reader);
     settings.keyless = keyless(reader);
+    let (buffers, space_mib) = (reader.value(&BUFFER_UPLOADS, kind::yes), reader.whole(&BUFFER_SPACE));
+    settings.buffer_space_mib = buffers.then_some(space_mib);
+    settings.stop_grace = reader.optional_duration(&STOP_GRACE);
     settings.check_hosts = reader.value(&CHECK_HOSTS, kind::yes);
     settings.cors_origins = list(reader, &CORS_ORIGINS, origin);
     settings.access_log = reader.value(&ACCESS_LOG, kind::yes);
@@ -128,7 +153,7 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
             reader.warnings.push(format!("{} is not used: route.forward is not https", key.path));
         }
     }
-    [&KEY, &CORS_ORIGINS, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME]
+    [&STOP_GRACE, &KEY, &CORS_ORIGINS, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME]
         .into_iter()
         .for_each(|key| reader.show_unset(key, "", "unset"));
     settings
@@ -203,7 +228,8 @@ mod tests {
 
     #[test]
     fn f9_route_key_without_a_choice_about_the_key_header_gets_a_warning() {
-        let (key, trust, distrust) = ("route.key=query:k", "route.trust_key_header=true", "route.trust_key_header=false");
+        let (key, trust, distrust) =
+            ("route.key=query:k", "route.trust_key_header=true", "route.trust_key_header=false");
         for (settings, distrusts, warns) in [
             (&[][..], false, false),
             (&[key], false, true),
@@ -232,6 +258,8 @@ mod tests {
             ("route.cors_origins=*", "wildcard"),
             ("route.cors_origins=https://a.test/app", "route.cors_origins"),
             ("route.keyless=all", "any"),
+            ("route.stop_grace=1s", "route.stop_grace"),
+            ("route.buffer_space_mib=0", "route.buffer_space_mib"),
             ("route.forward=https", "route.ca_file"),
         ] {
             let error = read(&[setting]).unwrap_err().to_string();

@@ -34,7 +34,7 @@ key!(
     "tunnels.grace",
     Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
     "15s",
-    "How long a stopping gateway with tunnels.address waits for running calls."
+    "How long a stopping gateway with tunnels.address waits for running calls, unless route.stop_grace is set."
 );
 
 /// `[tunnels]` of a gateway that has `tunnels.address`.

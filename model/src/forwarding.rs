@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// What a [`KeySource`] looks like.
 pub const ACCEPTED_KEYS: &str =
@@ -34,6 +35,10 @@ pub struct Settings {
     pub cors_origins: Vec<String>,
     /// Whether each forwarded request is logged.
     pub access_log: bool,
+    /// The MiB of temporary files in which long bodies wait for their lengths. `None`: they are streamed without one.
+    pub buffer_space_mib: Option<u32>,
+    /// How long a stopping gateway waits for requests, if the operator has said.
+    pub stop_grace: Option<Duration>,
 }
 
 /// Where requests without a key go.

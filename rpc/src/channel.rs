@@ -183,7 +183,7 @@ impl Dialer {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .expect("an address is a host of letters, digits, '.', '-', '_' or brackets, and a port");
         let endpoint = endpoint
-            .http2_max_header_list_size(if self.bulk { headers::RECEIVED } else { headers::MAX_RELAYED })
+            .http2_max_header_list_size(if self.bulk { headers::RECEIVED } else { headers::MAX_ORDINARY })
             .initial_stream_window_size(self.bulk.then_some(STREAM_WINDOW))
             .initial_connection_window_size(self.bulk.then_some(CONNECTION_WINDOW))
             .http2_keep_alive_interval(settings.keepalive_interval)

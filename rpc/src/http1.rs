@@ -26,8 +26,8 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 pub const UPGRADE: HeaderName = HeaderName::from_static("leasehold-upgrade");
 /// The only protocol that is upgraded to.
 pub const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
-/// The most headers in an answer.
-const MAX_HEADERS: usize = 1024;
+/// The most headers in a forwarded request or its answer.
+pub const MAX_HEADERS: usize = 1024;
 /// How long a service may go on sending after its caller has closed a WebSocket.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 

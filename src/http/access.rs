@@ -43,6 +43,11 @@ impl Guarded {
         Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores) }
     }
 
+    /// Whether its requests may be for a service, and so must pass if nginx would let them.
+    pub(super) const fn forwards(&self) -> bool {
+        self.forwarder.is_some()
+    }
+
     /// Whether forwarded requests may fill the port that probes use.
     pub(super) fn needs_spare_connections(&self) -> bool {
         self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())

@@ -67,11 +67,14 @@ fn date() -> HeaderValue {
 /// The same body. It fails when its sender is silent for too long, and clears `unread` at its end.
 fn watched(body: Body, stop: Stop, unread: Arc<AtomicBool>) -> Body {
     let parts = stream::unfold((body.into_data_stream(), stop, unread), |(mut parts, mut stop, unread)| async {
+        let cuts_pauses = !stop.closing.waits_for_uploads;
         let part = tokio::select! {
             biased;
             part = parts.next() => part,
             () = sleep(SILENCE) => Some(Err(axum::Error::new("the client fell silent"))),
-            () = stop.lingered() => Some(Err(axum::Error::new("the client fell silent, and this server is stopping"))),
+            () = stop.lingered(), if cuts_pauses => {
+                Some(Err(axum::Error::new("the client fell silent, and this server is stopping")))
+            }
         };
         unread.store(part.is_some(), Ordering::Relaxed);
         Some((part?, (parts, stop, unread)))

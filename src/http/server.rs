@@ -9,6 +9,7 @@
 use super::exchange::Client;
 use super::overflow::{Admission, Places, SPARE};
 use super::socket::Socket;
+use super::targets::Targets;
 use super::{Guarded, exchange};
 use crate::open_files;
 use axum::body::Body;
@@ -19,8 +20,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use leasehold_gateway::early_answer;
+use leasehold_rpc::http1::MAX_HEADERS;
 use leasehold_rpc::platform::Platform;
-use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW};
+use leasehold_rpc::tunnel::{CONNECTION_WINDOW, STREAM_WINDOW, headers};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -47,17 +49,23 @@ const HANDSHAKE: Duration = Duration::from_millis(10);
 /// How long a stopping server waits for its clients.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Closing {
-    /// For a late request on an idle connection, and for the next part of an incomplete request.
+    /// For a late request on an idle connection, and for the rest of a request's head.
     pub(super) linger: Duration,
     /// For requests under way.
     pub(super) grace: Duration,
+    /// Whether a body may pause for the whole grace. Otherwise it may for one linger.
+    pub(super) waits_for_uploads: bool,
 }
 
 impl Closing {
     /// Gives a proxy the time to use up its idle connections.
-    pub(crate) const PATIENT: Self = Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10) };
+    pub(crate) const PATIENT: Self =
+        Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10), waits_for_uploads: false };
+    /// For a gateway, whose callers may be on slow networks.
+    pub(crate) const GATEWAY: Self = Self { waits_for_uploads: true, ..Self::PATIENT };
     /// For the only manager of a cluster: no lease is renewed until it has ended and started again.
-    pub(crate) const QUICK: Self = Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300) };
+    pub(crate) const QUICK: Self =
+        Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300), waits_for_uploads: false };
 
     /// The same with another time for requests under way.
     pub(crate) const fn with_grace(self, grace: Duration) -> Self {
@@ -74,7 +82,7 @@ impl Closing {
 #[derive(Debug, Clone)]
 pub(super) struct Stop {
     pub(super) begun: watch::Receiver<bool>,
-    pub(super) linger: Duration,
+    pub(super) closing: Closing,
 }
 
 impl Stop {
@@ -82,7 +90,7 @@ impl Stop {
     pub(super) async fn lingered(&mut self) {
         // An error means that the server is gone.
         drop(self.begun.wait_for(|begun| *begun).await);
-        sleep(self.linger).await;
+        sleep(self.closing.linger).await;
     }
 }
 
@@ -114,7 +122,7 @@ pub(crate) async fn serve(
 ) -> Result<(), Infallible> {
     open_files::warn_if_too_few(connections);
     let (begin_stop, begun) = watch::channel(false);
-    let stop = Stop { begun, linger: closing.linger };
+    let stop = Stop { begun, closing };
     let places = Places::new(connections.max(1));
     let limit = connections.max(1) + if routes.needs_spare_connections() { SPARE } else { 0 };
     let mut open = Connections { routes, stop, places, limit, tasks: JoinSet::new(), has_had_clients: false };
@@ -244,7 +252,11 @@ pub(super) async fn serve_connection<T>(
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     // A forwarded body that its service does not read must not stop the connection's other requests.
     server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-    let stream = routes.access.accept(stream, from);
+    if routes.forwards() {
+        server.http1().max_headers(MAX_HEADERS);
+        server.http2().max_header_list_size(headers::RECEIVED_BY_GATEWAY);
+    }
+    let (stream, targets) = (routes.access.accept(stream, from), Targets::new(routes.forwards()));
     let client =
         Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), admission, had_request: false.into() });
     let service = service_fn(|request: Request<Incoming>| {
@@ -252,7 +264,7 @@ pub(super) async fn serve_connection<T>(
         // Boxed, so that its 5 KB are not copied again and again.
         early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
     });
-    let (socket, closer) = Socket::new(stream);
+    let (socket, closer) = Socket::new(stream, targets);
     let mut closing = JoinSet::new();
     closing.spawn(async move { stop.lingered().await });
     if !client.admission.has_place() {

@@ -1,6 +1,7 @@
 //! The first and the last bytes of an HTTP connection, which hyper does not look after.
 
 use super::server::SILENCE;
+use super::targets::Targets;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -19,6 +20,7 @@ const DRAIN_SILENCE: Duration = Duration::from_secs(2);
 /// An accepted connection.
 pub(super) struct Socket<T> {
     stream: T,
+    targets: Targets,
     /// Until the version of HTTP is known: the timeout, and what is missing of [`PREFACE`].
     silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
     /// Once our side has ended: the timeout, and how far it may be put off.
@@ -30,9 +32,9 @@ pub(super) struct Socket<T> {
 pub(super) struct Closer(watch::Sender<bool>);
 
 impl<T> Socket<T> {
-    pub(super) fn new(stream: T) -> (Self, Closer) {
+    pub(super) fn new(stream: T, targets: Targets) -> (Self, Closer) {
         let ((closer, close_at_once), silent) = (watch::channel(false), Some((Box::pin(sleep(SILENCE)), PREFACE)));
-        (Self { stream, silent, draining: None, close_at_once }, Closer(closer))
+        (Self { stream, targets, silent, draining: None, close_at_once }, Closer(closer))
     }
 }
 
@@ -51,7 +53,8 @@ impl Closer {
 impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let Self { stream, targets, .. } = &mut *self;
+        let read = targets.poll_read(Pin::new(stream), cx, buf);
         let Some((silent, missing)) = &mut self.silent else { return read };
         if read.is_pending() {
             return silent.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));

@@ -104,7 +104,7 @@ impl Client {
             theirs,
             Arrival { from: None, admission: Admission::new(&Places::new(1)) },
             open(routes),
-            Stop { begun, linger: LINGER },
+            Stop { begun, closing: Closing::PATIENT },
             tokio::runtime::Handle::current(),
         ));
         stream.write_all(text.as_bytes()).await.unwrap();
@@ -222,7 +222,7 @@ async fn the_backlog_is_as_long_as_the_kernel_allows() {
 
 #[tokio::test]
 async fn the_date_is_read_from_the_clock_and_not_left_to_hypers_cache() {
-    let stop = Stop { begun: watch::channel(false).1, linger: LINGER };
+    let stop = Stop { begun: watch::channel(false).1, closing: Closing::PATIENT };
     let before = SystemTime::now() - Duration::from_secs(1);
     let admission = Admission::new(&Places::new(1));
     let client = exchange::Client {

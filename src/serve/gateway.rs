@@ -57,6 +57,7 @@ impl GatewayProcess {
         let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
+        check_buffer_folder(loaded)?;
         let cores =
             Cores::shared().map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
@@ -73,12 +74,11 @@ impl GatewayProcess {
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
         let mut limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
-        let mut closing = Closing::PATIENT;
+        let grace = stop_grace(loaded);
+        let closing = grace.map_or(Closing::GATEWAY, |grace| Closing::GATEWAY.with_grace(grace));
+        limits.grace = grace.unwrap_or(limits.grace);
         let tunnels = match tunnels {
-            Some(tunnels) => {
-                (limits.grace, closing) = (tunnels.grace, closing.with_grace(tunnels.grace));
-                Some(start_tunnels(config, tunnels, security, &access, &router).await?)
-            }
+            Some(tunnels) => Some(start_tunnels(loaded, tunnels, security, &access, &router).await?),
             None => None,
         };
         let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
@@ -165,13 +165,30 @@ pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security
     Ok(Some(Dialer::tcp().secured(&security)))
 }
 
+/// With `route.buffer_uploads`, a folder that takes no files must show at the start, and not with the first upload.
+fn check_buffer_folder(loaded: &Loaded<GatewayConfig>) -> Result<(), Failure> {
+    let Some(Err(error)) = loaded.forwarding.buffer_space_mib.map(|_| tempfile::tempfile()) else { return Ok(()) };
+    let folder = std::env::temp_dir();
+    let why = format!(
+        "route.buffer_uploads: cannot make a file in {}: {error}; set TMPDIR to a writable folder",
+        folder.display()
+    );
+    Err(Failure::new(Exit::BadConfiguration, why))
+}
+
+/// How long a stop waits for requests and calls. `None`: each server has its own default.
+fn stop_grace(loaded: &Loaded<GatewayConfig>) -> Option<Duration> {
+    loaded.forwarding.stop_grace.or(loaded.tunnels.as_ref().map(|tunnels| tunnels.grace))
+}
+
 async fn start_tunnels(
-    config: &GatewayConfig,
+    loaded: &Loaded<GatewayConfig>,
     tunnels: &leasehold_config::Tunnels,
     security: &Security,
     access: &Access,
     router: &Router,
 ) -> Result<Tunnels, Failure> {
+    let (config, grace) = (&loaded.config, stop_grace(loaded).unwrap_or(tunnels.grace));
     let (listener, _) = bind("tunnels.listen", tunnels.listen).await?;
     crate::open_files::warn_if_too_few_for_tunnels(tunnels.limit);
     let incoming = futures::stream::unfold(listener, |mut listener| async {
@@ -184,7 +201,7 @@ async fn start_tunnels(
     let (dialer, connections) = (Dialer::tcp().secured(security), config.limits.connections);
     let parts = Parts {
         identity: Identity::random(tunnels.address.clone()),
-        settings: Settings { tunnels: tunnels.limit, connections, grace: tunnels.grace, ..Settings::default() },
+        settings: Settings { tunnels: tunnels.limit, connections, grace, ..Settings::default() },
         router: router.clone(),
         managers: Managers::dial(dialer.clone(), &config.route.managers).deadline(BEAT_DEADLINE),
         // A service that uses the library has two connections to its manager.

@@ -166,6 +166,21 @@ fn an_executor_has_time_for_its_drain_and_its_grace_before_it_is_killed() {
 }
 
 #[test]
+fn a_gateway_has_time_for_its_requests_before_it_is_killed() {
+    let read = |file: &str| fs::read_to_string(deploy(file)).unwrap();
+    let sample = said(&output(Command::new(EXECUTOR).env_clear().args(["config", "--route", "default"])));
+    let grace =
+        number_after(sample.split_once("stop_grace =").unwrap().0.rsplit("\n\n").next().unwrap(), "Unset: ", 's');
+    let with_tunnels = number_after(&sample, "\ngrace = \"", 's') + 10;
+    assert!(number_after(&read("systemd/leasehold-gateway.service"), "TimeoutStopSec=", '\n') >= with_tunnels);
+    assert!(number_after(&read("compose/compose.yaml"), "stop_grace_period: ", 's') >= grace + 5);
+    let manifests = read("kubernetes/service.yaml");
+    let pod = manifests.split("\n---\n").find(|object| object.contains("LEASEHOLD__ROUTE__MANAGERS")).unwrap();
+    let hook = number_after(pod, "\"seconds\":", '}');
+    assert!(number_after(pod, "terminationGracePeriodSeconds: ", '\n') >= hook + grace + 5);
+}
+
+#[test]
 fn the_chart_and_the_compose_file_use_this_versions_image() {
     for (file, prefix) in [("helm/Chart.yaml", "appVersion: "), ("compose/compose.yaml", "localhost/leasehold:")] {
         let expected = format!("{prefix}{}", env!("CARGO_PKG_VERSION"));

@@ -2,6 +2,7 @@
 
 mod applications;
 mod keys;
+mod requests;
 
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process, free_address, refused, wait_for};

@@ -265,6 +265,21 @@ def check_keyless() -> None:
         expect(chart[managers] == layout("service")[managers], f"{values}: the managers change")
 
 
+def check_gateway_pod() -> None:
+    say("a gateway's pod has the time for route.stop_grace, and a folder for route.buffer_uploads")
+    for config, seconds, has_folder in [
+        ({}, 20, False),
+        ({"route.stop_grace": "90s"}, 105, False),
+        ({"route.stop_grace": "5m", "route.buffer_uploads": True}, 315, True),
+    ]:
+        chart = layout("service", gateway_config(config))
+        validate(yaml.safe_dump_all(chart.values()), "--warnings-as-errors")
+        pod = chart["Deployment/leasehold-gateway"]["spec"]["template"]["spec"]
+        folders = [mount["mountPath"] for mount in pod["containers"][0]["volumeMounts"]]
+        found = (pod["terminationGracePeriodSeconds"], "/tmp" in folders)
+        expect(found == (seconds, has_folder), f"{config}: {found}")
+
+
 def check_mistakes() -> None:
     say("mistakes are refused")
     refused("unknown field", lambda: validate(render("--set=gateway.pod.nodeSelecter.a=b")))
@@ -293,6 +308,7 @@ def check_mistakes() -> None:
         ("reused values of chart 0.1.1", "service", {"valuesVersion": None, "networkPolicy": {"callers": None}}),
         ("keyless: needs a gateway's image", "service", {"image": {"tag": "0.1.1"}} | gateway_config({"route.keyless": "any"})),
         ("keyless: cannot be", "service", gateway_config({"route.keyless": "$(KEYLESS)"})),
+        ("route.stop_grace:", "service", gateway_config({"route.stop_grace": "1m 30s"})),
         ("listen.api:", "service", gateway_config({"route.keyless": "any", "listen.api": "0.0.0.0:0"})),
     ]:
         refused(reason, lambda: layout(name, values))
@@ -420,6 +436,7 @@ def check_chart(check):
     check_witness_addresses()
     check_witness_pods()
     check_keyless()
+    check_gateway_pod()
     check_mistakes()
     check_numeric_tag_is_not_rendered_as_a_float()
     check_pods_take_labels_and_annotations()

@@ -1,6 +1,7 @@
 {{/*
 Replicas, selector and pod template of a workload. Besides `root` and `role` it takes: command, config, tokens (those
-that the pod may read), stopSeconds, and optionally preStop, witnesses and sqlite (one node, one shared volume).
+that the pod may read), stopSeconds, and optionally preStop, witnesses, scratch (a writable /tmp) and sqlite (one node,
+one shared volume).
 */}}
 {{- define "leasehold.workload" -}}
 {{- $values := .root.Values }}
@@ -62,6 +63,9 @@ template:
           {{- if $store }}
           - {name: store, mountPath: /etc/leasehold/store, readOnly: true}
           {{- end }}
+          {{- if .scratch }}
+          - {name: scratch, mountPath: /tmp}
+          {{- end }}
           {{- if .sqlite }}
           - {name: data, mountPath: /var/lib/leasehold}
           {{- end }}
@@ -79,6 +83,9 @@ template:
       {{- with $store }}
       - name: store
         secret: {secretName: {{ . }}, defaultMode: 0440}
+      {{- end }}
+      {{- if .scratch }}
+      - {name: scratch, emptyDir: {}}
       {{- end }}
       {{- if .sqlite }}
       - name: data

@@ -17,7 +17,7 @@ use leasehold_rpc::channel::{Channel, Dialer};
 use leasehold_rpc::http1::{Connection, Continue, remove_expect};
 use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::security::{Denied, Security, TokenKind};
-use leasehold_rpc::tunnel::{Body, Serves};
+use leasehold_rpc::tunnel::{Body, Serves, headers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -53,6 +53,13 @@ impl Destination {
     }
 }
 
+/// The size of a request's headers. A gateway before 0.1.3 may end a connection over large ones, so they have their own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Head {
+    Ordinary,
+    Large,
+}
+
 /// How a request gets there.
 pub(super) enum Way<'a> {
     Direct(&'a Services, Connection),
@@ -62,7 +69,7 @@ pub(super) enum Way<'a> {
 pub(super) struct Hops {
     router: Router,
     dialer: Dialer,
-    peers: Mutex<BTreeMap<Address, Channel>>,
+    peers: Mutex<BTreeMap<(Address, Head), Channel>>,
     /// `None` unless `route.forward` is on.
     services: Option<Services>,
 }
@@ -127,7 +134,8 @@ impl Hops {
         self.security().present_join_token(headers);
         headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
         RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
-        let response = self.peer(&owner.address).forward(request).await?;
+        let head = headers::check_request(&request, headers::MAX_ORDINARY).map_or(Head::Large, |()| Head::Ordinary);
+        let response = self.peer(&owner.address, head).forward(request).await?;
         let Owner { name, address, .. } = owner;
         match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
             Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),
@@ -171,13 +179,14 @@ impl Hops {
         Ok(response)
     }
 
-    fn peer(&self, address: &Address) -> Channel {
+    fn peer(&self, address: &Address, head: Head) -> Channel {
+        let key = (address.clone(), head);
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if peers.len() >= MAX_PEERS && !peers.contains_key(address) {
+        if peers.len() >= MAX_PEERS && !peers.contains_key(&key) {
             // Most of them lead to gateways that are gone. Running requests keep their connections.
             peers.clear();
         }
-        peers.entry(address.clone()).or_insert_with(|| self.dialer.dial(address)).clone()
+        peers.entry(key).or_insert_with(|| self.dialer.dial(address)).clone()
     }
 }
 

@@ -65,7 +65,8 @@ impl<'a> Sources<'a> {
         let key = self.read(uri, headers).ok().flatten();
         let is_key = |segment: &str| {
             let is_at = |it: &KeySource| matches!(it, KeySource::Path(prefix) if in_path(prefix, uri) == Some(segment));
-            key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes())) || self.listed.iter().any(is_at)
+            key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()))
+                || self.listed.iter().any(is_at)
         };
         Vec::from_iter(uri.path().split('/').map(|segment| if is_key(segment) { "{key}" } else { segment })).join("/")
     }
@@ -92,7 +93,9 @@ mod tests {
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());
         let key = |uri: &str, header: (&str, &str)| {
             let request = Request::get(uri).header(header.0, header.1).body(()).unwrap();
-            Sources { trusts_header: true, listed: &sources }.read(request.uri(), request.headers()).unwrap_or_else(|it| Some(format!("bad {}", it.field)))
+            Sources { trusts_header: true, listed: &sources }
+                .read(request.uri(), request.headers())
+                .unwrap_or_else(|it| Some(format!("bad {}", it.field)))
         };
         let none = ("accept", "*/*");
         for (uri, header, expected) in [

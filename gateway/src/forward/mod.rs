@@ -14,10 +14,12 @@ mod download;
 mod head;
 mod hop;
 mod key;
+mod length;
 mod owners;
 mod probe;
 mod replay;
 mod services;
+mod spool;
 #[cfg(test)]
 mod tests;
 mod verdict;
@@ -41,9 +43,9 @@ use hop::{Destination, Hops};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use key::{KEY, Sources};
+use leasehold_model::ExecutorId;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::forwarding::{Keyless, Settings};
-use leasehold_model::ExecutorId;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
 use leasehold_rpc::middleware::MEMBER;
@@ -57,6 +59,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use replay::Replay;
 use services::Services;
+use spool::Spool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use websocket::Handshake;
@@ -92,6 +95,8 @@ pub struct Forwarder {
     access: Access,
     settings: Settings,
     hops: Hops,
+    /// `None` without `route.buffer_uploads`.
+    spool: Option<Spool>,
     deadline: Duration,
     retrier: Retrier,
     stop: Stop,
@@ -130,8 +135,21 @@ impl Forwarder {
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
         let (hops, stop) = (Hops::new(router.clone(), dialer, services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
+        let spool = settings.buffer_space_mib.map(Spool::new);
         let (outcomes, answered) = Default::default();
-        Arc::new(Self { router, access, settings, hops, deadline, retrier, stop, outcomes, answered, _reporting })
+        Arc::new(Self {
+            router,
+            access,
+            settings,
+            hops,
+            spool,
+            deadline,
+            retrier,
+            stop,
+            outcomes,
+            answered,
+            _reporting,
+        })
     }
 
     /// Whether the gateway's own routes are on the port that forwards.
@@ -245,8 +263,8 @@ impl Forwarder {
         is_websocket: bool,
         visit: &mut Visit,
     ) -> Result<Answer, Problem> {
-        let (mut head, body) = request.into_parts();
-        let (deadline, body) = self.deadline(within(&head.headers)?, body);
+        let (mut head, mut body) = request.into_parts();
+        let given = within(&head.headers)?.map(Deadline::after);
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
         let waits = head::lists(&head.headers, header::EXPECT, "100-continue");
         let sender = self.sender(port, peer, &head.headers, relayed_for.is_some());
@@ -275,6 +293,11 @@ impl Forwarder {
             head.headers.insert(UPGRADE, WEBSOCKET);
             head.headers.remove(header::CONTENT_LENGTH);
         }
+        if relayed_for.is_none() && length::is_missing(&head.headers, &body) {
+            let adding = Box::pin(length::add(&mut head.headers, body, self.spool.as_ref(), given.as_ref()));
+            body = adding.await.map_err(|problem| problem.may_have_run(false))?;
+        }
+        let (deadline, body) = self.deadline(given, body);
         let (mut response, from) = if let Some(executor) = relayed_for {
             (Box::pin(self.pass_on(executor, Request::from_parts(head, body), &deadline)).await?, None)
         } else {
@@ -293,9 +316,12 @@ impl Forwarder {
     }
 
     /// F4: the default deadline starts anew with each part of the upload. One that the caller has `given` does not.
-    fn deadline(&self, given: Option<Duration>, upload: Body) -> (Deadline, Body) {
-        let mut deadline = Deadline::after(given.unwrap_or(self.deadline));
-        if given.is_some() || upload.is_end_stream() {
+    fn deadline(&self, given: Option<Deadline>, upload: Body) -> (Deadline, Body) {
+        if let Some(given) = given {
+            return (given, upload);
+        }
+        let mut deadline = Deadline::after(self.deadline);
+        if upload.is_end_stream() {
             return (deadline, upload);
         }
         let restart = deadline.restarter();

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Bytes of a request's body that are kept, so that it can be sent again.
-const KEPT: usize = 64 * 1024;
+pub(super) const KEPT: usize = 64 * 1024;
 /// How long a body waits for `100 Continue`. Not every server sends it.
 const CONTINUE_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -158,7 +158,7 @@ impl HttpBody for Reader {
             (kept, _) => *kept = None,
         }
         if let Some(trailers) = frame.as_ref().ok().and_then(Frame::trailers_ref) {
-            headers::check(trailers, headers::MAX_RELAYED)?;
+            headers::check(trailers, headers::MAX_ORDINARY)?;
         }
         Poll::Ready(Some(frame.map_err(Into::into)))
     }

@@ -3,7 +3,7 @@
 use super::hop::Destination;
 use super::probe;
 use crate::cores::{LANES, lane};
-use axum::http::{HeaderValue, Request, Response, header};
+use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Body as _;
 use leasehold_model::ExecutorId;
 use leasehold_model::error::CallError;
@@ -65,6 +65,10 @@ impl Services {
         let response = connection.send(request).await?;
         if self.checks_hosts && response.headers().get(MEMBER) == Some(&to.host.member) {
             probe::note_mark(to);
+        }
+        // After an uncaught exception, servers such as uvicorn close the connection without saying so.
+        if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
+            return Ok(response);
         }
         if connection.is_idle() {
             keep(&self.idle[lane()], member, connection);

@@ -12,11 +12,12 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use leasehold_model::error::CallError;
+use leasehold_rpc::http1::MAX_HEADERS;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Accepted, Peer, RelayedCall};
 use leasehold_rpc::status::status;
-use leasehold_rpc::tunnel::{Body, CONNECTION_WINDOW, MANAGER_PATH, Rejection, STREAM_WINDOW, TUNNEL_PATH};
+use leasehold_rpc::tunnel::{Body, CONNECTION_WINDOW, MANAGER_PATH, Rejection, STREAM_WINDOW, TUNNEL_PATH, headers};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -59,13 +60,19 @@ where
 /// Serves a connection until it ends or is upgraded. Its errors are the client's to report.
 async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
     let mut server = auto::Builder::new(TokioExecutor::new());
-    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE).auto_date_header(false);
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(SILENCE)
+        .max_headers(MAX_HEADERS)
+        .auto_date_header(false);
     server
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(SILENCE)
         .keep_alive_timeout(SILENCE)
         .max_concurrent_streams(STREAMS)
+        .max_header_list_size(headers::RECEIVED_BY_GATEWAY)
         // Many calls can reach their deadline at once, which must not end the connection.
         .max_pending_accept_reset_streams(STREAMS as usize)
         .initial_stream_window_size(STREAM_WINDOW)

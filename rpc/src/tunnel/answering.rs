@@ -2,7 +2,7 @@
 
 use super::Body;
 use super::service::TunnelService;
-use crate::http1::{Connection, Continue};
+use crate::http1::{Connection, Continue, MAX_HEADERS};
 use futures::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -28,7 +28,10 @@ pub(super) fn continuing(mut body: Body, proceed: Continue) -> Body {
 pub(super) async fn upgrade(service: TunnelService, request: Request<Body>) -> Response<Body> {
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let answer = move |request: Request<Incoming>| (service.answer)(request.map(Body::new)).map(Ok::<_, Infallible>);
-    tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(theirs), service_fn(answer)).with_upgrades());
+    let mut server = http1::Builder::new();
+    // The gateway has added some.
+    server.max_headers(2 * MAX_HEADERS);
+    tokio::spawn(server.serve_connection(TokioIo::new(theirs), service_fn(answer)).with_upgrades());
     let (mut head, body) = request.into_parts();
     head.uri = head.uri.path_and_query().cloned().map_or_else(Default::default, Into::into);
     head.version = Default::default();

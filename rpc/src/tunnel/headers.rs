@@ -6,8 +6,12 @@ use tonic::codegen::http::{HeaderMap, Request};
 
 /// The field that a refusal names.
 pub const FIELD: &str = "headers";
-/// Bytes of the headers of a request from one gateway to another.
-pub const MAX_RELAYED: u32 = 16 * 1024;
+/// Bytes of headers that every HTTP/2 peer accepts. Gateways before 0.1.3 accept no more.
+pub const MAX_ORDINARY: u32 = 16 * 1024;
+/// Bytes of the headers of a request from one gateway to another. nginx's default of 32 KiB fits, in up to 1,000 headers.
+pub const MAX_RELAYED: u32 = 64 * 1024;
+/// What a gateway's ports allow for [`MAX_RELAYED`], which compression can make almost four times as long.
+pub const RECEIVED_BY_GATEWAY: u32 = 4 * MAX_RELAYED;
 /// Bytes of the headers of a request or an answer in a tunnel.
 pub(super) const MAX: u32 = 128 * 1024;
 /// What a receiver allows for [`MAX`]: header compression makes rare bytes almost four times as long.
@@ -18,7 +22,10 @@ const PER_HEADER: usize = 32;
 const ADDED: usize = 512;
 
 /// Checks a request's method, path and headers.
-pub(crate) fn check_request<B>(request: &Request<B>, limit: u32) -> Result<(), Refusal> {
+///
+/// # Errors
+/// `INVALID_FIELD` with the size and the limit.
+pub fn check_request<B>(request: &Request<B>, limit: u32) -> Result<(), Refusal> {
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     check_size(request.method().as_str().len() + path + size(request.headers()), limit)
 }

@@ -31,7 +31,7 @@ fn f9_a_callers_key_header_is_dropped_unless_it_is_trusted() {
 fn f9_without_the_setting_the_key_header_wins_and_the_gateway_warns() {
     let cluster = Cluster::start(Way::Direct, &["route.key=path:/carts/{key}"]);
     assert_eq!(cluster.keys("/carts/alice", "Leasehold-Key: dave"), "dave");
-    assert!(cluster.processes[1].log().contains("set route.trust_key_header to false"));
+    cluster.processes[1].wait_for_log("set route.trust_key_header to false");
 }
 
 #[test]
@@ -45,9 +45,8 @@ fn f9_a_listed_key_header_counts_at_its_place_in_the_list() {
 fn f9_an_untrusted_key_header_counts_at_no_port_and_for_no_probe() {
     let tunnels = free_address();
     let mut cluster = Cluster::start_at(Way::Tunnel, &tunnels, &["route.key=path:/carts/{key}", DISTRUST]);
-    let keyless = |cluster: &Cluster, path| {
-        cluster.send(&format!("GET {path} HTTP/1.1|Host: a|Leasehold-Key: dave")).until("\n")
-    };
+    let keyless =
+        |cluster: &Cluster, path| cluster.send(&format!("GET {path} HTTP/1.1|Host: a|Leasehold-Key: dave")).until("\n");
     assert_eq!(cluster.keys("/carts/alice", "Leasehold-Key: dave"), "alice");
     assert!(keyless(&cluster, "/other").starts_with("HTTP/1.1 404"));
     cluster.send("GET /livez HTTP/1.1|Host: a|Leasehold-Key: dave").until("\nok\n");
@@ -61,7 +60,8 @@ fn f9_an_untrusted_key_header_counts_at_no_port_and_for_no_probe() {
 
 #[test]
 fn f9_an_emptied_cookie_parameter_or_header_is_no_key() {
-    let cluster = Cluster::start(Way::Direct, &["route.key=header:X-Tenant,query:room,cookie:sid", "route.keyless=any"]);
+    let cluster =
+        Cluster::start(Way::Direct, &["route.key=header:X-Tenant,query:room,cookie:sid", "route.keyless=any"]);
     for header in ["Cookie: sid=", "Cookie: a=b; sid=\"\"", "X-Tenant:", "Leasehold-Key:"] {
         assert_eq!(cluster.keys("/login?room=", header), "", "{header}");
     }

@@ -1,5 +1,6 @@
 //! The forwarder in virtual time, judged by what scripted services saw.
 
+mod lengths;
 mod limits;
 mod members;
 mod reachability;

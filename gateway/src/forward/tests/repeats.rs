@@ -40,6 +40,15 @@ async fn f2_closed_pooled_connections_do_not_use_up_the_one_more_try() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn f10_a_connection_is_not_used_again_after_an_answer_of_500() {
+    let world = World::scripted(&[Act::Raise, Act::Answer(0)]).await;
+    let (status, body) = world.ask(request("POST", 0)).await;
+    assert_eq!((status, body["raised"].as_bool()), (500, Some(true)));
+    sleep(SECOND / 10).await;
+    assert_eq!(world.ask(request("POST", 0)).await.0, 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn f3_a_request_that_was_only_refused_ends_with_that_refusal_and_its_cause() {
     let ends_with = async |world: World, reason: &str, cause: &str| {
         let (status, problem) = world.ask(request("POST", 0).header("leasehold-timeout", "7s")).await;

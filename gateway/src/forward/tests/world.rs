@@ -22,6 +22,7 @@ use leasehold_rpc::routing::Updates;
 use leasehold_rpc::server::{Access, Peer};
 use leasehold_rpc::tunnel::Body;
 use serde_json::Value;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{future, io};
@@ -49,6 +50,10 @@ pub enum Act {
     Hang,
     /// Closes a connection that was used before, and else answers.
     CloseIfReused,
+    /// Answers 500, and runs no further request on that connection.
+    Raise,
+    /// Sends the body back as it comes, with the request's `Content-Length` in `x-length`.
+    Echo,
 }
 
 /// What listens at a host's address.
@@ -227,9 +232,18 @@ fn connect(hosts: Hosts, to: &Address) -> io::Result<tokio::io::DuplexStream> {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     let ((near, far), used) = (tokio::io::duplex(1 << 20), Mutex::new(false));
+    let has_raised = Arc::new(AtomicBool::new(false));
     let service = hyper::service::service_fn(move |request| {
         let (hosts, reused) = (Arc::clone(&hosts), std::mem::replace(&mut *used.lock().unwrap(), true));
-        async move { answer(&hosts[number], (number, server), request, reused).await }
+        let has_raised = Arc::clone(&has_raised);
+        async move {
+            if has_raised.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+            let answer = answer(&hosts[number], (number, server), request, reused).await?;
+            has_raised.store(answer.status() == StatusCode::INTERNAL_SERVER_ERROR, Ordering::Relaxed);
+            io::Result::Ok(answer)
+        }
     });
     tokio::spawn(
         hyper::server::conn::http1::Builder::new().serve_connection(hyper_util::rt::TokioIo::new(far), service),
@@ -282,6 +296,11 @@ async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::respo
             ().into_response()
         }
         Act::CloseIfReused => ().into_response(),
+        Act::Raise => (StatusCode::INTERNAL_SERVER_ERROR, r#"{"raised": true}"#).into_response(),
+        Act::Echo => {
+            let length = request.headers().get("content-length").map(|length| [("x-length", length.clone())]);
+            (length, axum::body::Body::new(request.into_body())).into_response()
+        }
         Act::Stream(mib) => {
             let chunks = stream::iter([io::Result::Ok(vec![0; mib << 20])]).chain(stream::pending());
             axum::body::Body::from_stream(chunks).into_response()

@@ -236,11 +236,12 @@ async fn large_headers_pass_or_are_refused_and_cut_no_other_request() {
     let getting = |kib| Request::post(format!("/header?{}", kib * KIB));
     let rows = [
         (&g2, sending(b'x', 70), 431),
-        (&g2, sending(b'x', 16), 431),
-        (&g2, Request::post(format!("/{}", "x".repeat(60 * KIB))), 431),
+        (&g2, sending(b'x', 64), 431),
+        (&g2, Request::post(format!("/{}", "x".repeat(63 * KIB + 512))), 431),
         (&g1, sending(b'x', 300), 431),
         // Compression makes this byte more than three times as long.
         (&g2, sending(0xf9, 15), 200),
+        (&g2, sending(0xf9, 63), 200),
         (&g1, sending(0xf9, 127), 200),
         (&g2, getting(127), 200),
         (&g2, getting(3000), 500),

@@ -1,0 +1,100 @@
+//! Gives a length to a body that came without one (F10). Django, for one, reads such a body as empty.
+//!
+//! The body is collected before the request is sent. If it is too slow, its caller may be waiting for an answer before it
+//! sends more. Then what has come goes on, and the rest is streamed.
+
+use super::replay::KEPT;
+use super::spool::{Spool, SpoolFile};
+use crate::problem::Problem;
+use crate::retry::Deadline;
+use axum::BoxError;
+use axum::body::Bytes;
+use axum::http::{HeaderMap, header};
+use futures::{StreamExt, TryStreamExt, stream};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use hyper::body::{Body as _, Frame};
+use leasehold_model::InvalidValue;
+use leasehold_rpc::http1::UPGRADE;
+use leasehold_rpc::tunnel::Body;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How long the whole body may take without `route.buffer_uploads`.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// With it, how long each [`PROGRESS`] may take.
+const SPOOLING_PATIENCE: Duration = Duration::from_secs(5);
+/// Bytes that show that an upload moves.
+const PROGRESS: usize = 16 * 1024;
+
+/// Whether a request has a body without a length. What a WebSocket's caller sends is no such body.
+pub(super) fn is_missing(headers: &HeaderMap, body: &Body) -> bool {
+    !body.is_end_stream() && !headers.contains_key(header::CONTENT_LENGTH) && !headers.contains_key(UPGRADE)
+}
+
+/// Returns the same body, and sets `Content-Length` if all of it has come. `given` is the caller's own deadline.
+pub(super) async fn add(
+    headers: &mut HeaderMap,
+    mut body: Body,
+    spool: Option<&Spool>,
+    given: Option<&Deadline>,
+) -> Result<Body, Problem> {
+    let patience = if spool.is_some() { SPOOLING_PATIENCE } else { PATIENCE };
+    // The service needs some of the caller's time too.
+    let next_limit = || Instant::now() + given.map_or(patience, |it| patience.min(it.remaining() / 2));
+    let (mut collected, mut limit, mut progress) = (Collected::default(), next_limit(), 0);
+    while let Ok(frame) = timeout_at(limit, body.frame()).await {
+        let broken = |error: BoxError| InvalidValue::new("body", format!("broken off ({error})"), "a whole body");
+        let Some(frame) = frame.transpose().map_err(|error| broken(error.into()))? else {
+            headers.insert(header::CONTENT_LENGTH, collected.length().into());
+            return Ok(collected.followed_by(None));
+        };
+        let data = match frame.into_data() {
+            Ok(data) => data,
+            // Only a body without a length can have trailers.
+            Err(trailers) => {
+                let rest = stream::iter([Ok(trailers)]).chain(BodyStream::new(body));
+                return Ok(collected.followed_by(Some(Body::new(StreamBody::new(rest)))));
+            }
+        };
+        collected.tail.extend_from_slice(&data);
+        if collected.tail.len() > KEPT {
+            let Some(spool) = spool else { break };
+            collected.write_tail(spool).await?;
+        }
+        progress += data.len();
+        if spool.is_some() && progress >= PROGRESS {
+            (limit, progress) = (next_limit(), 0);
+        }
+    }
+    Ok(collected.followed_by(Some(body)))
+}
+
+/// What has come of a body.
+#[derive(Default)]
+struct Collected {
+    file: Option<SpoolFile>,
+    /// What has come after the content of the file.
+    tail: Vec<u8>,
+}
+
+impl Collected {
+    fn length(&self) -> u64 {
+        self.file.as_ref().map_or(0, SpoolFile::length) + self.tail.len() as u64
+    }
+
+    async fn write_tail(&mut self, spool: &Spool) -> Result<(), Problem> {
+        self.file = Some(spool.append(self.file.take(), std::mem::take(&mut self.tail)).await?);
+        Ok(())
+    }
+
+    fn followed_by(self, rest: Option<Body>) -> Body {
+        let (file, tail) = (self.file, Bytes::from(self.tail));
+        if file.is_none() && rest.is_none() {
+            return Body::new(Full::new(tail));
+        }
+        let file = stream::iter(file).flat_map(SpoolFile::read).map_err(BoxError::from);
+        let collected = file.chain(stream::iter((!tail.is_empty()).then_some(Ok(tail)))).map_ok(Frame::data);
+        let rest = BodyStream::new(rest.unwrap_or_default()).err_into();
+        Body::new(StreamBody::new(collected.chain(rest)))
+    }
+}
