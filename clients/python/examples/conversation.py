@@ -67,7 +67,7 @@ def routes(shards: leasehold.Shards[None], model: Model) -> FastAPI:
 
     conversations = shards.objects("conversation", initial=Conversation, on_alarm=answer)
     app = FastAPI()
-    app.add_middleware(ShardMiddleware, shards=shards, key=key_from_path("/conversations/{key}"))
+    app.add_middleware(ShardMiddleware, shards=shards, key=key_from_path("/conversations/{key}", allow_slash=False))
 
     @app.post("/conversations/{key}/prompts", status_code=202)
     async def ask(

@@ -87,6 +87,15 @@ async def a_mounted_application_under_a_root_path_finds_its_key(test, pattern):
         assert await send(server, "/v1/rooms/a") == (200, "a")
 
 
+async def without_allow_slash_no_route_runs_for_a_part_of_the_key(test):
+    app = FastAPI()
+    app.get("/carts/{name}/items")(lambda name: name)
+    app.add_middleware(ShardMiddleware, shards=test.shards, key=key_from_path("/carts/{key}", allow_slash=False))
+    async with serving(app, lifespan="off") as server:
+        assert await send(server, "/carts/alice/items") == (200, "alice")
+        assert (await send(server, "/carts/alice%2Fitems"))[0] == 400
+
+
 def a_direct_callers_own_header_is_still_decoded_by_default():
     assert key_from_header("X-Room")({"headers": [(b"x-room", b"a%2Fb")]}) == "a/b"
 

@@ -47,10 +47,13 @@ def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyF
     return key
 
 
-def key_from_path(pattern: str) -> KeyFunction:
+def key_from_path(pattern: str, *, allow_slash: bool = True) -> KeyFunction:
     """Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment.
 
-    The pattern may leave out the server's `root_path`, or the path at which the application is mounted.
+    Args:
+        pattern: It may leave out the server's `root_path`, or the path at which the application is mounted.
+        allow_slash: With `False`, a key that has `%2F` gets 400. Frameworks decode it before they match a route, so
+            `/rooms/a%2Fb` has the key `a/b` and reaches the route `/rooms/{name}/b` with the name `a`.
     """
     wanted = pattern.rstrip("/").split("/")
     if wanted[0] or wanted.count("{key}") != 1:
@@ -62,6 +65,8 @@ def key_from_path(pattern: str) -> KeyFunction:
             if len(found) >= len(wanted) and all(
                 part in ("*", "{key}", unquote(segment)) for part, segment in zip(wanted, found, strict=False)
             ):
+                if not allow_slash and "/" in unquote(found[index]):
+                    raise BadKey("path: the key has %2F; expected a key without a slash")
                 return one_key("path", [found[index]])
         return None
 
