@@ -38,6 +38,7 @@ trait Typed: Send + Sync {
     fn is_loaded(&self, shard: ShardId) -> bool;
     fn admitting(&self, shard: ShardId) -> Option<Lease>;
     fn enter(&self, shard: u32) -> Result<AnyEntry, NotMine>;
+    fn noted(&self, refusal: NotMine) -> NotMine;
     fn boxed(&self) -> Box<dyn Typed>;
 }
 
@@ -57,6 +58,10 @@ impl<H: Handler> Typed for Shards<H> {
 
     fn enter(&self, shard: u32) -> Result<AnyEntry, NotMine> {
         Ok(Box::new(self.enter_shard(shard)?))
+    }
+
+    fn noted(&self, refusal: NotMine) -> NotMine {
+        Self::noted(self, refusal)
     }
 
     fn boxed(&self) -> Box<dyn Typed> {
@@ -109,7 +114,7 @@ impl AnyShards {
     /// The refusal of a call that has not run.
     #[must_use]
     pub fn refusal(&self, shard: u32) -> NotMine {
-        NotMine::new(&self.member, ShardId(shard), self.count)
+        self.shards.noted(NotMine::new(&self.member, ShardId(shard), self.count))
     }
 
     /// The leases of the shards that are loaded, now and until the process has left. One may come twice.

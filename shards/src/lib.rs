@@ -79,6 +79,7 @@ mod routing;
 mod scope;
 mod shards;
 mod slots;
+mod strays;
 #[doc(hidden)]
 pub mod succession;
 mod table_copy;

@@ -1,6 +1,7 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
 use crate::extension::Failure;
+use crate::strays::Strays;
 use crate::table_copy::TableCopy;
 use crate::{Error, Lease, Quotas, Refusal, lock};
 use futures::channel::mpsc::UnboundedSender;
@@ -52,6 +53,7 @@ pub(crate) struct Member {
     pub(crate) settled: SetOnce<()>,
     /// The calls and costs of each shard.
     pub(crate) meter: LoadMeter,
+    pub(crate) strays: Strays,
     /// Set when the service asks to leave.
     pub(crate) leaving: SetOnce<()>,
     /// Set when the process has left and its callbacks have ended.
@@ -109,6 +111,7 @@ impl Member {
             joined: SetOnce::new(),
             settled: SetOnce::new(),
             meter: LoadMeter::default(),
+            strays: Strays::default(),
             leaving: SetOnce::new(),
             left: SetOnce::new(),
             dropped: SetOnce::new(),

@@ -5,6 +5,7 @@ use crate::{Entry, lock};
 use leasehold_model::ShardId;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 tokio::task_local! {
@@ -21,6 +22,7 @@ pub(crate) struct Scope {
     entered: Mutex<BTreeMap<Place, Weak<dyn Any + Send + Sync>>>,
     /// The shards of the keys that `new_key` has made.
     new_keys: Mutex<BTreeSet<ShardId>>,
+    was_refused: AtomicBool,
 }
 
 impl Scope {
@@ -51,6 +53,15 @@ impl Scope {
 
     pub(crate) fn has_entered(&self) -> bool {
         !lock(&self.entered).is_empty()
+    }
+
+    pub(crate) fn record_refusal(&self) {
+        self.was_refused.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether a `NotMine` was made in this scope.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.was_refused.load(Ordering::SeqCst)
     }
 
     pub(crate) fn record_new_key(&self, shard: ShardId) {

@@ -96,11 +96,11 @@ impl<H: Handler> Shards<H> {
     pub fn enter_shard(&self, shard: u32) -> Result<Entry<H::State>, NotMine> {
         let (member, shard) = (&self.host.member, ShardId(shard));
         let entry = match (self.host.enter(shard), Scope::current(&self.request)) {
-            (entry, None) => entry,
+            (entry, None) => entry.inspect(|_| member.strays.note_entry()),
             (Some(entry), Some(request)) => Some(request.record(entry)),
             (None, Some(request)) => request.reenter(member, shard),
         };
-        let entry = entry.ok_or_else(|| NotMine::new(member, shard, self.count))?;
+        let entry = entry.ok_or_else(|| self.noted(NotMine::new(member, shard, self.count)))?;
         member.meter.add(self.count, shard, 1);
         Ok(entry)
     }
@@ -112,11 +112,21 @@ impl<H: Handler> Shards<H> {
     /// # Errors
     /// This process serves no shard. A gateway repeats the request elsewhere.
     pub fn new_key(&self) -> Result<String, NotMine> {
-        let (key, shard) = new_key::find(&self.host, self.count).ok_or_else(|| NotMine::no_shard(&self.host.member))?;
+        let refusal = || self.noted(NotMine::no_shard(&self.host.member));
+        let (key, shard) = new_key::find(&self.host, self.count).ok_or_else(refusal)?;
         if let Some(request) = Scope::current(&self.request) {
             request.record_new_key(shard);
         }
         Ok(key)
+    }
+
+    /// Tells the layer whether `refusal` is made within a request.
+    pub(crate) fn noted(&self, refusal: NotMine) -> NotMine {
+        match Scope::current(&self.request) {
+            Some(request) => request.record_refusal(),
+            None => self.host.member.strays.note_refusal(),
+        }
+        refusal
     }
 
     /// The leases of the shards that admit calls now, in shard order.

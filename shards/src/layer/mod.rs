@@ -5,6 +5,7 @@ mod answers;
 mod download;
 mod entered;
 mod extract;
+mod gateway_headers;
 mod response_body;
 mod upload;
 mod websocket;
@@ -12,16 +13,17 @@ mod websocket;
 pub use response_body::ResponseBody;
 
 use crate::scope::{CURRENT, Scope};
+use crate::strays::Began;
 use crate::{Error, Handler, NotMine, RequestBody, Shards};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body;
 use leasehold_model::forwarding::KeySource;
 use leasehold_model::{InvalidValue, ShardId};
 use leasehold_rpc::middleware::{MEMBER, PROBE_PATH, SHARD};
-use leasehold_rpc::request_key::EncodedKey;
+use leasehold_rpc::request_key::{EncodedKey, KEY};
 use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -67,7 +69,10 @@ impl<H: Handler> ShardLayer<H> {
     /// Adds a place that holds the key, written and decoded as the gateway's `route.key`: `path:/rooms/{key}`,
     /// `header:Leasehold-Key`, `query:room` or `cookie:sid`.
     ///
-    /// The first place that a request has counts. A request with none enters nothing. A malformed key gets 400.
+    /// The first place that a request has counts. A request with none enters nothing, and an empty value is none.
+    /// A malformed key gets 400, as does a request that a gateway has routed by another key.
+    ///
+    /// Inside a nested router the layer sees the path without the prefix, so leave that out of the pattern there.
     ///
     /// # Errors
     /// `source` has none of these forms.
@@ -106,8 +111,9 @@ impl<H: Handler> ShardLayer<H> {
         } else {
             // Nested layers share one scope.
             let scope = Scope::current(&Weak::new()).unwrap_or_default();
+            let began = self.shards.host.member.strays.begin_request();
             let answer = CURRENT.scope(Some(Arc::clone(&scope)), self.enter(request, call)).await?;
-            self.check_refusal(&scope, answer).map(|body| body.within(scope))
+            self.check_refusal(&scope, began, answer).map(|body| body.within(scope))
         };
         answer.headers_mut().insert(MEMBER, HeaderValue::try_from(id).expect("a UUID is printable ASCII"));
         Ok(answer)
@@ -123,15 +129,17 @@ impl<H: Handler> ShardLayer<H> {
         F: Future<Output = Result<Answer, E>>,
     {
         let (mut head, body) = request.into_parts();
-        let (from_gateway, expects) =
-            (head.headers.remove(MEMBER).is_some(), head.headers.contains_key(header::EXPECT));
-        let host = &self.shards.host;
+        let (forwarded, host) = (gateway_headers::take(&mut head), &self.shards.host);
+        let is_keyless_upload = forwarded.is_some_and(|it| it.expects) && !head.headers.contains_key(KEY);
         // A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
-        if from_gateway && expects && !head.headers.contains_key("leasehold-key") && host.entries().next().is_none() {
-            return Ok(NotMine::no_shard(&host.member).into());
+        if is_keyless_upload && host.entries().next().is_none() {
+            return Ok(self.shards.noted(NotMine::no_shard(&host.member)).into());
         }
-        let patience = if from_gateway || expects { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
-        let key = self.keys.iter().find_map(|read| read(&head));
+        let patience = if forwarded.is_some() { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
+        let key = match self.keys.iter().find_map(|read| read(&head)) {
+            Some(Ok(key)) if forwarded.is_some() => Some(gateway_headers::check_routed_by(key, &head)),
+            key => key,
+        };
         let request = Request::from_parts(head, body);
         match key {
             None => call(request).await,
@@ -144,11 +152,13 @@ impl<H: Handler> ShardLayer<H> {
     }
 
     /// Lets a refusal out only if nothing was entered, whoever has built it (F1).
-    fn check_refusal(&self, scope: &Scope, answer: Answer) -> Answer {
+    fn check_refusal(&self, scope: &Scope, began: Began, answer: Answer) -> Answer {
         let refuses = matches!(answer.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE);
         let Some(shard) = answer.headers().get(SHARD).filter(|_| refuses) else { return answer };
         let shard = String::from_utf8_lossy(shard.as_bytes());
-        if scope.has_entered() {
+        // The refusal may have come from a task that works for all requests, with a handle that belongs to none.
+        let may_have_entered = !scope.was_refused() && self.shards.host.member.strays.entered_and_refused_since(began);
+        if scope.has_entered() || may_have_entered {
             tracing::error!(
                 shard = shard.parse::<u32>().ok(),
                 "a request was refused a shard after it had entered one; its caller gets 500"

@@ -58,7 +58,7 @@ async fn a_request_without_a_key_has_no_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_waits_for_its_shard_for_the_patience_but_a_gateway_hears_a_refusal_soon() {
+async fn a_request_waits_for_its_shard_for_the_patience_also_with_expect_but_a_gateway_hears_a_refusal_soon() {
     let (test, began) = (TestShards::new(Notes::default(), 1), Instant::now());
     let layer = test.shards().layer().key(|_| Some("k".into())).patience(5 * SECOND);
     let service = layer.layer(axum::Router::new().fallback(async || "ran"));
@@ -68,7 +68,8 @@ async fn a_request_waits_for_its_shard_for_the_patience_but_a_gateway_hears_a_re
     forwarded.headers_mut().insert("leasehold-member", test.shards().id().parse().unwrap());
     assert_eq!(verdict(&service.clone().oneshot(forwarded).await.unwrap()), (503, Some("0")));
     assert_eq!(began.elapsed(), 5 * SECOND + SECOND / 2);
-    let waiting = tokio::spawn(service.oneshot(get("/")));
+    let upload = Request::post("/").header("expect", "100-continue").body(axum::body::Body::empty()).unwrap();
+    let waiting = tokio::spawn(service.oneshot(upload));
     sleep(4 * SECOND).await;
     test.assign(0).await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap().status(), 200);
@@ -128,6 +129,7 @@ async fn a_long_body_without_a_key_is_refused_unread_while_no_shard_is_served() 
         let mut request = get("/");
         request.headers_mut().insert("leasehold-member", test.shards().id().parse().unwrap());
         request.headers_mut().insert("expect", "100-continue".parse().unwrap());
+        request.headers_mut().insert("leasehold-expect", "added".parse().unwrap());
         service.clone().oneshot(request).await.unwrap()
     };
     assert_eq!(verdict(&send().await), (503, Some("none")));

@@ -6,4 +6,5 @@ mod kit;
 mod members;
 mod refusals;
 mod streams;
+mod vectors;
 mod websockets;

@@ -3,7 +3,8 @@
 use crate::kit::{App, Handle, Page, SECOND, get, text, verdict};
 use axum::body::Body;
 use axum::response::Response;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
+use leasehold_shards::NotMine;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -34,6 +35,54 @@ async fn a_refusal_after_an_entry_by_hand_is_a_failure_also_on_another_thread() 
     let on_a_thread =
         move |shards: Handle| async move { tokio::task::spawn_blocking(move || transfer(shards)).await.unwrap() };
     assert_ordinary_failure(&App::new(on_a_thread).await.call(get("/")).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_after_an_entry_in_a_shared_task_is_a_failure() {
+    for (first, expected) in [(0, (500, None)), (1, (421, Some("1")))] {
+        let (jobs, mut queue) = tokio::sync::mpsc::channel(1);
+        let app = App::new(async move || {
+            let (tell, told) = oneshot::channel::<Result<(), NotMine>>();
+            jobs.send(tell).await.unwrap();
+            told.await.unwrap()
+        })
+        .await;
+        let shards = app.test.shards();
+        tokio::spawn(async move {
+            let tell = queue.recv().await.unwrap();
+            tell.send(shards.enter_shard(first).and_then(|_| shards.enter_shard(1)).map(drop)).unwrap();
+        });
+        assert_eq!(verdict(&app.call(get("/")).await), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_other_tasks_enter_meanwhile_does_not_turn_a_requests_own_refusal_into_a_failure() {
+    let handler = async |shards: Handle| {
+        sleep(SECOND).await;
+        shards.enter_shard(1).map(drop)
+    };
+    let app = App::new(handler).await;
+    let call = app.begin(get("/")).await;
+    assert!(app.test.shards().enter_shard(0).is_ok() && app.test.shards().enter_shard(1).is_err());
+    assert_eq!(verdict(&call.await.unwrap()), (421, Some("1")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expect_that_the_gateway_added_is_hidden_and_the_body_is_still_asked_for() {
+    let handler = async |seen: HeaderMap, body: String| {
+        format!("{} {} {body}", seen.contains_key("expect"), seen.contains_key("leasehold-expect"))
+    };
+    let app = App::new(handler).await;
+    for (more, expected) in [("Leasehold-Expect: added\r\n", "false false a"), ("", "true false a")] {
+        let (mut connection, mut start, mut rest) = (app.connect(), [0; 12], String::new());
+        let fields = format!("Expect: 100-continue\r\nContent-Length: 1\r\nConnection: close\r\n{more}");
+        connection.write_all(format!("POST {} HTTP/1.1\r\n{fields}\r\n", app.path(0)).as_bytes()).await.unwrap();
+        connection.read_exact(&mut start).await.unwrap();
+        connection.write_all(b"a").await.unwrap();
+        connection.read_to_string(&mut rest).await.unwrap();
+        assert!(&start == b"HTTP/1.1 100" && rest.ends_with(expected), "{rest}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -152,3 +152,27 @@ async fn bytes_that_were_made_as_the_lease_ended_are_withheld() {
     let answer = app.call(post(&app.path(0), ())).await;
     assert!(answer.into_body().into_data_stream().next().await.unwrap().is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_behind_slow_middleware_does_not_begin_after_the_flush_or_the_lease() {
+    let slow = async |request: axum::extract::Request, next: axum::middleware::Next| {
+        sleep(20 * SECOND).await;
+        next.run(request).await
+    };
+    for is_frozen in [false, true] {
+        let mut app = App::new(async || ()).await;
+        let (began, mut begun) = tokio::sync::mpsc::channel(1);
+        let routes = axum::Router::new().fallback(async move || began.send(()).await.unwrap());
+        let layer = app.test.shards().layer().key_from("query:key").unwrap();
+        app.routes = routes.layer(axum::middleware::from_fn(slow)).layer(layer);
+        let call = app.begin(get(&app.path(0))).await;
+        if is_frozen {
+            app.test.freeze();
+        } else {
+            app.hand_over().await;
+        }
+        assert_eq!(call.await.unwrap().status(), 504);
+        sleep(30 * SECOND).await;
+        assert!(begun.try_recv().is_err());
+    }
+}
