@@ -1,4 +1,5 @@
 //! Reads a request's key. Gateways and the library's layer must find the same one.
+//! `tests/key-vectors.json` has the cases.
 
 use hyper::Uri;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -36,7 +37,9 @@ impl<'a> EncodedKey<'a> {
                 Self::among(Some(source), headers.get_all(name).into_iter().map(HeaderValue::as_bytes))
             }
             KeySource::Query(name) => {
-                Self::among(Some(source), uri.query()?.split('&').filter_map(|pair| value_of(name, pair.as_bytes())))
+                let pairs = uri.query()?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+                let named = pairs.filter(|(found, _)| decodes_to(found, name));
+                Self::among(Some(source), named.map(|(_, value)| value.as_bytes()))
             }
             KeySource::Cookie(name) => {
                 let pairs =
@@ -80,6 +83,11 @@ impl<'a> EncodedKey<'a> {
     }
 }
 
+/// Frameworks decode names before they compare them, so an encoded name must not hide a key.
+fn decodes_to(encoded: &str, name: &str) -> bool {
+    encoded == name || percent_decode(encoded.as_bytes()).eq(name.bytes())
+}
+
 fn unquoted(cookie: &[u8]) -> &[u8] {
     cookie.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(cookie)
 }
@@ -88,6 +96,6 @@ fn unquoted(cookie: &[u8]) -> &[u8] {
 #[must_use]
 pub fn in_path<'a>(prefix: &[String], uri: &'a Uri) -> Option<&'a str> {
     let mut segments = uri.path().split('/').skip(1);
-    let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| it == wanted || wanted == "*"));
+    let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| decodes_to(it, wanted) || wanted == "*"));
     segments.next().filter(|it| matches && !it.is_empty())
 }

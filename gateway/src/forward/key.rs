@@ -88,6 +88,27 @@ mod tests {
     use axum::http::Request;
 
     #[test]
+    fn the_gateway_finds_the_key_of_each_shared_vector_and_passes_it_on() {
+        let file: serde_json::Value = serde_json::from_str(include_str!("../../../tests/key-vectors.json")).unwrap();
+        for vector in file["vectors"].as_array().unwrap() {
+            let mut request = Request::get(vector["target"].as_str().unwrap_or("/"));
+            for field in vector["headers"].as_array().into_iter().flatten() {
+                request = request.header(field[0].as_str().unwrap(), field[1].as_str().unwrap().as_bytes());
+            }
+            let (mut head, ()) = request.body(()).unwrap().into_parts();
+            let listed = [vector["source"].as_str().unwrap().parse().unwrap()];
+            match (Sources { trusts_header: false, listed: &listed }).read(&head.uri, &head.headers) {
+                Ok(key) => {
+                    assert_eq!(Some(&serde_json::json!(key)), vector.get("key"), "{vector}");
+                    write(&mut head.headers, key.as_deref());
+                    assert_eq!(Sources::HEADER.read(&head.uri, &head.headers).unwrap(), key, "{vector}");
+                }
+                Err(invalid) => assert_eq!(Some(&*invalid.field), vector["invalid"].as_str(), "{vector}"),
+            }
+        }
+    }
+
+    #[test]
     fn a_key_is_read_from_a_header_a_path_a_query_or_a_cookie() {
         let sources =
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());
