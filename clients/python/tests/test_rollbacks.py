@@ -169,6 +169,21 @@ async def k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused(i
 
 
 @both
+async def k11_a_copy_that_has_come_to_equal_another_record_does_not_get_its_fields(initial):
+    def block(order):
+        order.lines = [copied(it, count=it.count + 1) for it in order.lines]
+        saved = {key: copied(it, count=it.count + 1) for key, it in order.saved.items()}
+        order.saved = saved | {3: copied(order.saved[4]), 4: copied(order.saved[3])}
+
+    one, two = ({"sku": "a", "count": it, "new": it} for it in (1, 2))
+    saved = {"1": one, "2": two, "3": {"sku": "b", "new": 3}, "4": {"sku": "c", "new": 4}}
+    async with stored(initial, {"lines": [one, two], "saved": saved}) as shop:
+        await change(shop, block)
+        found = carried(shop.stored())
+        assert (found["lines"], list(found["saved"].values())) == ([None, None], [1, 2, None, None])
+
+
+@both
 async def k11_an_unchanged_turn_writes_nothing_and_a_delete_takes_everything(initial):
     async with stored(initial, ROW, strict=True) as shop:
         await shop.assign()

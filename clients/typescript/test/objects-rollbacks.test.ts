@@ -109,6 +109,20 @@ test("K11: no other record gets them, and the loss is logged once or refused", a
   }
 });
 
+test("K11: a copy that has come to equal another record does not get its fields", async () => {
+  const { put, change, carried } = await orders();
+  const [a, b] = [1, 2].map((count) => ({ sku: "a", count, new: `a${count}` }));
+  const [c, d] = ["c", "d"].map((sku) => ({ sku, count: 1, new: sku }));
+  await put({ ...ROW, lines: [a, b], saved: { a, b, c, d } });
+  await change((it) => {
+    const next = ({ sku, count }: Line): Line => ({ sku, count: count + 1 });
+    it.lines = it.lines.map(next);
+    it.saved = { ...mapValues(it.saved, next), c: { sku: "d", count: 1 }, d: { sku: "c", count: 1 } };
+  });
+  const { lines, saved } = await carried();
+  assert.deepEqual([...lines, ...Object.values(saved)], [undefined, undefined, "a1", "a2", undefined, undefined]);
+});
+
 test("K11: a turn, its result and a read show no unknown key, and what parse refuses is not stored", async () => {
   const { objects, change, row } = await orders();
   const result = await objects.open("a", ({ state }) => state, { idempotencyKey: "r" });

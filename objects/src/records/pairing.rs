@@ -46,7 +46,7 @@ impl<'a> Pairing<'a> {
     /// `new` has the place of `old`.
     fn pair(&mut self, old: usize, new: usize) {
         let (before, after) = (self.before, self.after);
-        if self.successor(old).is_some() || !self.is_new[new] || after[new].form == Form::Plain {
+        if self.fates[old] != Fate::Gone || !self.is_new[new] || after[new].form == Form::Plain {
             return;
         }
         if (before[old].form, before[old].label) != (after[new].form, after[new].label) {
@@ -57,11 +57,38 @@ impl<'a> Pairing<'a> {
         if before[old].form == Form::List {
             return self.pair_items(&before[old].parts, &after[new].parts);
         }
+        self.exclude_moves(old, new);
         for &part in &before[old].parts {
             if let Some(other) = after.part(new, &before[part].key) {
                 self.pair(part, other);
             }
         }
+    }
+
+    /// A record that now equals what another key had may have come from there. Then neither key says which is which.
+    fn exclude_moves(&mut self, old: usize, new: usize) {
+        let (before, after) = (self.before, self.after);
+        let has_changed = |part: &usize| {
+            let Node { form, key, text, .. } = &before[*part];
+            *form == Form::Record && after.part(new, key).is_none_or(|it| after[it].text != *text)
+        };
+        let changed =
+            BTreeMap::from_iter(before[old].parts.iter().copied().filter(has_changed).map(|it| (before[it].text, it)));
+        for &part in &after[new].parts {
+            let Some(&source) = changed.get(after[part].text) else { continue };
+            let former = before.part(old, &after[part].key);
+            if !former.is_some_and(|former| self.has_same_strings(former, part)) {
+                former.into_iter().chain([source]).for_each(|it| self.fates[it] = Fate::Replaced);
+            }
+        }
+    }
+
+    /// Whether `new` looks like `old` with other numbers.
+    fn has_same_strings(&self, old: usize, new: usize) -> bool {
+        let strings = |tree: &'a Tree<'a>, node: usize| {
+            tree[node].parts.iter().map(move |it| tree[*it].text).filter(|text| text.starts_with('"'))
+        };
+        self.before[old].form == self.after[new].form && strings(self.before, old).eq(strings(self.after, new))
     }
 
     fn pair_items(&mut self, old: &[usize], new: &[usize]) {
@@ -75,9 +102,14 @@ impl<'a> Pairing<'a> {
         }
         let is_old = |items: &[usize]| old.iter().map(|it| before[*it].text).eq(items.iter().map(|it| after[*it].text));
         let is_appended = new.get(..old.len()).is_some_and(is_old) && !is_old(&new[new.len() - old.len()..]);
-        for [olds, news] in self.groups(old, new, |tree, item| Some(tree[item].text)) {
+        let equals = self.groups(old, new, |tree, item| Some(tree[item].text));
+        let may_be_edited = old.len() == new.len() && equals.iter().any(|[olds, _]| olds.is_empty());
+        for [olds, news] in equals {
+            // Counting up [1, 2] gives [2, 3], in which nothing has moved.
+            let has_moved = matches!((&olds[..], &news[..]), ([_], &[at])
+                if !(may_be_edited && self.has_same_strings(old[at], new[at])));
             // Equal items can be told apart only while they keep their places.
-            if is_appended || olds == news || (olds.len(), news.len()) == (1, 1) {
+            if is_appended || olds == news || has_moved {
                 olds.into_iter().zip(news).for_each(|(one, other)| self.pair(old[one], new[other]));
             }
         }

@@ -170,7 +170,12 @@ async fn k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused() 
         let line = it.saved.remove("c").unwrap();
         it.saved.insert("d".to_owned(), line);
     };
-    let cases: [(Block, Value, &str); 5] = [
+    let shift: Block = |it| {
+        let line = it.saved.insert("c".to_owned(), Line { count: 9, ..Line::default() }).unwrap();
+        it.saved.insert("e".to_owned(), line);
+    };
+    let cases: [(Block, Value, &str); 6] = [
+        (shift, json!({"saved": [null, null]}), "state.saved.e.new"),
         (|it| it.lines[1] = Line::default(), json!({"lines": ["a", null, "twin"]}), "state.lines[1].new"),
         (|it| drop(it.lines.remove(0)), json!({"lines": ["b", null]}), "state.lines[2].new"),
         (rename, json!({"saved": [null, "e"]}), "state.saved.c.new"),
@@ -186,6 +191,19 @@ async fn k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused() 
         }
         assert!(matches!(&bench.warnings()[..], [one] if one.contains(field)), "{:?}", bench.warnings());
     }
+}
+
+#[tokio::test]
+async fn k11_a_record_that_has_come_to_equal_another_does_not_get_its_fields() {
+    let (one, two) = (json!({"count": 1, "new": 1}), json!({"count": 2, "new": 2}));
+    let row = json!({"lines": [one, two], "saved": {"a": one, "b": two}});
+    let count_up = |it: &mut Order| it.lines.iter_mut().chain(it.saved.values_mut()).for_each(|line| line.count += 1);
+    let bench = Bench::new(KindOptions::default()).await;
+    let row: Value = bench.change(row, count_up).await.unwrap().parse().unwrap();
+    assert_eq!(
+        json!([row["lines"][0]["new"], row["saved"]["a"]["new"], row["saved"]["b"]["new"]]),
+        json!([null, 1, 2])
+    );
 }
 
 #[tokio::test]

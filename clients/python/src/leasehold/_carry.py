@@ -59,7 +59,7 @@ class Carry:
 
     def _pair(self, old: Node, new: Node) -> None:
         """`new` has the place of `old`."""
-        if old in self._kept:
+        if old in self._kept or old in self._replaced:
             return
         if new in self._origins or not _is_same_type(old, new):
             self._replaced.add(old)
@@ -70,9 +70,21 @@ class Carry:
 
     def _pair_parts(self, old: Node, new: Node) -> None:
         if isinstance(old.value, dict):
+            self._exclude_moves(old, new)
             for key in old.parts.keys() & new.parts.keys():
                 self._pair(old.parts[key], new.parts[key])
-            return
+        else:
+            self._pair_items(old, new)
+
+    def _exclude_moves(self, old: Node, new: Node) -> None:
+        """A copy that equals what another key had may have come from there. Then neither key says which is which."""
+        copies = {key: it for key, it in new.parts.items() if it not in self._origins and isinstance(it.value, dict)}
+        changed = {_content_of(it): it for key, it in old.parts.items() if copies and it.value != new.value.get(key)}
+        for key, part in copies.items() if changed else ():
+            if (source := changed.get(_content_of(part))) and _strings(old.value.get(key)) != _strings(part.value):
+                self._replaced |= {source, old.parts.get(key, source)}
+
+    def _pair_items(self, old: Node, new: Node) -> None:
         # Among items that are still the same objects, an equal one that is not is a new item.
         is_same_list = old.source is new.source and any(it.source is not None for it in old.parts.values())
         is_copy = not is_same_list and not any(it in self._origins for it in new.parts.values())
@@ -80,8 +92,13 @@ class Carry:
             if len(olds) == len(news) == 1:
                 self._pair(old.parts[olds[0]], new.parts[news[0]])
         is_appended = is_copy and _is_appended(old.value, new.value)
-        for olds, news in _groups(old, new, _content_of) if is_copy else ():
-            if len(olds) == len(news) == 1 or olds == news or is_appended:
+        equals = _groups(old, new, _content_of) if is_copy else []
+        may_be_edited = len(old.value) == len(new.value) and not all(olds for olds, _ in equals)
+        for olds, news in equals:
+            has_moved = len(olds) == len(news) == 1
+            if has_moved and may_be_edited:  # Counting up [1, 2] gives [2, 3], in which nothing has moved.
+                has_moved = _strings(old.value[news[0]]) != _strings(new.value[news[0]])
+            if has_moved or olds == news or is_appended:
                 for one, other in zip(olds, news, strict=False):
                     self._pair(old.parts[one], new.parts[other])
         if any(it not in self._origins for it in new.parts.values()):
@@ -103,8 +120,11 @@ def _is_same_type(old: Node, new: Node) -> bool:
     if not (old.unknown and isinstance(old.source, dict)):
         return True
     # A TypedDict has no class of its own, and any string in it may be the tag of a union.
-    tags = (key for key, value in old.value.items() if isinstance(value, str))
-    return old.value.keys() == new.value.keys() and all(old.value[key] == new.value[key] for key in tags)
+    return old.value.keys() == new.value.keys() and _strings(old.value) == _strings(new.value)
+
+
+def _strings(value: object) -> dict[str, str] | None:
+    return {key: it for key, it in value.items() if isinstance(it, str)} if isinstance(value, dict) else None
 
 
 def _groups(old: Node, new: Node, key_of: Callable[[Node], object]) -> list[tuple[list[int], list[int]]]:

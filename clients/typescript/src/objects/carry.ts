@@ -87,7 +87,7 @@ export class Carry {
 
   /** `node` has the place of `old`. */
   #pair(old: Node, node: Node): void {
-    if (this.#kept.has(old)) return;
+    if (this.#kept.has(old) || this.#replaced.has(old)) return;
     if (this.#origins.has(node) || !this.#isSameVariant(old, node)) {
       this.#replaced.add(old);
       return;
@@ -101,9 +101,24 @@ export class Carry {
       this.#pairItems(old, node);
       return;
     }
+    this.#excludeMoves(old, node);
     for (const [key, part] of old.parts) {
       const other = node.parts.get(key);
       if (other) this.#pair(part, other);
+    }
+  }
+
+  /** A copy that equals what another key had may have come from there. Then neither key says which is which. */
+  #excludeMoves(old: Node, node: Node): void {
+    const copies = [...node.parts].filter(([, part]) => !this.#origins.has(part) && !isList(part));
+    const changed = new Map<string, Node>();
+    for (const [key, part] of copies.length > 0 ? old.parts : []) {
+      const text = canonical(part.value);
+      if (text !== canonical(node.value[key])) changed.set(text, part);
+    }
+    for (const [key, part] of copies) {
+      const [source, former] = [changed.get(canonical(part.value)), old.parts.get(key)];
+      if (source && stringsOf(former) !== stringsOf(part)) this.#replaced.add(source).add(former ?? source);
     }
   }
 
@@ -120,8 +135,12 @@ export class Carry {
     const isUnique = (olds: string[], news: string[]): boolean => olds.length === 1 && news.length === 1;
     for (const [olds, news] of groupsOf(old, node, idOf)) if (isUnique(olds, news)) pair(olds, news);
     const appended = isCopy && isAppended(Object.values(old.value), Object.values(node.value));
-    for (const [olds, news] of isCopy ? groupsOf(old, node, canonical) : []) {
-      if (appended || isUnique(olds, news) || olds.join() === news.join()) pair(olds, news);
+    const equals = isCopy ? groupsOf(old, node, canonical) : [];
+    const mayBeEdited = old.parts.size === items.length && equals.flatMap(([, news]) => news).length < items.length;
+    for (const [olds, news] of equals) {
+      // Counting up [1, 2] gives [2, 3], in which nothing has moved.
+      const isEdited = mayBeEdited && news.some((at) => stringsOf(old.parts.get(at)) === stringsOf(node.parts.get(at)));
+      if (appended || (isUnique(olds, news) && !isEdited) || olds.join() === news.join()) pair(olds, news);
     }
     if (items.every((item) => this.#origins.has(item))) return;
     for (const item of old.parts.values()) this.#replaced.add(item);
@@ -156,6 +175,8 @@ export class Carry {
 }
 
 const keysOf = (node: Node): string => (isList(node) ? "" : JSON.stringify(Object.keys(node.value).sort()));
+const stringsOf = (node: Node | undefined): string | undefined =>
+  node && canonical(Object.fromEntries(Object.entries(node.value).filter(([, value]) => typeof value === "string")));
 const idOf = ({ id }: Fields): unknown => (typeof id === "string" || typeof id === "number" ? id : undefined);
 
 /** The indexes of the items that share a key, in each array. */
