@@ -206,6 +206,9 @@ pub(crate) enum Reply {
         epoch: u64,
         alarm: i64,
     },
+    DropCache {
+        drop: u64,
+    },
     Error {
         #[serde(skip_serializing_if = "Option::is_none")]
         to: Option<u64>,

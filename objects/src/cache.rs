@@ -4,6 +4,7 @@ use crate::lock;
 use crate::metrics::CacheMetrics;
 use crate::object::Object;
 use crate::storage::{ObjectId, Storage};
+use crate::watch::Pacer;
 use hashlink::LinkedHashMap;
 use leasehold_shards::Lease;
 use std::collections::BTreeMap;
@@ -48,6 +49,7 @@ impl Slots {
 pub(crate) struct Cache {
     pub storage: Arc<Storage>,
     pub metrics: CacheMetrics,
+    pacer: Pacer,
     bounds: Bounds,
     slots: Mutex<Slots>,
 }
@@ -60,7 +62,7 @@ pub(crate) struct InUse {
 
 impl Cache {
     pub fn new(storage: Arc<Storage>, metrics: CacheMetrics, bounds: Bounds) -> Self {
-        Self { storage, metrics, bounds, slots: Mutex::default() }
+        Self { storage, metrics, pacer: Pacer::start(), bounds, slots: Mutex::default() }
     }
 
     /// The object, loaded or not.
@@ -83,6 +85,14 @@ impl Cache {
         self.trim(&mut slots);
     }
 
+    /// K12: has every object loaded again.
+    pub fn drop_rows(&self) {
+        let mut slots = lock(&self.slots);
+        std::mem::take(&mut slots.idle).keys().for_each(|place| slots.remove(place));
+        slots.all.values().for_each(|slot| slot.object.drop_row());
+        self.trim(&mut slots);
+    }
+
     /// Drops the objects that have been idle for too long.
     pub fn expire(&self) {
         self.trim(&mut lock(&self.slots));
@@ -98,6 +108,12 @@ impl Cache {
         }
         self.metrics.objects.set(slots.all.len().try_into().unwrap_or(i64::MAX));
         self.metrics.bytes.set(slots.bytes.try_into().unwrap_or(i64::MAX));
+    }
+}
+
+impl InUse {
+    pub fn pacer(&self) -> &Pacer {
+        &self.cache.pacer
     }
 }
 

@@ -3,7 +3,8 @@
 use crate::cache::Bounds;
 use crate::storage::Storage;
 use crate::{Error, Store, limits};
-use futures::future::BoxFuture;
+use futures::FutureExt;
+use futures::future::{BoxFuture, select};
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{self, Error as StoreError, ObjectStore};
 use leasehold_shards::extension::AnyShards;
@@ -25,6 +26,7 @@ pub fn connect(store: impl Into<String>) -> Options {
         connect_timeout: Duration::from_secs(60),
         store_timeout: objects::DEFAULT_STORE_TIMEOUT,
         cache: Bounds { objects: 100_000, bytes: 256 << 20, idle: Duration::from_secs(300) },
+        looks_for_restores: true,
     }
 }
 
@@ -39,6 +41,8 @@ pub struct Options {
     connect_timeout: Duration,
     store_timeout: Duration,
     cache: Bounds,
+    /// Not in the testkit, where its reads and writes would take the faults that a test has planned.
+    pub(crate) looks_for_restores: bool,
 }
 
 impl Options {
@@ -143,7 +147,11 @@ impl Database {
                  {count}; join that cluster, or choose another namespace"
             )));
         }
-        Ok(Storage::start(store, namespace.into(), options.store_timeout, &shards))
+        let storage = Storage::start(store, namespace.into(), options.store_timeout, &shards);
+        if options.looks_for_restores {
+            tokio::spawn(select(Arc::clone(&storage).look_for_restores().boxed(), shards.left().boxed()));
+        }
+        Ok(storage)
     }
 }
 

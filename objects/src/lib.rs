@@ -42,6 +42,7 @@ pub mod storage;
 mod store;
 pub mod testkit;
 mod turn;
+mod watch;
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ pub(crate) struct StorageMetrics {
     pub loads: Counter,
     pub commits: Family<[(&'static str, &'static str); 1], Counter>,
     pub commit_time: Histogram,
+    pub restores: Counter,
     pub alarm_lateness: Histogram,
     pub alarm_backlog: Labelled<Gauge, 1>,
     pub alarm_failures: Labelled<Counter, 1>,
@@ -24,6 +25,7 @@ impl StorageMetrics {
             loads: Counter::default(),
             commits: Family::default(),
             commit_time: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
+            restores: Counter::default(),
             alarm_lateness: Histogram::new(exponential_buckets(0.005, 2.5, 14)),
             alarm_backlog: Family::default(),
             alarm_failures: Family::default(),
@@ -31,6 +33,7 @@ impl StorageMetrics {
         registry.register("leasehold_objects_loads", "Objects that were loaded", it.loads.clone());
         registry.register("leasehold_objects_commits", "Commits by outcome", it.commits.clone());
         registry.register("leasehold_objects_alarm_failures", "Alarms that failed", it.alarm_failures.clone());
+        registry.register("leasehold_objects_restores", "How often the database went back", it.restores.clone());
         let help = "How long commits took";
         registry.register_with_unit("leasehold_objects_commit", help, Unit::Seconds, it.commit_time.clone());
         let help = "How long after their time alarms began";

@@ -3,10 +3,10 @@
 use crate::cache::{Cache, InUse};
 use crate::codec::Codec;
 use crate::metrics::TurnCounters;
-use crate::storage::{Due, ObjectId, Row, system_time};
+use crate::storage::{Due, ObjectId, system_time};
 use crate::turn::{Current, while_served};
-use crate::{Error, KindOptions, State, Store, Turn, alarm, limits};
-use futures::{FutureExt, Stream, StreamExt, stream};
+use crate::{Encoded, Error, KindOptions, State, Store, Turn, alarm, limits, watch};
+use futures::{FutureExt, Stream};
 use leasehold_shards::extension::AnyShards;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,12 +14,7 @@ use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
-use tokio::sync::watch;
-use tokio::time::sleep;
-
-/// How long a watcher waits before it loads its object again.
-const RELOAD_PAUSE: Duration = Duration::from_millis(500);
+use std::time::SystemTime;
 
 pub(crate) struct Kind {
     name: Arc<str>,
@@ -129,23 +124,44 @@ impl<T: State> Objects<T> {
         &self,
         key: &str,
     ) -> Result<impl Stream<Item = Result<T, Error>> + Send + Unpin + use<T>, Error> {
+        let kind = Arc::clone(&self.kind);
+        Ok(watch::follow(self.loaded(key).await?, move |object, row| object.decode(&kind.codec, row)))
+    }
+
+    /// Like [`watch`](Self::watch), and decodes each state once for all who call this.
+    ///
+    /// # Errors
+    /// As [`watch`](Self::watch).
+    pub async fn watch_shared(
+        &self,
+        key: &str,
+    ) -> Result<impl Stream<Item = Result<Arc<T>, Error>> + Send + Unpin + use<T>, Error>
+    where
+        T: Sync,
+    {
+        let object = self.loaded(key).await?;
+        let (shared, kind) = (object.shared_state(), Arc::clone(&self.kind));
+        Ok(watch::follow(object, move |object, row| shared.of(row, || object.decode(&kind.codec, row))))
+    }
+
+    /// Like [`watch`](Self::watch), with each state as it is stored. Nothing is decoded or copied.
+    ///
+    /// # Errors
+    /// As [`watch`](Self::watch).
+    pub async fn watch_encoded(
+        &self,
+        key: &str,
+    ) -> Result<impl Stream<Item = Result<Encoded, Error>> + Send + Unpin + use<T>, Error> {
+        Ok(watch::follow(self.loaded(key).await?, |object, row| match &row.state {
+            Some(state) => Ok(state.clone()),
+            None => T::initial().encode().map_err(|why| object.invalid("state: it cannot be encoded", why)),
+        }))
+    }
+
+    async fn loaded(&self, key: &str) -> Result<InUse, Error> {
         let object = self.kind.find(&self.shards, key, None)?;
         while_served(&self.shards, &object.lease, object.row()).await?;
-        let mut rows = object.subscribe();
-        rows.mark_changed();
-        let states =
-            stream::try_unfold((object, rows, Arc::clone(&self.kind)), |(object, mut rows, kind)| async move {
-                let row = tokio::select! {
-                    biased;
-                    () = object.lease.ending() => None,
-                    row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
-                };
-                Ok(row
-                    .map(|row| object.decode(&kind.codec, &row))
-                    .transpose()?
-                    .map(|state| (state, (object, rows, kind))))
-            });
-        Ok(states.boxed())
+        Ok(object)
     }
 
     /// Has `callback` called with the key of each due alarm, at least once and outside a turn. At most `max_alarms` calls, from
@@ -182,22 +198,6 @@ impl<T: State> Objects<T> {
     #[must_use]
     pub fn now(&self) -> SystemTime {
         system_time(self.kind.cache.storage.now_ms())
-    }
-}
-
-/// Waits for the next committed row. After a commit with an unknown outcome, that takes loading the object again.
-async fn next_row(object: &InUse, rows: &mut watch::Receiver<Option<Row>>) -> Result<Row, Error> {
-    rows.changed().await.expect("the object is the sender");
-    loop {
-        if let Some(row) = rows.borrow_and_update().clone() {
-            return Ok(row);
-        }
-        match object.row().await {
-            Err(Error::StoreUnavailable(_) | Error::Overloaded(_) | Error::TurnCancelled(_)) => {
-                sleep(RELOAD_PAUSE).await
-            }
-            loaded => drop(loaded?),
-        }
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Store {
 impl Store {
     pub(crate) fn start(storage: Arc<Storage>, shards: AnyShards, bounds: Bounds) -> Self {
         let cache = Arc::new(Cache::new(storage, shards.register_metrics(CacheMetrics::new), bounds));
-        let (own, loaded) = (Arc::clone(&cache), shards.loaded());
+        let (own, loaded, mut restores) = (Arc::clone(&cache), shards.loaded(), cache.storage.restores());
         tokio::spawn(async move {
             let cache = &own;
             let forget = loaded.for_each_concurrent(None, |lease| async move {
@@ -37,7 +37,13 @@ impl Store {
                     cache.expire();
                 }
             };
+            let drop_rows = async {
+                while restores.changed().await.is_ok() {
+                    cache.drop_rows();
+                }
+            };
             tokio::select! {
+                () = drop_rows => {}
                 () = forget => {}
                 () = expire => {}
             }

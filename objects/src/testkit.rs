@@ -48,7 +48,9 @@ impl TestStore {
     /// An empty store for the shards of a [`TestShards`](leasehold_shards::testkit::TestShards).
     pub async fn start<H: Handler>(shards: &Shards<H>) -> Self {
         let rows = Arc::new(MemoryObjectStore::default());
-        let store = Database { store: rows.clone(), options: connect("") }.start(shards).await;
+        let mut options = connect("");
+        options.looks_for_restores = false;
+        let store = Database { store: rows.clone(), options }.start(shards).await;
         Self { store: store.expect("an empty store takes any cluster"), rows }
     }
 

@@ -150,3 +150,38 @@ async fn a_turn_that_keeps_others_waiting_for_long_is_logged_once() {
         assert_eq!(std::fs::read_to_string(&log).unwrap().matches("a turn holds up others").count(), warnings);
     }
 }
+
+#[tokio::test]
+async fn k8_one_commit_to_2000_watchers_does_not_hold_up_other_tasks() {
+    const WATCHERS: u32 = 2000;
+    let ((_cluster, _test, counts), served) = (start::<u32>().await, Arc::new(AtomicU32::new(0)));
+    let mut unread = counts.watch("a").await.unwrap();
+    for _ in 0..WATCHERS {
+        let (mut states, served) = (counts.watch("a").await.unwrap(), Arc::clone(&served));
+        assert_eq!(states.next().await, Some(Ok(0)));
+        tokio::spawn(async move { served.fetch_add(states.next().await.unwrap().unwrap(), Ordering::Relaxed) });
+    }
+    assert!(futures::poll!(unread.next()).is_pending());
+    add(&counts, "1").await.unwrap();
+    let mut before = 0;
+    while before < WATCHERS {
+        let served = Arc::clone(&served);
+        let now = tokio::spawn(async move { served.load(Ordering::Relaxed) }).await.unwrap();
+        assert!(now - before < 100, "a task waited for {} watchers", now - before);
+        before = now;
+    }
+    assert_eq!(unread.next().await, Some(Ok(1)));
+}
+
+#[tokio::test]
+async fn k8_watchers_that_ask_for_it_share_one_decoded_or_encoded_state() {
+    let (_cluster, _test, counts) = start::<u32>().await;
+    let (mut first, mut second) = (counts.watch_shared("a").await.unwrap(), counts.watch_shared("a").await.unwrap());
+    let mut encoded = counts.watch_encoded("a").await.unwrap();
+    for count in 0..2 {
+        let (one, other) = (first.next().await.unwrap().unwrap(), second.next().await.unwrap().unwrap());
+        assert!(*one == count && Arc::ptr_eq(&one, &other));
+        assert_eq!(encoded.next().await.unwrap().unwrap().as_bytes(), count.to_string().as_bytes());
+        add(&counts, &count.to_string()).await.unwrap();
+    }
+}

@@ -73,8 +73,7 @@ impl<'a> Current<'a> {
             let guard = object.take_turn(&kind.cache.metrics.waiting).await?;
             let repeated = async {
                 let Some(once) = once else { return Ok(None) };
-                let storage = &kind.cache.storage;
-                storage.result(&object.lease, &object.id, once, storage.deadline()).await
+                object.result(once).await
             };
             Ok((guard, futures::try_join!(object.row(), repeated)?))
         };

@@ -46,7 +46,7 @@ async fn k2_a_locked_row_or_record_holds_up_only_itself() {
     write(&*store, ["a", "b"].map(|key| commit(key, 0, save("1")))).await;
     let _other = server.session(
         "BEGIN; SELECT FROM leasehold_objects.objects WHERE key = 'a' FOR UPDATE; \
-         SELECT FROM leasehold_objects.shards FOR SHARE; SELECT pg_sleep(600)",
+         SELECT FROM leasehold_objects.shards FOR KEY SHARE; SELECT pg_sleep(600)",
     );
     until(&server, "PgSleep").await;
     assert_eq!(
@@ -55,7 +55,7 @@ async fn k2_a_locked_row_or_record_holds_up_only_itself() {
     );
     assert_eq!(
         store.acquire(NAMESPACE, &[&fence(0, 6), &fence(1, 6)]).await.unwrap(),
-        [Acquired::Locked, Acquired::Yes]
+        [Acquired::Locked, Acquired::Yes { writes: 0 }]
     );
 }
 

@@ -145,3 +145,38 @@ def test_large_states_delay_no_claim_and_no_renewal(fresh: Cluster) -> None:
         turns = [app.send("turn", key, add=1, text="x", repeat=4 * MIB - 100) for key in keys]
         assert {answer(it).status for it in turns} == {200}
     assert app.held() == held
+
+
+@pytest.mark.only("postgres")
+@pytest.mark.parametrize("is_loaded", [True, False], ids=["commit", "load"])
+def test_k3_turns_that_have_waited_for_store_timeout_fail_with_the_request_before_them(
+    fresh: Cluster, is_loaded: bool
+) -> None:
+    app = fresh.boot(store_timeout=STORE_TIMEOUT)
+    app.change("a" if is_loaded else "b", add=1)
+    fresh.relay.go_away()
+    began = time.monotonic()
+    errors = [answer(it).error for it in [app.send("turn", "a", add=1) for _ in range(12)]]
+    assert time.monotonic() - began < 4 * STORE_TIMEOUT
+    # A commit may go out on a connection whose end was not noticed yet.
+    assert set(errors) <= {(503, "STORE_UNAVAILABLE"), (504, "OUTCOME_UNKNOWN")}
+    fresh.relay.away = False
+    assert app.change("a", add=10) == 10 + is_loaded
+
+
+@pytest.mark.only("postgres")
+def test_k3_an_outage_cuts_no_block_and_fails_no_turn_that_has_just_come(fresh: Cluster) -> None:
+    app = fresh.boot(store_timeout=2 * STORE_TIMEOUT)
+    app.change("a", add=1)
+    with fresh.holding("late"):
+        with fresh.holding("first"):
+            first, early = app.begin("a", "first", add=100), app.enqueue("a", add=100, tag="early")
+            fresh.relay.go_away()
+            assert app.read("not loaded").error == (503, "STORE_UNAVAILABLE")
+        assert app.read("a").status == 200
+        time.sleep(STORE_TIMEOUT)
+        late = app.enqueue("a", add=10, tag="late")
+        assert {answer(it).error for it in (first, early)} == {(503, "STORE_UNAVAILABLE")}
+        app.logs("begun", "late")
+        fresh.relay.away = False
+    assert (answer(late).value["n"], "early" in app.events("begun")) == (11, False)

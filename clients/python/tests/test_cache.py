@@ -4,7 +4,7 @@ import asyncio
 from contextlib import aclosing
 
 import pytest
-from leasehold import NotMine
+from leasehold import NotMine, _access
 from shop import fails, opened, started
 from support import until
 
@@ -29,6 +29,22 @@ async def while_the_database_is_away_waiters_fail_together_and_loaded_objects_ca
             with fails("STORE_UNAVAILABLE"):
                 await call
         assert (await shop.carts.read("a"), await shop.metric("cached")) == ({"n": 1}, 1)
+
+
+@pytest.mark.parametrize("code", ["STORE_UNAVAILABLE", "OUTCOME_UNKNOWN"])
+async def k3_turns_that_have_waited_for_store_timeout_fail_with_a_commit_and_later_ones_run(code, monkeypatch):
+    async with opened() as shop:
+        shop.holding = {"commit"}
+        first, *early = [await started(shop.add()) for _ in range(3)]
+        monkeypatch.setattr(_access, "now", lambda real=_access.now: real() + 600)
+        late, shop.holding = await started(shop.add()), set()
+        shop.fail(await shop.held(), code)
+        with fails(code):
+            await first
+        for call in early:
+            with fails("STORE_UNAVAILABLE", "has not run"):
+                await call
+        assert (await late, await shop.metric("waiting_turns")) == (1, 0)
 
 
 @pytest.mark.parametrize("limit", [{"cache_objects": 2}, {"cache_bytes": 8}])

@@ -11,6 +11,7 @@ export { join } from "./join.js";
 export { NotMine, type Owner } from "./not-mine.js";
 export type { CacheOptions, Codec, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./objects/api.js";
 export { ObjectError, type ObjectErrorCode, OutcomeUnknown } from "./objects/errors.js";
+export { watchEncoded } from "./objects/kind.js";
 export type { JoinOptions } from "./options.js";
 export type { Quotas, Reservation, ReserveOptions } from "./quotas.js";
 export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";

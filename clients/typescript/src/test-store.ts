@@ -70,7 +70,7 @@ export class TestStore {
   #receive(line: Outgoing): boolean {
     if (line.type === "alarms") this.#kinds.set(line.kind, { max: line.max, running: new Set() });
     else if (line.type === "alarm_done") setImmediate(() => this.#onAlarmDone(line));
-    else setImmediate(() => this.#runtime.receive(this.#answer(line, line.line)));
+    else if (line.type !== "cache_dropped") setImmediate(() => this.#runtime.receive(this.#answer(line, line.line)));
     return true;
   }
 

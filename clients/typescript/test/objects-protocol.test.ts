@@ -73,6 +73,20 @@ test("K3, K4: a commit under way is not read, holds the hand-over, and never end
   await holder.line("claim", ({ have }) => !have[0]);
 });
 
+test("K3: turns that have waited for the store's timeout fail with a commit, and later ones run", async (t) => {
+  const { objects, expect, send, load } = await scripted(t, { storeTimeoutMs: 60_000 });
+  await load();
+  const failing = [1, 2, 3].map(() => assert.rejects(objects.open("a", add), { code: "STORE_UNAVAILABLE" }));
+  const { line } = await expect("commit");
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 60_000);
+  const late = objects.open("a", add);
+  send({ ...failure("STORE_UNAVAILABLE"), to: line });
+  await expect("commit", { type: "committed", version: 5 });
+  assert.equal(await late, 2);
+  await Promise.all(failing);
+});
+
 test("a refused commit keeps the cached state, a conflict drops it, and a load after the lease is NotMine", async (t) => {
   const { objects, expect, load } = await scripted(t);
   await load();

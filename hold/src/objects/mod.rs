@@ -1,6 +1,7 @@
 //! The storage side of the application's objects. It has a thread and a connection of its own, so that neither a slow store
 //! nor a large state delays a claim.
 
+mod drops;
 mod order;
 mod protocol;
 mod server;

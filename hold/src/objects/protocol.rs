@@ -24,6 +24,8 @@ pub(super) enum Request {
         epoch: u64,
         failed: bool,
     },
+    /// Confirms the `drop_cache` with this number.
+    CacheDropped(u64),
     /// From a later version of a client.
     Unknown,
 }
@@ -43,6 +45,7 @@ enum Type {
     Commit,
     Alarms,
     AlarmDone,
+    CacheDropped,
     #[serde(other)]
     Unknown,
 }
@@ -66,6 +69,7 @@ struct Fields {
     idempotency_key: Option<Arc<str>>,
     result: Option<Arc<str>>,
     max: Option<u32>,
+    drop: Option<u64>,
     #[serde(default)]
     failed: bool,
 }
@@ -94,6 +98,7 @@ impl Fields {
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => return Ok(Request::AlarmDone { id: id?, epoch: epoch?, failed: self.failed }),
+            Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
             Type::Load => Call::Load,
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),

@@ -1,5 +1,6 @@
 //! Serves the application's connection for objects. Requests outlive their connection, and alarms do not.
 
+use super::drops::CacheDrop;
 use super::order::Order;
 use super::protocol::{self, Call, MAX_LINE, Request};
 use crate::connection::Connection;
@@ -24,6 +25,7 @@ pub(super) struct Server {
     order: Order,
     connection: Option<Connection>,
     alarms: Alarms,
+    cache_drop: Option<CacheDrop>,
 }
 
 /// The alarms of one connection.
@@ -61,11 +63,13 @@ impl Alarms {
 
 impl Server {
     pub fn new(storage: Arc<Storage>, shards: AnyShards) -> Self {
-        Self { storage, shards, order: Order::default(), connection: None, alarms: Alarms::new() }
+        Self { storage, shards, order: Order::default(), connection: None, alarms: Alarms::new(), cache_drop: None }
     }
 
     pub async fn run(mut self, mut arriving: mpsc::Receiver<(UnixStream, Reply)>) {
+        let mut restores = self.storage.restores();
         loop {
+            let overdue = OptionFuture::from(self.cache_drop.as_ref().map(CacheDrop::overdue));
             let line = OptionFuture::from(self.connection.as_mut().map(|it| it.receive_line(MAX_LINE)));
             tokio::select! {
                 biased;
@@ -73,6 +77,8 @@ impl Server {
                     Some((stream, hello)) => self.connect(stream, hello),
                     None => return,
                 },
+                Ok(()) = restores.changed() => self.ask_to_drop_cache(*restores.borrow()),
+                Some(()) = overdue => self.cache_drop.take().into_iter().for_each(CacheDrop::enforce),
                 Some(()) = self.order.forget_next() => {}
                 Some(due) = self.alarms.due.1.recv() => self.offer(due),
                 Some(line) = line => match line {
@@ -92,6 +98,18 @@ impl Server {
             Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
         }
         self.send(hello);
+        self.send_cache_drop();
+    }
+
+    fn ask_to_drop_cache(&mut self, number: u64) {
+        self.cache_drop = Some(CacheDrop::new(number, &self.shards, self.cache_drop.take()));
+        self.send_cache_drop();
+    }
+
+    fn send_cache_drop(&mut self) {
+        if let Some(line) = self.cache_drop.as_ref().map(CacheDrop::line) {
+            self.send(line);
+        }
     }
 
     fn disconnect(&mut self) -> Option<Connection> {
@@ -124,6 +142,10 @@ impl Server {
         let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
             Request::Call(id, epoch, call) => self.begin(line.unwrap_or_default(), id, epoch, call),
             Request::Alarms { kind, max } => self.alarms.subscribe(&self.storage, kind, max),
+            Request::CacheDropped(number) => {
+                self.cache_drop.take_if(|asked| asked.is_confirmed_by(number));
+                Ok(())
+            }
             Request::Unknown => Ok(()),
             Request::AlarmDone { id, epoch, failed } => {
                 self.alarms.unanswered.remove(&(id, epoch)).filter(|_| failed).map(|due| tokio::spawn(due.failed()));

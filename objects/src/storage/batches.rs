@@ -58,7 +58,8 @@ impl Call for Read {
 }
 
 impl Call for Write {
-    type Answer = Written;
+    /// With whether the shard's record has counted it.
+    type Answer = (Written, bool);
 
     fn key(&self) -> KeyHash {
         queue::hash(&self.1.id.kind) ^ queue::hash(&self.1.id.key)
@@ -68,8 +69,12 @@ impl Call for Write {
         self.1.bytes()
     }
 
-    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Written> {
-        store.write(namespace, calls)
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {
+        Box::pin(async move {
+            let answers = store.write(namespace, calls).await?;
+            let counted = Written::counted(&answers);
+            Ok(answers.into_iter().enumerate().map(|(at, answer)| (answer, Some(at) == counted)).collect())
+        })
     }
 }
 

@@ -8,13 +8,14 @@
 //! | The store says | Then |
 //! | --- | --- |
 //! | unavailable, or locked | Try again until the deadline. |
-//! | another fence | Acquire again. If another owner is recorded, the shard is lost. |
+//! | another fence | Acquire again. If another owner is recorded, the shard is lost. If writes are missing, see `restores`. |
 //! | another version, or a bad value | Fail this request alone. |
 //! | nothing | Acquire a new generation, so that the write cannot land later. Then look it up, and repeat it if need be. |
 
 mod alarms;
 mod batches;
 mod request;
+mod restores;
 mod shard;
 
 pub use alarms::Due;
@@ -29,6 +30,7 @@ use leasehold_persistence::objects::{Fence, ObjectStore, Read, Write};
 use leasehold_shards::Lease;
 use leasehold_shards::extension::AnyShards;
 use request::Request;
+use restores::Restores;
 use shard::Shard;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -44,7 +46,7 @@ const RESULTS_REMOVED_AT_ONCE: u32 = 1000;
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
     namespace: Arc<str>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     /// By shard and epoch, until the lease is over.
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
     acquisitions: Batches<Fence>,
@@ -53,6 +55,7 @@ pub struct Storage {
     /// What is left of [`request::MAX_BYTES`].
     room: Semaphore,
     schedules: Mutex<Vec<Weak<Schedule>>>,
+    restores: Restores,
     /// How far the testkit has moved the clock.
     pub(crate) clock_offset_ms: AtomicI64,
     metrics: StorageMetrics,
@@ -75,6 +78,7 @@ impl Storage {
             shards: Mutex::default(),
             room: Semaphore::new(request::MAX_BYTES),
             schedules: Mutex::default(),
+            restores: Restores::default(),
             clock_offset_ms: AtomicI64::new(0),
             metrics: shards.register_metrics(StorageMetrics::new),
         });
@@ -106,7 +110,12 @@ impl Storage {
     /// Here and below, [`Error::TurnCancelled`] says that `lease` is over.
     pub async fn load(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
         limits::check_keys(id, None)?;
-        let row = Request::new(self, lease, id, 0, deadline)?.read(None).await?;
+        let (mut request, mut restores) = (Request::new(self, lease, id, 0, deadline)?, self.restores());
+        let mut row = request.read(None).await?;
+        // A row that was on its way may be from before the restore.
+        while restores.borrow_and_update().has_changed() {
+            row = request.read(None).await?;
+        }
         self.metrics.loads.inc();
         Ok(row)
     }
@@ -166,6 +175,7 @@ impl Storage {
             tokio::spawn(async move {
                 own.keep_acquired(&storage).await;
                 lock(&storage.shards).remove(&place);
+                storage.restores.note_departure(&own);
             });
             shard
         };

@@ -65,7 +65,12 @@ impl<'a> Request<'a> {
     pub async fn write(&mut self, commit: &Commit) -> Result<(), Error> {
         loop {
             let fence = self.fence().await?;
-            match self.storage.writes.call((fence.clone(), commit.clone()), &self.shard.lease, self.deadline).await {
+            let answer =
+                self.storage.writes.call((fence.clone(), commit.clone()), &self.shard.lease, self.deadline).await;
+            if matches!(answer, Ok((_, true))) {
+                self.shard.count_write(&fence);
+            }
+            match answer.map(|(written, _)| written) {
                 Ok(Written::Applied) => return Ok(()),
                 Ok(Written::Conflict) => {
                     return Err(Error::VersionConflict(self.about("somebody else has changed the row; try again")));
@@ -118,15 +123,12 @@ impl<'a> Request<'a> {
         self.pause("the database has another record of the shard").await
     }
 
-    /// Waits for the next attempt, unless the deadline comes first.
+    /// Waits for the next attempt, or fails at the deadline. Turns that came with this one have then waited as long (K3).
     async fn pause(&mut self, why: impl Display) -> Result<(), Error> {
         let until = Instant::now() + jittered(shard::pause(self.failures), rand::random());
-        if until >= self.deadline {
-            return Err(self.unavailable(why));
-        }
         self.failures += 1;
-        sleep_until(until).await;
-        Ok(())
+        sleep_until(until.min(self.deadline)).await;
+        if until < self.deadline { Ok(()) } else { Err(self.unavailable(why)) }
     }
 
     fn unavailable(&self, why: impl Display) -> Error {

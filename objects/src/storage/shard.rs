@@ -1,4 +1,4 @@
-//! The fence of one assignment in the store (K2, K5).
+//! The fence of one assignment in the store (K2, K5, K12).
 
 use super::Storage;
 use crate::lock;
@@ -16,33 +16,54 @@ pub(super) fn pause(failures: u32) -> Duration {
     doubled(Duration::from_millis(10), failures, Duration::from_millis(500))
 }
 
+/// The fence that was acquired last, with the writes that were counted under it.
+struct Last {
+    fence: Fence,
+    /// If so, the next one is being acquired.
+    is_retired: bool,
+}
+
 pub(super) struct Shard {
     pub lease: Lease,
     /// Whether the service has loaded the shard, so that its alarms can run.
     pub is_loaded: AtomicBool,
-    /// `None` while it is being acquired.
-    fence: watch::Sender<Option<Fence>>,
+    /// It has generation 0 until the shard is acquired.
+    last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
     failure: Mutex<Option<String>>,
 }
 
 impl Shard {
     pub fn new(lease: &Lease) -> Self {
+        let (shard, epoch, writer) = (lease.shard(), lease.epoch(), lease.writer().into());
+        let last = Last { fence: Fence { shard, epoch, writer, generation: 0, writes: 0 }, is_retired: true };
         Self {
             lease: lease.clone(),
             is_loaded: false.into(),
-            fence: watch::Sender::new(None),
+            last: watch::Sender::new(last),
             failure: Mutex::default(),
         }
     }
 
+    /// `None` while it is being acquired.
     pub fn fence(&self) -> Option<Fence> {
-        self.fence.borrow().clone()
+        Some(self.last.borrow()).filter(|last| !last.is_retired).map(|last| last.fence.clone())
     }
 
     pub async fn acquired(&self) -> Fence {
-        let fence = self.fence.subscribe().wait_for(Option::is_some).await.ok().and_then(|fence| fence.clone());
-        fence.expect("`self` is the sender")
+        self.last.subscribe().wait_for(|last| !last.is_retired).await.expect("`self` is the sender").fence.clone()
+    }
+
+    /// The record has counted a write under `used`. The answer for a later generation includes it already.
+    pub fn count_write(&self, used: &Fence) {
+        self.last.send_if_modified(|last| {
+            last.fence.writes += u64::from(last.fence.generation == used.generation);
+            false
+        });
+    }
+
+    pub fn has_counted_writes(&self) -> bool {
+        self.last.borrow().fence.writes > 0
     }
 
     pub fn failure(&self) -> String {
@@ -51,7 +72,9 @@ impl Shard {
 
     /// Nothing more is read or written under `used`. Once the next fence is acquired, no write under `used` can land.
     pub fn retire(&self, used: &Fence) {
-        self.fence.send_if_modified(|fence| fence.take_if(|fence| fence == used).is_some());
+        self.last.send_if_modified(|last| {
+            last.fence.generation == used.generation && !std::mem::replace(&mut last.is_retired, true)
+        });
     }
 
     /// Acquires a fence whenever there is none, until the lease is over.
@@ -59,14 +82,17 @@ impl Shard {
         let lease = &self.lease;
         let keep = async {
             for generation in 1.. {
-                let fence =
-                    Fence { shard: lease.shard(), epoch: lease.epoch(), writer: lease.writer().into(), generation };
-                if let Err(recorded) = self.acquire(storage, &fence).await {
-                    return lease.fenced(recorded);
+                let fence = Fence { generation, ..self.last.borrow().fence.clone() };
+                let writes = match self.acquire(storage, &fence).await {
+                    Ok(writes) => writes,
+                    Err(recorded) => return lease.fenced(recorded),
+                };
+                let before = self.last.send_replace(Last { fence: Fence { writes, ..fence }, is_retired: false });
+                if generation > 1 && writes <= before.fence.writes {
+                    storage.restores.notice();
                 }
-                self.fence.send_replace(Some(fence));
                 storage.look_for_alarms(lease.shard());
-                drop(self.fence.subscribe().wait_for(Option::is_none).await);
+                drop(self.last.subscribe().wait_for(|last| last.is_retired).await);
             }
         };
         tokio::select! {
@@ -76,13 +102,14 @@ impl Shard {
         }
     }
 
-    /// Tries for as long as the database is away, so that no shard moves for that. Fails with the epoch of another owner.
-    async fn acquire(&self, storage: &Storage, fence: &Fence) -> Result<(), u64> {
+    /// Tries for as long as the database is away, so that no shard moves for that.
+    /// Returns the record's count of writes, or fails with the epoch of another owner.
+    async fn acquire(&self, storage: &Storage, fence: &Fence) -> Result<u64, u64> {
         let mut failures = 0;
         *lock(&self.failure) = None;
         loop {
             let why = match storage.acquisitions.call(fence.clone(), &self.lease, storage.deadline()).await {
-                Ok(Acquired::Yes) => return Ok(()),
+                Ok(Acquired::Yes { writes }) => return Ok(writes),
                 Ok(Acquired::Fenced(recorded)) => return Err(recorded),
                 Ok(Acquired::Locked) => "an earlier transaction on this shard has not ended".to_owned(),
                 Err(error) => error.to_string(),

@@ -17,6 +17,7 @@ macro_rules! object_store_conformance {
             k5_a_new_generation_rules_out_a_late_write_even_after_a_delete,
             k6_a_result_is_stored_once_and_outlives_its_object,
             k7_alarms_come_in_order_and_one_that_is_postponed_comes_later,
+            k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more,
         }
     };
     ($open:expr; $($test:ident,)*) => {
@@ -34,7 +35,7 @@ pub const NAMESPACE: &str = "shop";
 
 #[must_use]
 pub fn fence(shard: u32, epoch: u64) -> Fence {
-    Fence { shard, epoch, writer: "a".into(), generation: 1 }
+    Fence { shard, epoch, writer: "a".into(), generation: 1, writes: 0 }
 }
 
 fn id(key: &str) -> ObjectId {
@@ -98,14 +99,17 @@ pub async fn k1_rows_come_back_as_they_were_written_and_namespaces_are_apart(sto
 pub async fn k2_a_fence_gives_way_only_to_a_higher_epoch_or_its_own_writer(store: &dyn ObjectStore) {
     assert_eq!(read(store, ask("a")).await, Found::OtherFence);
     for (epoch, writer, generation, expected) in [
-        (5, "a", 2, Acquired::Yes),
-        (5, "a", 2, Acquired::Yes),
+        (5, "a", 2, Acquired::Yes { writes: 0 }),
+        (5, "a", 2, Acquired::Yes { writes: 0 }),
         (5, "a", 1, Acquired::Fenced(5)),
         (5, "b", 3, Acquired::Fenced(5)),
         (4, "a", 3, Acquired::Fenced(5)),
-        (i64::MAX.cast_unsigned(), "b", 1, Acquired::Yes),
+        (i64::MAX.cast_unsigned(), "b", 1, Acquired::Yes { writes: 0 }),
     ] {
-        assert_eq!(acquire(store, Fence { shard: 0, epoch, writer: writer.into(), generation }).await, expected);
+        assert_eq!(
+            acquire(store, Fence { shard: 0, epoch, writer: writer.into(), generation, writes: 0 }).await,
+            expected
+        );
     }
     assert_eq!(read(store, ask("a")).await, Found::OtherFence);
 }
@@ -172,4 +176,20 @@ pub async fn k7_alarms_come_in_order_and_one_that_is_postponed_comes_later(store
     assert_eq!(first("cart", 9).await, ["a 30 30 0", "b 10 40 3"]);
     write(store, [commit("b", 2, set(Some(11))), commit("a", 1, Change::Delete)]).await;
     assert_eq!(first("cart", 9).await, ["b 11 11 0"]);
+}
+
+pub async fn k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more(
+    store: &dyn ObjectStore,
+) {
+    let counted = |shard, writes| Fence { writes, ..fence(shard, 5) };
+    let under = |fence, key, version| (fence, commit(key, version, save("1")).1);
+    store.acquire(NAMESPACE, &[&fence(0, 5), &fence(1, 5)]).await.unwrap();
+    let batch = [under(counted(1, 0), "a", 7), under(counted(0, 0), "b", 0), under(counted(1, 0), "c", 0)];
+    assert_eq!(write(store, batch).await, [Conflict, Applied, Applied]);
+    assert_eq!(write(store, [under(counted(1, 1), "d", 0), under(counted(0, 1), "e", 0)]).await, [OtherFence, Applied]);
+    assert_eq!(read(store, Read { fence: counted(0, 2), ..ask("b") }).await, found(1, "1"));
+    assert_eq!(read(store, Read { fence: counted(0, 3), ..ask("b") }).await, Found::OtherFence);
+    for (epoch, generation, writes) in [(5, 1, 2), (5, 2, 3), (5, 2, 3), (6, 1, 0)] {
+        assert_eq!(acquire(store, Fence { epoch, generation, ..counted(0, 9) }).await, Acquired::Yes { writes });
+    }
 }

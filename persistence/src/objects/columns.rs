@@ -1,6 +1,19 @@
 //! The columns that both SQL stores read and write.
 
-use super::{Alarm, Change, Encoded, Found, Row};
+use super::{Alarm, Change, Encoded, Fence, Found, Row};
+
+/// The column `generation` has the fence's count of writes in its low bits, so the tables are still those of 0.1.2.
+/// Only the owner that wrote the column compares it.
+const WRITES_BITS: u32 = 40;
+
+pub(super) const fn generation(fence: &Fence) -> i64 {
+    ((fence.generation << WRITES_BITS) + fence.writes).cast_signed()
+}
+
+pub(super) fn fence(shard: u32, (epoch, writer, generation): (i64, String, i64)) -> Fence {
+    let (epoch, both) = (epoch.cast_unsigned(), generation.cast_unsigned());
+    Fence { shard, epoch, writer: writer.into(), generation: both >> WRITES_BITS, writes: both % (1 << WRITES_BITS) }
+}
 
 /// Whether the fence is the reader's; then the row's version, size, `state`, `bytes` and alarm. A state that is too large is left out.
 pub(super) type FoundColumns = (bool, Option<i64>, Option<i32>, Option<String>, Option<Vec<u8>>, Option<i64>);

@@ -80,8 +80,10 @@ impl Namespace {
         if let Some(other) = self.fences.get(&fence.shard).filter(|it| !fence.may_replace(it)) {
             return Acquired::Fenced(other.epoch);
         }
-        self.fences.insert(fence.shard, fence.clone());
-        Acquired::Yes
+        let record = fence.replacing(self.fences.get(&fence.shard));
+        let writes = record.writes;
+        self.fences.insert(fence.shard, record);
+        Acquired::Yes { writes }
     }
 
     fn read(&self, Read { fence, id, idempotency_key, max_bytes }: &Read) -> Found {
@@ -93,16 +95,24 @@ impl Namespace {
         };
         let row = row.unwrap_or_default();
         match row.state.as_ref().map_or(0, |state| state.as_bytes().len()) {
-            _ if self.fences.get(&fence.shard) != Some(fence) => Found::OtherFence,
+            _ if !fence.is_confirmed_by(self.fences.get(&fence.shard)) => Found::OtherFence,
             size if size > *max_bytes => Found::Larger(size),
             _ => Found::Row(row),
         }
     }
 
+    fn write_batch(&mut self, writes: &[&Write]) -> Vec<Written> {
+        let answers = Vec::from_iter(writes.iter().map(|write| self.write(write)));
+        if let Some(first) = Written::counted(&answers) {
+            self.fences.entry(writes[first].0.shard).and_modify(|record| record.writes += 1);
+        }
+        answers
+    }
+
     fn write(&mut self, (fence, commit): &Write) -> Written {
         let (row, retry) = self.objects.get(&commit.id).map(|it| (it.row.clone(), it.retry)).unwrap_or_default();
         let result = commit.result.clone().map(|(key, json)| ((commit.id.clone(), key), (json, RESULTS_KEPT_MS)));
-        if self.fences.get(&fence.shard) != Some(fence) {
+        if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
             return Written::OtherFence;
         }
         if !commit.follows(row.version) || result.as_ref().is_some_and(|(key, _)| self.results.contains_key(key)) {
@@ -151,7 +161,7 @@ impl ObjectStore for MemoryObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        let write = || self.within(namespace, |it| writes.iter().map(|write| it.write(write)).collect());
+        let write = || self.within(namespace, |it| it.write_batch(writes));
         let Some((fault, hides_outcome)) = self.state().fault.take() else { return write() };
         match fault {
             Fault::AnswerLost => drop(write()?),

@@ -43,6 +43,8 @@ pub struct Fence {
     pub writer: Arc<str>,
     /// The owner acquires a higher one to rule out its own writes that got no answer.
     pub generation: u64,
+    /// How many writes the record must have counted. With fewer, the database has lost some (K12).
+    pub writes: u64,
 }
 
 impl Fence {
@@ -51,13 +53,27 @@ impl Fence {
         let is_same_owner = self.epoch == recorded.epoch && self.writer == recorded.writer;
         self.epoch > recorded.epoch || (is_same_owner && self.generation >= recorded.generation)
     }
+
+    /// The record after this was acquired. An owner's count goes on, and each new generation is one more write.
+    fn replacing(&self, recorded: Option<&Self>) -> Self {
+        let own = recorded.filter(|it| it.epoch == self.epoch);
+        Self { writes: own.map_or(0, |it| it.writes + u64::from(it.generation < self.generation)), ..self.clone() }
+    }
+
+    /// Whether this may read and write under the `recorded` fence of its shard.
+    fn is_confirmed_by(&self, recorded: Option<&Self>) -> bool {
+        recorded.is_some_and(|it| it.writes >= self.writes && *self == Self { writes: self.writes, ..it.clone() })
+    }
 }
 
 /// The answer to [`ObjectStore::acquire`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acquired {
     /// It is recorded. Every write under another fence has been committed, or never will be.
-    Yes,
+    Yes {
+        /// The record's count. It is 0 for a new owner, and rises with each further generation.
+        writes: u64,
+    },
     /// Another owner is recorded, under this epoch.
     Fenced(u64),
     /// A transaction has the record locked.
@@ -115,7 +131,7 @@ pub enum Found {
     Row(Row),
     /// It has so many bytes, which is more than was allowed.
     Larger(usize),
-    /// The reader's fence is not the recorded one.
+    /// The reader's fence is not the recorded one, or has counted more.
     OtherFence,
 }
 
@@ -204,12 +220,20 @@ pub type Write = (Fence, Commit);
 pub enum Written {
     /// It is durable.
     Applied,
-    /// The writer's fence is not the recorded one, or is being replaced.
+    /// The writer's fence is not the recorded one, has counted more, or is being replaced.
     OtherFence,
     /// The row has another version, or the idempotency key has a result.
     Conflict,
     /// A transaction has the row locked.
     Locked,
+}
+
+impl Written {
+    /// Which write of a batch with these answers is counted in its shard's record.
+    #[must_use]
+    pub fn counted(answers: &[Self]) -> Option<usize> {
+        answers.iter().position(|answer| *answer == Self::Applied)
+    }
 }
 
 /// An alarm that is set.
@@ -253,7 +277,7 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// Reads each row together with its shard's fence.
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error>;
 
-    /// Writes different objects in one transaction.
+    /// Writes different objects in one transaction. The first that is applied is counted in the record of its shard.
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
 
     /// For each shard, so many of its alarms of `kind` that are due first, in that order.

@@ -100,20 +100,22 @@ async fn prepare(db: &mut SqliteConnection) -> sqlx::Result<(i64, i64)> {
 
 async fn recorded(db: &mut SqliteConnection, namespace: &str, shard: u32) -> sqlx::Result<Option<Fence>> {
     let select = query_as("SELECT epoch, writer, generation FROM shards WHERE namespace = ? AND shard = ?");
-    let row: Option<(u64, String, u64)> = select.bind(namespace).bind(shard).fetch_optional(db).await?;
-    Ok(row.map(|(epoch, writer, generation)| Fence { shard, epoch, writer: writer.into(), generation }))
+    Ok(select.bind(namespace).bind(shard).fetch_optional(db).await?.map(|row| columns::fence(shard, row)))
 }
 
 async fn acquire(db: &mut SqliteConnection, namespace: &str, fences: &[&Fence]) -> sqlx::Result<Vec<Acquired>> {
     let mut answers = Vec::new();
     for fence in fences {
-        let other = recorded(db, namespace, fence.shard).await?.filter(|it| !fence.may_replace(it));
-        if other.is_none() {
-            let replace = query("REPLACE INTO shards VALUES (?, ?, ?, ?, ?)").bind(namespace).bind(fence.shard);
-            let replace = replace.bind(fence.epoch.cast_signed()).bind(&*fence.writer);
-            replace.bind(fence.generation.cast_signed()).execute(&mut *db).await?;
+        let stored = recorded(db, namespace, fence.shard).await?;
+        if let Some(other) = stored.as_ref().filter(|it| !fence.may_replace(it)) {
+            answers.push(Acquired::Fenced(other.epoch));
+            continue;
         }
-        answers.push(other.map_or(Acquired::Yes, |other| Acquired::Fenced(other.epoch)));
+        let record = fence.replacing(stored.as_ref());
+        let replace = query("REPLACE INTO shards VALUES (?, ?, ?, ?, ?)").bind(namespace).bind(fence.shard);
+        let replace = replace.bind(fence.epoch.cast_signed()).bind(&*fence.writer);
+        replace.bind(columns::generation(&record)).execute(&mut *db).await?;
+        answers.push(Acquired::Yes { writes: record.writes });
     }
     Ok(answers)
 }
@@ -127,7 +129,7 @@ async fn read(db: &mut SqliteConnection, namespace: &str, reads: &[&Read]) -> sq
              WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
     let mut answers = Vec::new();
     for Read { fence, id, idempotency_key, max_bytes } in reads {
-        let is_owner = recorded(db, namespace, fence.shard).await?.as_ref() == Some(fence);
+        let is_owner = fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref());
         let select = query_as(READ).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(idempotency_key.as_deref());
         let select = select.bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX)).bind(is_owner);
         answers.push(columns::found(select.fetch_one(&mut *db).await?));
@@ -142,7 +144,7 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
     for (fence, commit @ Commit { id, result, .. }) in writes {
         let select = query_as(STORED).bind(namespace).bind(&*id.kind).bind(&*id.key);
         let (version, has_result) = select.bind(result.as_ref().map(|(key, _)| &**key)).fetch_one(&mut *db).await?;
-        answers.push(if recorded(db, namespace, fence.shard).await?.as_ref() != Some(fence) {
+        answers.push(if !fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref()) {
             Written::OtherFence
         } else if has_result || !commit.follows(version) {
             Written::Conflict
@@ -150,6 +152,10 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
             apply(db, namespace, fence.shard, commit).await?;
             Written::Applied
         });
+    }
+    if let Some(first) = Written::counted(&answers) {
+        let count = query("UPDATE shards SET generation = generation + 1 WHERE namespace = ? AND shard = ?");
+        count.bind(namespace).bind(writes[first].0.shard).execute(db).await?;
     }
     Ok(answers)
 }

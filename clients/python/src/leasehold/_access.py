@@ -26,6 +26,9 @@ log = logging.getLogger("leasehold")
 LONG_TURN_S = 10
 # After a commit that failed with another code, the row may differ from the cached state.
 ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE")
+DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
+# A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
+WAITED_ENOUGH = 0.9
 
 
 class ShardLeft(Exception):
@@ -67,6 +70,8 @@ class Access:
     _queued = _committing = False
     # When it got the turn. Infinite before that, and once it has been logged.
     _began = math.inf
+    # The version that its commit expects. The object may be loaded again while a block runs (K12).
+    _version = 0
     _woken: asyncio.Future[None] | None = None
     _load_failure: Message | None = None
 
@@ -118,7 +123,7 @@ class Access:
 
     async def take_turn(self) -> None:
         """Returns when this is the first in the key's queue, and the object is loaded."""
-        cached = self.cached
+        cached, arrived = self.cached, now()
         if cached.turns:
             self._store.waiting_turns += 1
             cached.turns[0]._log_if_long()
@@ -129,10 +134,14 @@ class Access:
             await self.load()
         while cached.turns[0] is not self:
             await self.wait()
-        # No commit begins during a load, so a load's answer is never older than the cached state.
+        # K3.
+        if (waited := cached.failed_at - arrived) >= WAITED_ENOUGH * self._store.channel.timeout:
+            why = f"the database is away, and the turn has waited for {waited:.1f} s; it has not run, so try again"
+            raise object_error("STORE_UNAVAILABLE", f"{cached}: {why}")
+        # The holder answers in order, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
-        self._began = now()
+        self._began, self._version = now(), cached.version
 
     def _log_if_long(self) -> None:
         if (seconds := now() - self._began) >= LONG_TURN_S:
@@ -204,7 +213,7 @@ class Access:
         self._committing = True
         self.assignment.running.append(None)
         size = len(change.data or "") + len(change.result)
-        self._ask("commit", {"version": self.cached.version, **change.fields()}, answered, size)
+        self._ask("commit", {"version": self._version, **change.fields()}, answered, size)
         if (answer := await outcome)["type"] == "error":
             raise self._error(answer)
 
@@ -231,6 +240,7 @@ class Access:
         cached = self.cached
 
         def answered(answer: Message) -> None:
+            cached.failed_at = now() if answer.get("code") in DATABASE_IS_AWAY else 0.0
             on_answer(answer)
             self._store.cache.unpin(cached)
 

@@ -27,6 +27,7 @@ class Cached:
         "alarm_sets",
         "data",
         "encoded_here",
+        "failed_at",
         "key",
         "kind",
         "listeners",
@@ -34,6 +35,7 @@ class Cached:
         "loading",
         "pins",
         "shard",
+        "shared",
         "size",
         "turns",
         "undecodable",
@@ -51,6 +53,10 @@ class Cached:
         # How many turns have assigned to the alarm, or may have.
         self.alarm_sets = 0
         self.used_at = 0.0
+        # When its last request failed because the database was away. 0 if it succeeded.
+        self.failed_at = 0.0
+        # The decoded state that watchers share, once one has asked for it.
+        self.shared: tuple[Any] | None = None
         # The first has the turn, and the others wait for it.
         self.turns: list[Access] = []
         # Those who wait for the next load or commit, in order of arrival.
@@ -63,6 +69,15 @@ class Cached:
         except ObjectError:
             self.undecodable = True
             raise
+
+    def decode_shared(self) -> Any:
+        """The same value for each caller, until the state changes."""
+        if self.shared is None:
+            self.shared = (self.decode(),)
+        return self.shared[0]
+
+    def encoded(self) -> Encoded:
+        return self.kind.encode(self.key, self.decode_shared()) if self.data is None else self.data
 
     def __str__(self) -> str:
         return f"{self.kind.name} {self.key!r}"
@@ -132,6 +147,7 @@ class Cache:
         cached.pins -= 1
         if cached.pins or cached.shard.assignment.ended:
             return
+        cached.shared = None
         # A row that cannot be decoded is loaded for each use, so that a repair takes effect.
         if not cached.loaded or cached.undecodable:
             self._drop(cached)
@@ -150,8 +166,17 @@ class Cache:
         if not cached.shard.assignment.ended:
             size = size_of(data)
             self.bytes += size - cached.size
-            cached.data, cached.size = data, size
+            cached.data, cached.size, cached.shared = data, size, None
             self._make_room()
+
+    def drop_rows(self) -> None:
+        """K12: has every object loaded again. One that is in use keeps its data, since a block may run on it."""
+        for cached in list(self._unpinned):
+            self._drop(cached)
+        for cached in self.objects.values():
+            cached.loaded = False
+            for listener in cached.listeners:
+                listener.wake()
 
     def drop_shard(self, shard: CachedShard) -> None:
         del self._shards[shard.assignment]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, closing
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("leasehold")
 
 T = TypeVar("T")
+V = TypeVar("V")
 
 # A watcher's pause after a load that failed with one of these codes.
 RELOAD_PAUSE_S = 0.2
@@ -70,12 +71,23 @@ class Objects(Generic[T]):
             noted(error)
             raise
 
-    async def watch(self, key: str) -> AsyncGenerator[T, None]:
+    def watch(self, key: str, *, shared: bool = False) -> AsyncGenerator[T, None]:
         """Yields a copy of the state now and after each commit. A slow reader skips states.
 
         It ends when the shard begins to leave. After its first state, it waits for a database that is away.
+
+        Args:
+            key: The object's key.
+            shared: Decodes each state once, for all watchers that ask for this. They must not change it.
         """
-        seen = None
+        return self._watch(key, Cached.decode_shared if shared else Cached.decode)
+
+    def watch_encoded(self, key: str) -> AsyncGenerator[str | bytes, None]:
+        """Like `watch`, and yields each state as it is stored: JSON text, or the bytes of a codec."""
+        return self._watch(key, Cached.encoded)
+
+    async def _watch(self, key: str, view: Callable[[Cached], V]) -> AsyncGenerator[V, None]:
+        seen, pacer = None, self._shards._store.pacer
         try:
             with closing(self._access(key)) as access:
                 cached = access.cached
@@ -87,9 +99,12 @@ class Objects(Generic[T]):
                     elif seen == (cached.version, cached.data):
                         await access.listen()
                     else:
-                        seen, access.stays = (cached.version, cached.data), False
-                        yield cached.decode()
+                        await pacer.wait()
                         access.check()
+                        if cached.loaded:
+                            seen, access.stays = (cached.version, cached.data), False
+                            yield view(cached)
+                            access.check()
         except ShardLeft:
             if seen is None:
                 raise await self._shards._store.refusal(key) from None

@@ -12,6 +12,7 @@ from ._channel import Message
 from ._kind import MAX_KEY_BYTES, Kind, check_key
 from ._locating import Locator
 from ._not_mine import NotMine, no_shard
+from ._pacer import Pacer
 from ._request import current, noted
 from ._store_channel import StoreChannel
 from ._turn import last_turn
@@ -33,6 +34,7 @@ class Store:
         self.cache = Cache(options["cache_objects"], options["cache_bytes"], options["cache_idle_ms"] / 1000)
         self.channel = StoreChannel(options["store_timeout_ms"] / 1000)
         self.alarms = Alarms(self)
+        self.pacer = Pacer()
         self.waiting_turns = 0
         # The clock of alarms. The testkit replaces it.
         self.unix_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
@@ -47,6 +49,9 @@ class Store:
             self.channel.answer(message)
         elif message["type"] == "alarm":
             self.alarms.receive(message)
+        elif message["type"] == "drop_cache":
+            self.cache.drop_rows()
+            self.channel.tell({"type": "cache_dropped", "drop": message["drop"]})
 
     def admit(self, key: str) -> tuple[Assignment, bool]:
         """The assignment of `key`, and whether the caller's request or turn holds it already. Raises `ShardLeft`."""

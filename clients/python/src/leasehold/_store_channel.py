@@ -38,7 +38,7 @@ class StoreChannel:
     """It outlives connections: a request waits for the next one. Both queues are in the order of their deadlines."""
 
     def __init__(self, timeout: float) -> None:
-        self._timeout = timeout
+        self.timeout = timeout
         self.write: Callable[[bytes], None] | None = None
         self._lines = itertools.count(1)
         self._unsent: deque[Pending] = deque()
@@ -55,7 +55,7 @@ class StoreChannel:
             loop.call_soon(on_answer, failure("OVERLOADED", "too many loads and commits wait for the database"))
             return
         self._bytes += size
-        self._unsent.append(Pending(message, assignment, on_answer, size, now() + self._timeout))
+        self._unsent.append(Pending(message, assignment, on_answer, size, now() + self.timeout))
         self._flush_soon()
         if self._timer is None:
             self._timer = loop.call_later(WATCH_S, self._watch)

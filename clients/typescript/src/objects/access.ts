@@ -7,6 +7,8 @@ import type { Change } from "./wire.js";
 
 /** A turn that has run this long is logged when another has to wait for it. */
 const LONG_TURN_MS = 10_000;
+/** A turn that has waited for this part of the store's timeout fails with a request. Those who came just after it do too. */
+const WAITED_ENOUGH = 0.9;
 
 export class Access {
   readonly object: CachedObject;
@@ -72,7 +74,11 @@ export class Access {
     const turn = new Promise<void>((resolve) => {
       this.#onTurn = resolve;
     });
-    return this.wait(turn).then(() => this.#begin());
+    const arrived = shard.runtime.steadyClock();
+    return this.wait(turn).then(() => {
+      this.#failIfDatabaseIsAway(arrived);
+      return this.#begin();
+    });
   }
 
   /** Passes the turn on, or leaves the queue. */
@@ -113,6 +119,15 @@ export class Access {
     this.#began = Infinity;
     const what = `a turn holds up others, and has run for ${Math.floor(ms / 1000)} s; give its waits a timeout`;
     shard.runtime.member.host.logger.warn(`leasehold: ${address.kind} ${JSON.stringify(address.key)}: ${what}`);
+  }
+
+  #failIfDatabaseIsAway(arrived: number): void {
+    const { failedAt = arrived, shard } = this.object;
+    const waitedMs = failedAt - arrived;
+    if (waitedMs < WAITED_ENOUGH * shard.runtime.store.timeoutMs) return;
+    const why = `the database is away, and the turn has waited for ${Math.round(waitedMs)} ms; it has not run, so try again`;
+    const { kind, key } = this.object.address;
+    throw new ObjectError("STORE_UNAVAILABLE", `${kind} ${JSON.stringify(key)}: ${why}`);
   }
 
   #begin(): Row | Promise<Row> {

@@ -67,6 +67,8 @@ export interface OpenOptions {
 export interface WatchOptions {
   /** Ends the iteration without an error, also while it waits for a commit. */
   signal?: AbortSignal;
+  /** Decodes each state once, for all watchers that ask for this. They must not change it. Default: each gets a copy. */
+  shared?: boolean;
 }
 
 /** The objects of one kind. Each call may throw `NotMine` or an `ObjectError`. */

@@ -42,6 +42,11 @@ export class Cache {
     this.count--;
   }
 
+  /** Has every object loaded again (K12). */
+  dropRows(): void {
+    for (const objects of this.#objects.values()) for (const object of objects.values()) object.unload();
+  }
+
   /** Keeps `object` from being evicted. */
   unlist(object: CachedObject): void {
     const { older, newer } = object;

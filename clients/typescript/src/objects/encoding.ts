@@ -28,6 +28,18 @@ export function stateIn({ json, bytes }: WireState): Encoded | undefined {
   return typeof bytes === "string" ? encoded("bytes", bytes) : undefined;
 }
 
+const bytesOf = new WeakMap<Encoded, WeakRef<Uint8Array>>();
+
+/** JSON text, or bytes that all callers share. */
+export function storedForm(state: Encoded): string | Uint8Array {
+  if (state.format === "json") return state.text;
+  const known = bytesOf.get(state)?.deref();
+  if (known) return known;
+  const bytes = new Uint8Array(Buffer.from(state.text, "base64"));
+  bytesOf.set(state, new WeakRef(bytes));
+  return bytes;
+}
+
 export function isSame(a: Encoded | undefined, b: Encoded | undefined): boolean {
   return a?.text === b?.text && a?.format === b?.format;
 }

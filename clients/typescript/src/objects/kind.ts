@@ -9,16 +9,17 @@ import { Access } from "./access.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
 import { checkKey, idempotencyKeyIn } from "./checks.js";
 import { Draft } from "./draft.js";
-import { decodeResult, Encoding, encodeResult } from "./encoding.js";
+import { decodeResult, Encoding, encodeResult, storedForm } from "./encoding.js";
 import { hasCode, ObjectError, OutcomeUnknown } from "./errors.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
 import type { Runtime } from "./runtime.js";
 import { Warnings } from "./warnings.js";
-import { watchStates } from "./watch.js";
+import { type View, watchStates } from "./watch.js";
 
 const MAX_WAITING_TURNS = 1024;
 
+/** @internal */
 export class Kind<T> implements Objects<T> {
   readonly #runtime: Runtime;
   readonly #name: string;
@@ -76,13 +77,26 @@ export class Kind<T> implements Objects<T> {
     }
   }
 
-  async *watch(key: string, options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+  watch(key: string, options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+    const decode: View<T> = (object, row) => object.decode(this.#encoding, row.state);
+    return this.#watch(key, options, (object, row) => {
+      if (!options.shared) return decode(object, row);
+      object.shared ??= { state: decode(object, row) };
+      return object.shared.state as T;
+    });
+  }
+
+  watchEncoded(key: string, options: WatchOptions): AsyncGenerator<string | Uint8Array, void, undefined> {
+    return this.#watch(key, options, (_, row) => storedForm(row.state ?? this.#encoding.initial()));
+  }
+
+  async *#watch<V>(key: string, options: WatchOptions, view: View<V>): AsyncGenerator<V, void, undefined> {
     const { signal } = options;
     if (options instanceof AbortSignal || !(signal === undefined || signal instanceof AbortSignal)) {
       throw new TypeError("options: expected { signal }, with an AbortSignal");
     }
     try {
-      yield* watchStates(this.#find(key) ?? (await this.#refuse(key)), this.#encoding, signal);
+      yield* watchStates(this.#find(key) ?? (await this.#refuse(key)), view, signal);
     } catch (error) {
       await this.#fail(key, error);
     }
@@ -160,6 +174,20 @@ export class Kind<T> implements Objects<T> {
     const { member } = this.#runtime;
     return refuse(await whyNotMine(member, member.shards.shardOf(key)));
   }
+}
+
+/**
+ * Like {@link Objects.watch}, and yields each state as it is stored: JSON text, or the bytes of a codec.
+ * All watchers get the same bytes, and must not change them.
+ */
+export function watchEncoded<T>(
+  objects: Objects<T>,
+  key: string,
+  options: Omit<WatchOptions, "shared"> = {},
+): AsyncGenerator<string | Uint8Array, void, undefined> {
+  // It is no method, because services implement the interface in their tests.
+  if (!(objects instanceof Kind)) throw new TypeError("objects: expected what shards.objects returns");
+  return objects.watchEncoded(key, options);
 }
 
 function ifHeldByBlock(assignment: Assignment<unknown> | undefined): Assignment<unknown> | undefined {

@@ -9,6 +9,7 @@ import type { Incoming, Outgoing } from "./wire.js";
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
 const RECONNECT_AFTER_MS = 20;
+const QUESTIONS = new Set<Outgoing["type"]>(["load", "result", "commit"]);
 
 export class ObjectsLink {
   readonly #runtime: Runtime;
@@ -66,7 +67,7 @@ export class ObjectsLink {
 
   #write(line: Outgoing): boolean {
     const unsent = this.#batch.length + (this.#connection?.socket.writableLength ?? 0);
-    if (unsent > MAX_UNSENT_LENGTH && line.type !== "alarms" && line.type !== "alarm_done") return false;
+    if (unsent > MAX_UNSENT_LENGTH && QUESTIONS.has(line.type)) return false;
     if (this.#batch === "") setImmediate(() => this.#flush());
     this.#batch += `${stringify(line)}\n`;
     return true;
@@ -80,7 +81,7 @@ export class ObjectsLink {
 
 /** `JSON.stringify` is faster, and does unless an integer is too long for a `number`. */
 function stringify(line: Outgoing): string {
-  if (line.type === "alarms") return JSON.stringify(line);
+  if (!("epoch" in line)) return JSON.stringify(line);
   const version = line.type === "commit" ? line.version : undefined;
   if (typeof line.epoch !== "string" && typeof version !== "string") return JSON.stringify(line);
   return encode({ ...line, epoch: BigInt(line.epoch), version: version && BigInt(version) });

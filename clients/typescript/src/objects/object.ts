@@ -5,7 +5,7 @@ import type { Access } from "./access.js";
 import { type Encoded, type Encoding, stateIn } from "./encoding.js";
 import { hasCode, OutcomeUnknown } from "./errors.js";
 import type { ShardObjects } from "./shard.js";
-import type { Address, Change } from "./wire.js";
+import type { Address, Answers, Change, Question } from "./wire.js";
 
 /** An absent row has no state. */
 export interface Row {
@@ -26,6 +26,10 @@ export class CachedObject {
   loading: Promise<Row> | undefined;
   /** Whether a turn has assigned to the alarm since `onAlarm` began. */
   alarmAssigned = false;
+  /** When its last request failed because the database was away. Unset if it succeeded. */
+  failedAt: number | undefined;
+  /** The decoded state of `row` that watchers share, once one has asked for it. */
+  shared: { readonly state: unknown } | undefined;
   // These three belong to the cache.
   older: CachedObject | undefined;
   newer: CachedObject | undefined;
@@ -57,6 +61,12 @@ export class CachedObject {
     this.unpin();
   }
 
+  /** Its next use loads it again. A block that runs keeps the row that it began with. */
+  unload(): void {
+    this.#set(undefined);
+    this.touch();
+  }
+
   remove(): void {
     this.#set(undefined);
     this.#removed = true;
@@ -80,10 +90,7 @@ export class CachedObject {
     try {
       return encoding.decode(state);
     } catch (error) {
-      if (state && state === this.row?.state) {
-        this.#set(undefined);
-        this.touch();
-      }
+      if (state && state === this.row?.state) this.unload();
       throw error;
     }
   }
@@ -91,14 +98,14 @@ export class CachedObject {
   async storedResult(idempotencyKey: string): Promise<string | undefined> {
     const { store } = this.shard.runtime;
     if (!store.connected) await store.reconnection();
-    return (await store.ask({ type: "result", ...this.address, idempotency_key: idempotencyKey })).result ?? undefined;
+    return (await this.#ask({ type: "result", ...this.address, idempotency_key: idempotencyKey })).result ?? undefined;
   }
 
   /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
   async commit(change: Change, next: Row): Promise<void> {
-    const { store, cache } = this.shard.runtime;
+    const { cache } = this.shard.runtime;
     try {
-      const { version } = await store.ask({ type: "commit", ...this.address, version: next.version, ...change });
+      const { version } = await this.#ask({ type: "commit", ...this.address, version: next.version, ...change });
       this.#set({ version, state: next.state, alarm: next.alarm });
       cache.trim();
     } catch (error) {
@@ -111,17 +118,30 @@ export class CachedObject {
   async #fetch(): Promise<Row> {
     const { store, cache } = this.shard.runtime;
     if (!store.connected) await store.reconnection();
-    const answer = await store.ask({ type: "load", ...this.address });
+    const answer = await this.#ask({ type: "load", ...this.address });
     const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null };
     this.#set(row);
     cache.trim();
     return row;
   }
 
+  async #ask<Q extends Question>(question: Q): Promise<Answers[Q["type"]]> {
+    const { store, steadyClock } = this.shard.runtime;
+    try {
+      const answer = await store.ask(question);
+      this.failedAt = undefined;
+      return answer;
+    } catch (error) {
+      this.failedAt = hasCode(error, "STORE_UNAVAILABLE", "OUTCOME_UNKNOWN") ? steadyClock() : undefined;
+      throw error;
+    }
+  }
+
   #set(row: Row | undefined): void {
     if (this.#removed) return;
     this.shard.runtime.cache.bytes += (row?.state?.size ?? 0) - (this.row?.state?.size ?? 0);
     this.row = row;
+    this.shared = undefined;
     if (this.watchers) for (const wake of this.watchers) wake();
   }
 }

@@ -11,6 +11,7 @@ import { Cache } from "./cache.js";
 import { checkKind } from "./checks.js";
 import { Kind } from "./kind.js";
 import { Metrics } from "./metrics.js";
+import { Pacer } from "./pacer.js";
 import { ShardObjects } from "./shard.js";
 import { Store, type Write } from "./store.js";
 import type { Incoming } from "./wire.js";
@@ -28,6 +29,7 @@ export class Runtime {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
+  readonly pacer = new Pacer();
   readonly wallClock: () => number;
   readonly steadyClock: Clock;
   readonly #alarms = new Alarms(this);
@@ -70,6 +72,9 @@ export class Runtime {
 
   receive(line: Exclude<Incoming, Hello>): void {
     if (line.type === "alarm") this.#alarms.onDue(line);
-    else this.store.receive(line);
+    else if (line.type === "drop_cache") {
+      this.cache.dropRows();
+      this.store.tell({ type: "cache_dropped", drop: line.drop });
+    } else this.store.receive(line);
   }
 }

@@ -23,7 +23,7 @@ interface Pending {
 }
 
 export class Store {
-  readonly #timeoutMs: number;
+  readonly timeoutMs: number;
   readonly #logger: Logger;
   /** In the order of their deadlines. */
   readonly #pending = new Map<number, Pending>();
@@ -37,7 +37,7 @@ export class Store {
 
   constructor(logger: Logger, timeoutMs = 10_000) {
     this.#logger = logger;
-    this.#timeoutMs = timeoutMs;
+    this.timeoutMs = timeoutMs;
   }
 
   get connected(): boolean {
@@ -65,7 +65,7 @@ export class Store {
   async reconnection(): Promise<void> {
     if (this.#waiting >= MAX_UNDER_WAY) throw overloaded();
     this.#waiting++;
-    await this.#reconnected.next(this.#timeoutMs);
+    await this.#reconnected.next(this.timeoutMs);
     this.#waiting--;
   }
 
@@ -75,7 +75,7 @@ export class Store {
       if (!this.#write) throw new ObjectError("STORE_UNAVAILABLE", "the holder cannot be reached");
       const line = ++this.#line;
       if (this.#pending.size >= MAX_UNDER_WAY || !this.#write({ line, ...question })) throw overloaded();
-      const lastTick = this.#ticks + Math.ceil((this.#timeoutMs + ANSWER_MARGIN_MS) / TICK_MS);
+      const lastTick = this.#ticks + Math.ceil((this.timeoutMs + ANSWER_MARGIN_MS) / TICK_MS);
       const isCommit = question.type === "commit";
       this.#pending.set(line, { isCommit, lastTick, resolve: resolve as Pending["resolve"], reject });
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
@@ -102,7 +102,7 @@ export class Store {
     for (const [line, pending] of this.#pending) {
       if (pending.lastTick >= this.#ticks) return;
       this.#pending.delete(line);
-      giveUp(pending, `the holder did not answer within ${this.#timeoutMs + ANSWER_MARGIN_MS} ms`);
+      giveUp(pending, `the holder did not answer within ${this.timeoutMs + ANSWER_MARGIN_MS} ms`);
     }
     clearInterval(this.#timer);
     this.#timer = undefined;

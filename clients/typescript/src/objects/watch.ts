@@ -2,17 +2,20 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Deferred, unlessAborted } from "../waiting.js";
-import { type Encoding, isSame } from "./encoding.js";
+import { isSame } from "./encoding.js";
 import { hasCode } from "./errors.js";
 import type { CachedObject, Row } from "./object.js";
 
 const LOAD_AGAIN_AFTER_MS = 250;
 
-export async function* watchStates<T>(
+/** What a watcher gets of the object's present row. */
+export type View<V> = (object: CachedObject, row: Row) => V;
+
+export async function* watchStates<V>(
   object: CachedObject,
-  encoding: Encoding<T>,
+  view: View<V>,
   signal: AbortSignal | undefined,
-): AsyncGenerator<T, void, undefined> {
+): AsyncGenerator<V, void, undefined> {
   const watcher = new Watcher(object, signal);
   let shown: Row | undefined;
   try {
@@ -21,8 +24,10 @@ export async function* watchStates<T>(
       if (!row) await (shown ? watcher.loadAgain() : watcher.load());
       else if (shown && isSame(row.state, shown.state)) await watcher.nextChange();
       else {
-        shown = row;
-        yield object.decode(encoding, row.state);
+        await object.shard.runtime.pacer.wait();
+        if (!watcher.isActive || !object.row) continue;
+        shown = object.row;
+        yield view(object, shown);
       }
     }
   } catch (error) {
@@ -79,6 +84,7 @@ class Watcher {
   readonly stop = (): void => {
     if (!this.#object.watchers?.delete(this.#wake)) return;
     for (const each of this.#signals) each.removeEventListener("abort", this.stop);
+    if (this.#object.watchers.size === 0) this.#object.shared = undefined;
     this.#stopped.abort();
     this.#object.unpin();
     this.#wake();

@@ -24,7 +24,10 @@ export interface Change extends WireState {
 export type Commit = { type: "commit"; version: WireInteger } & Address & Change;
 export type Question = Commit | (Address & ({ type: "load" } | { type: "result"; idempotency_key: string }));
 /** A line that gets no answer. */
-export type Notice = { type: "alarms"; kind: string; max: number } | ({ type: "alarm_done"; failed?: true } & Address);
+export type Notice =
+  | { type: "alarms"; kind: string; max: number }
+  | ({ type: "alarm_done"; failed?: true } & Address)
+  | { type: "cache_dropped"; drop: number };
 export type Outgoing = (Question | Notice) & { line: number };
 
 export interface Answers {
@@ -35,4 +38,5 @@ export interface Answers {
 
 export type Answer = Answers[keyof Answers];
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
-export type Incoming = Hello | Answer | DueAlarm | Failure;
+export type DropCache = { type: "drop_cache"; drop: number };
+export type Incoming = Hello | Answer | DueAlarm | DropCache | Failure;

@@ -119,7 +119,7 @@ fn fenced<'a, T: for<'r> FromRow<'r, PgRow>>(
         .bind(each(fences, |it| it.shard.cast_signed()))
         .bind(each(fences, |it| it.epoch.cast_signed()))
         .bind(each(fences, |it| &*it.writer))
-        .bind(each(fences, |it| it.generation.cast_signed()))
+        .bind(each(fences, columns::generation))
 }
 
 /// The action, time and failures of write.sql.
@@ -146,13 +146,12 @@ impl ObjectStore for PostgresObjectStore {
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
         let rows = self.run(&self.writers, fenced(include_str!("acquire.sql"), namespace, fences)).await?;
-        let judge = |(fence, (is_taken, epoch, writer, generation)): (&&Fence, (bool, i64, String, i64))| {
-            let (epoch, generation) = (epoch.cast_unsigned(), generation.cast_unsigned());
-            match (is_taken, fence.may_replace(&Fence { shard: fence.shard, epoch, writer: writer.into(), generation }))
-            {
-                (true, _) => Acquired::Yes,
-                (false, true) => Acquired::Locked,
-                (false, false) => Acquired::Fenced(epoch),
+        let judge = |(fence, (taken, epoch, writer, generation)): (&&Fence, (Option<i64>, i64, String, i64))| {
+            let stored = columns::fence(fence.shard, (epoch, writer, generation));
+            match taken {
+                Some(writes) => Acquired::Yes { writes: writes.cast_unsigned() },
+                None if fence.may_replace(&stored) => Acquired::Locked,
+                None => Acquired::Fenced(stored.epoch),
             }
         };
         Ok(fences.iter().zip(rows).map(judge).collect())

@@ -1,5 +1,5 @@
 SELECT coalesce((
-           SELECT (s.epoch, s.writer, s.generation) = (g.epoch, g.writer, g.generation)
+           SELECT (s.epoch, s.writer, s.generation >> 40) = (g.epoch, g.writer, g.generation >> 40) AND s.generation >= g.generation
            FROM shards s WHERE s.namespace = $1 AND s.shard = g.shard
        ), false),
        f.version, f.size,

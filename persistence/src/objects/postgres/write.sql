@@ -1,5 +1,6 @@
 -- Each write first locks its shard's record, on the condition that it is the writer's. So the next owner's acquisition comes
 -- wholly before it or wholly after it. Nothing waits for a lock, so one key cannot hold up the others.
+-- The low 40 bits of `generation` count writes.
 --
 -- Rows are looked up one by one and changed by ctid, which gives the same plan for a table of any size.
 WITH given AS (
@@ -12,8 +13,8 @@ WITH given AS (
     SELECT g.*, o.place, CASE
         WHEN (
             SELECT true FROM shards s WHERE s.namespace = $1 AND s.shard = g.shard
-                AND (s.epoch, s.writer, s.generation) = (g.epoch, g.writer, g.generation)
-            FOR SHARE SKIP LOCKED
+                AND (s.epoch, s.writer, s.generation >> 40) = (g.epoch, g.writer, g.generation >> 40) AND s.generation >= g.generation
+            FOR NO KEY UPDATE SKIP LOCKED
         ) IS NULL THEN 'other fence'
         WHEN g.action <> 'postpone' AND g.version <> coalesce(o.version, 0) THEN 'conflict'
         WHEN g.idempotency_key IS NOT NULL AND (
@@ -26,6 +27,9 @@ WITH given AS (
     FROM given g LEFT JOIN LATERAL (
         SELECT ctid AS place, version FROM objects WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1
     ) o ON true
+), counted AS (
+    UPDATE shards SET generation = generation + 1
+    WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
 ), created AS (
     INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
     SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged

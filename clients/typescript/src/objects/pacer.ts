@@ -1,0 +1,37 @@
+/** Spreads the work of many watchers over iterations of the event loop (K8). */
+
+import { setImmediate as nextIteration } from "node:timers/promises";
+import { unscoped } from "../scope.js";
+
+/** How long watchers may run in one iteration of the event loop. */
+const SLICE_MS = 5;
+
+export class Pacer {
+  #waiting: (() => void)[] = [];
+  #running = false;
+
+  /** Lets callers go on in order of arrival. A slice also counts what they do before they wait for I/O. */
+  wait(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#waiting.push(resolve);
+      if (!this.#running) void unscoped(() => this.#run());
+    });
+  }
+
+  async #run(): Promise<void> {
+    this.#running = true;
+    let sliceEnd = performance.now() + SLICE_MS;
+    while (this.#waiting.length > 0) {
+      for (const wake of this.#waiting.splice(0)) {
+        if (performance.now() >= sliceEnd) {
+          await nextIteration();
+          sliceEnd = performance.now() + SLICE_MS;
+        }
+        wake();
+        // Lets that watcher run before the clock is read again.
+        await Promise.resolve();
+      }
+    }
+    this.#running = false;
+  }
+}

@@ -1,0 +1,47 @@
+//! Sees to it that the application drops its cache when the database has gone back (K12).
+
+use crate::protocol::Reply;
+use leasehold_shards::Lease;
+use leasehold_shards::extension::AnyShards;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// How long the application has to confirm. A client of 0.1.2 never does.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// A `drop_cache` that the application has not confirmed.
+pub(super) struct CacheDrop {
+    number: u64,
+    deadline: Instant,
+    /// The assignments of which it may have stale rows.
+    leases: Vec<Lease>,
+}
+
+impl CacheDrop {
+    /// It replaces an `earlier` one, and keeps that deadline.
+    pub fn new(number: u64, shards: &AnyShards, earlier: Option<Self>) -> Self {
+        let deadline = earlier.map_or_else(|| Instant::now() + PATIENCE, |earlier| earlier.deadline);
+        Self { number, deadline, leases: (0..shards.shard_count()).filter_map(|shard| shards.lease(shard)).collect() }
+    }
+
+    pub const fn line(&self) -> Reply {
+        Reply::DropCache { drop: self.number }
+    }
+
+    pub const fn is_confirmed_by(&self, number: u64) -> bool {
+        self.number == number
+    }
+
+    pub fn overdue(&self) -> impl Future<Output = ()> + use<> {
+        sleep_until(self.deadline)
+    }
+
+    /// Ends the assignments, since no client keeps a row beyond those. The manager assigns them again, under new epochs.
+    pub fn enforce(self) {
+        tracing::warn!(
+            shards = self.leases.len(),
+            "the application has not dropped its cache, so its shards get new epochs; upgrade its package"
+        );
+        self.leases.iter().for_each(|lease| lease.fenced(lease.epoch()));
+    }
+}

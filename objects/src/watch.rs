@@ -1,0 +1,102 @@
+//! Follows the committed row of one object (K8).
+
+use crate::cache::InUse;
+use crate::storage::Row;
+use crate::{Error, lock};
+use futures::stream::{self, BoxStream, StreamExt};
+use std::any::Any;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
+
+/// How long a watcher waits before it loads its object again.
+const RELOAD_PAUSE: Duration = Duration::from_millis(500);
+/// If an object has more watchers, they get each change one after the other.
+const MAX_UNPACED: usize = 16;
+
+/// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. It waits for none.
+pub(crate) struct Pacer {
+    /// It needs no bound of its own: each watcher waits once at a time.
+    waiting: mpsc::UnboundedSender<oneshot::Sender<()>>,
+}
+
+impl Pacer {
+    /// Its task ends when it is dropped.
+    pub fn start() -> Self {
+        let (waiting, mut queue) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+        tokio::spawn(async move {
+            while let Some(watcher) = queue.recv().await {
+                if watcher.send(()).is_ok() {
+                    tokio::task::yield_now().await;
+                }
+            }
+        });
+        Self { waiting }
+    }
+
+    async fn wait(&self) {
+        let (wake, woken) = oneshot::channel();
+        // Both fail only when the runtime ends.
+        self.waiting.send(wake).ok();
+        woken.await.ok();
+    }
+}
+
+/// The last state that was decoded for the watchers of one object, with its row. It ends with the last of them.
+#[derive(Default)]
+pub(crate) struct SharedState(Mutex<Option<(Row, Arc<dyn Any + Send + Sync>)>>);
+
+impl SharedState {
+    pub fn of<T: Any + Send + Sync>(
+        &self,
+        row: &Row,
+        decode: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<Arc<T>, Error> {
+        let mut last = lock(&self.0);
+        let known = last.as_ref().filter(|(known, _)| known == row);
+        if let Some(state) = known.and_then(|(_, state)| Arc::clone(state).downcast().ok()) {
+            return Ok(state);
+        }
+        let state = Arc::new(decode()?);
+        *last = Some((row.clone(), state.clone()));
+        Ok(state)
+    }
+}
+
+/// What `view` makes of the row, now and after each change, until the shard begins to leave.
+pub(crate) fn follow<V: Send + 'static>(
+    object: InUse,
+    view: impl Fn(&InUse, &Row) -> Result<V, Error> + Send + Sync + 'static,
+) -> BoxStream<'static, Result<V, Error>> {
+    let mut rows = object.subscribe();
+    rows.mark_changed();
+    let views = stream::try_unfold((object, rows, view), |(object, mut rows, view)| async move {
+        let row = tokio::select! {
+            biased;
+            () = object.lease.ending() => None,
+            row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
+        };
+        Ok(row.map(|row| view(&object, &row)).transpose()?.map(|value| (value, (object, rows, view))))
+    });
+    views.boxed()
+}
+
+/// Waits for the next committed row. After an unknown outcome or a restore, that takes loading the object again.
+async fn next_row(object: &InUse, rows: &mut watch::Receiver<Option<Row>>) -> Result<Row, Error> {
+    rows.changed().await.expect("the object is the sender");
+    loop {
+        if object.watchers() > MAX_UNPACED {
+            object.pacer().wait().await;
+        }
+        if let Some(row) = rows.borrow_and_update().clone() {
+            return Ok(row);
+        }
+        match object.row().await {
+            Err(Error::StoreUnavailable(_) | Error::Overloaded(_) | Error::TurnCancelled(_)) => {
+                sleep(RELOAD_PAUSE).await
+            }
+            loaded => drop(loaded?),
+        }
+    }
+}
