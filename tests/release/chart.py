@@ -355,7 +355,7 @@ def check_released_values_keep_their_effect() -> None:
     say("every value of the last release is still known, and has its effect")
     released = ROOT / "tests/compat/ef044e5/helm"
     render(f"--values={released}/defaults.yaml", "--set=strictValues=true")
-    manifests = render(f"--values={released}/new.yaml")
+    manifests = run("helm", "template", "l", CHART, f"--values={released}/new.yaml")
     missing = [text for text in re.findall(r"  #= (.*)", (released / "new.yaml").read_text()) if text not in manifests]
     expect(not missing, f"the rendered chart lacks {missing}")
 
