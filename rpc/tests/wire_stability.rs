@@ -86,6 +86,14 @@ fn the_descriptors_are_those_of_the_snapshot() {
     assert_eq!(committed, now, "the protocol grew; LEASEHOLD_BLESS=1 accepts that");
 }
 
+/// Nothing rewrites the copy of a release.
+#[test]
+fn the_descriptors_have_all_that_the_last_release_had() {
+    let (now, released) = (rendered(), include_str!("../../tests/compat/ef044e5/leasehold.v1.txt"));
+    let gone: Vec<_> = released.lines().filter(|line| !now.lines().any(|other| other == *line)).collect();
+    assert!(gone.is_empty(), "an older peer relies on these:\n{}", gone.join("\n"));
+}
+
 /// R4
 #[test]
 fn a_push_has_no_field_that_could_move_a_deadline_and_can_never_get_one() {

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use witnesses::{records_open_whole_on_etcd, records_open_whole_on_postgres, records_open_whole_on_sqlite};
 
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "frozen with its release")]
@@ -17,12 +18,17 @@ mod format_3;
 #[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b1b0871/program.rs"]
 mod moves_program;
+#[rustfmt::skip]
+#[allow(clippy::all, reason = "frozen with its release")]
+#[path = "../compat/ef044e5/program.rs"]
+mod objects_program;
 mod records;
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b796a97/program.rs"]
 mod shards_program;
 mod usage;
+mod witnesses;
 
 fn released(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(release).join(name)
@@ -146,10 +152,15 @@ impl Restored<'_> {
     }
 }
 
-fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &str) {
-    // The executors' loopback addresses are part of the data, so two runs take turns.
+/// The executors' loopback addresses are part of the data, so two runs take turns.
+fn lock_addresses(world: &str) -> File {
     let lock = File::create(std::env::temp_dir().join(format!("leasehold-compat-{world}.lock"))).unwrap();
     wait_for("another run of this test to end", || lock.try_lock().ok());
+    lock
+}
+
+fn opens_whole(release: &str, place: &Place, world: &str, store: &str, oplogs: &str) {
+    let _addresses = lock_addresses(world);
     let expected = released_json(release, "expected.json")["worlds"][world].take();
     let cluster = format!("cluster.name={}", string(&expected["cluster"]));
     let mut settings = vec![
@@ -282,3 +293,14 @@ macro_rules! release {
 release!(release_43c2e39, "43c2e39", agents_program);
 release!(release_b796a97, "b796a97", shards_program);
 release!(release_b1b0871, "b1b0871", moves_program);
+
+/// Its oplogs, archives and earlier records are those of b1b0871. `tests/objects` opens its objects.
+mod release_ef044e5 {
+    release!("ef044e5": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
+    release!("ef044e5": sample_configurations_are_accepted);
+
+    #[test]
+    fn its_program_builds_and_runs() {
+        super::objects_program::main();
+    }
+}

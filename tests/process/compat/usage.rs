@@ -3,6 +3,7 @@
 use crate::curl::curl;
 use crate::processes::{PATIENCE, Place};
 use leasehold::router::{Router, RouterSettings};
+use leasehold_model::membership::Routing;
 use leasehold_model::message::Invocation;
 use leasehold_model::{Address, AgentId, CallError, Refusal};
 use leasehold_rpc::api::*;
@@ -21,7 +22,9 @@ async fn a_routers_methods_can_be_called_by_path() {
     let router = Router::new(managers, Arc::new(dial), RouterSettings::default());
     timeout(PATIENCE, Router::subscribe(&router).wait_for(Option::is_some)).await.unwrap().unwrap();
     assert!(Router::route(&router, &"counter/a".parse().unwrap()).is_some());
-    assert!(Router::routing(&router).is_some());
+    // A program may name every field, so the struct cannot get another.
+    let Routing { table, members, parked, reconnect_grace, sent_at_ms } = Router::routing(&router).unwrap().0;
+    assert_eq!(Routing { members, reconnect_grace, sent_at_ms, ..Routing::from(table) }.parked, parked);
     let inner: &leasehold_gateway::router::Router = &router;
     assert_eq!(Router::not_ready(&router), inner.not_ready());
     assert!(std::ptr::eq(Router::metrics(&router), inner.metrics()));
