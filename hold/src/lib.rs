@@ -4,15 +4,15 @@
 //!
 //! ```text
 //! listener ─ greeted connections ─▶ session ◀─ callbacks ─ relay ◀─ leasehold-shards
-//!                                    ├ ledger        what the application was told of each shard
+//!                                    ├ assignments   what the application was told of each shard
 //!                                    ├ reservations  what it has reserved
 //!                                    ├ objects       its second connection, and the database
 //!                                    └ membership    waits for a predecessor, joins, leaves
 //! ```
 
+mod assignments;
 mod connection;
 mod identity_folder;
-mod ledger;
 mod listener;
 mod lock;
 mod membership;

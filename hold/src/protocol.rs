@@ -77,6 +77,9 @@ pub struct Claim {
     pub(crate) unfit: Option<String>,
     #[serde(default)]
     pub(crate) leave: bool,
+    /// The application woke past its deadline, and asks which of its assignments go on.
+    #[serde(default)]
+    pub(crate) resume: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -160,6 +163,8 @@ pub(crate) enum Reply {
         version: u32,
         holder: String,
         grace_ms: u64,
+        /// It answers [`Claim::resume`].
+        resumes: bool,
     },
     Shards(Box<Answer>),
     Location {
@@ -240,6 +245,8 @@ pub(crate) struct Answer {
     pub(crate) leaving: BTreeMap<u32, u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) why: BTreeMap<u32, &'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) resumed: Option<Vec<u32>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) prepare: Vec<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -1,7 +1,7 @@
 //! The conversation with one application, over any number of connections.
 
+use crate::assignments::Assignments;
 use crate::connection::Connection;
-use crate::ledger::Ledger;
 use crate::listener::{Greeted, Listener};
 use crate::membership::Membership;
 use crate::options::Options;
@@ -84,7 +84,9 @@ async fn fail(connection: Option<Connection>, error: Error) -> Result<(), Error>
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
     Speaking,
-    /// Every promise has ended.
+    /// Every promise has ended, but no leader could take its shards. They are kept for when it wakes.
+    Stalled,
+    /// Every promise has ended, and the leader is told so.
     Silent,
     /// It has ended, or another has taken its place.
     Gone,
@@ -97,7 +99,7 @@ struct Session<'a> {
     stall_timeout: Duration,
     grace: Duration,
     connection: Option<Connection>,
-    ledger: Ledger,
+    assignments: Assignments,
     reservations: Reservations,
     health: Health,
     /// What the application says of itself.
@@ -123,7 +125,7 @@ impl<'a> Session<'a> {
             stall_timeout: options.stall_timeout,
             grace: options.grace,
             connection: None,
-            ledger: Ledger::new(options.grace),
+            assignments: Assignments::new(options.grace, options.stall_timeout),
             reservations: Reservations::default(),
             health: Health::Speaking,
             unfit: None,
@@ -167,7 +169,7 @@ impl<'a> Session<'a> {
     }
 
     fn hello(&self) -> Reply {
-        Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace) }
+        Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace), resumes: true }
     }
 
     /// The end of a connection proves nothing, so it releases nothing.
@@ -185,29 +187,30 @@ impl<'a> Session<'a> {
 
     /// Hands everything over at once. Reservations stay until the membership has ended, so that their slots linger.
     fn abandon(&mut self, why: &str) {
-        if self.ledger.len() > 0 {
-            tracing::error!(shards = self.ledger.len(), "{why}; its shards are handed over without a flush");
+        if self.assignments.len() > 0 {
+            tracing::error!(shards = self.assignments.len(), "{why}; its shards are handed over without a flush");
         }
         self.give_up(Health::Gone);
         self.unfit = Some(why.to_owned());
         self.report_fitness();
         self.disconnect();
-        self.ledger.clear();
+        self.assignments.clear();
         self.membership.leaving.set(()).ok();
     }
 
     /// The application has failed. The leader learns what it was loading, since one of those shards may be the cause.
     fn give_up(&mut self, health: Health) {
-        if let (Health::Speaking, Some(shards)) = (std::mem::replace(&mut self.health, health), self.shards()) {
+        let before = std::mem::replace(&mut self.health, health);
+        if let (Health::Speaking | Health::Stalled, Some(shards)) = (before, self.shards()) {
             let since = if health == Health::Silent { self.answered_at } else { Instant::now() }.into_std();
             AnyShards::new(shards)
-                .describe_failure(Failure { loading: self.ledger.loading().map(ShardId).collect(), since });
+                .describe_failure(Failure { loading: self.assignments.loading().map(ShardId).collect(), since });
         }
     }
 
     fn note(&mut self, callback: Callback) {
         if self.health != Health::Gone {
-            self.ledger.note(Instant::now(), callback);
+            self.assignments.note(Instant::now(), callback);
         }
     }
 
@@ -247,11 +250,11 @@ impl<'a> Session<'a> {
         if claim.line <= self.claim.0 && self.answers > 0 {
             return;
         }
-        if self.health == Health::Silent {
+        if self.is_silent() {
             tracing::info!("the application speaks again");
         }
         (self.health, self.claim) = (Health::Speaking, (claim.line, Some(Instant::now())));
-        self.ledger.hear(&claim);
+        self.assignments.hear(&claim);
         self.reservations.hear(&claim);
         if claim.have.is_empty() {
             self.membership.holds_nothing.set(()).ok();
@@ -264,7 +267,7 @@ impl<'a> Session<'a> {
 
     fn locate(&self, shards: &Shards<Relay>, &Locate { line, shard }: &Locate) -> Reply {
         // Entering would count a call.
-        let refusal = if self.ledger.owns(shard) { None } else { shards.enter_shard(shard).err() };
+        let refusal = if self.assignments.owns(shard) { None } else { shards.enter_shard(shard).err() };
         let (reason, message) = match &refusal {
             Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
             None => ("HANDOFF_IN_PROGRESS", format!("shard {shard} is loading here; try again")),
@@ -277,14 +280,9 @@ impl<'a> Session<'a> {
     /// Does what is due. Returns when to look again.
     fn act(&mut self) -> Instant {
         let now = Instant::now();
-        self.ledger.expire(now);
-        if self.health == Health::Speaking && self.claim.1.is_none() && now >= self.silent_at {
-            if !self.has_left {
-                tracing::warn!(shards = self.ledger.len(), "the application is silent; its shards go to others");
-            }
-            self.give_up(Health::Silent);
-        }
-        if let Some(shards) = self.shards().filter(|_| self.health == Health::Silent) {
+        self.assignments.expire(now);
+        self.watch_silence(now);
+        if let Some(shards) = self.shards().filter(|_| self.is_silent()) {
             self.reservations.expire(shards.quotas(), now - self.silent_at);
         }
         self.report_fitness();
@@ -295,7 +293,8 @@ impl<'a> Session<'a> {
             settled: self.shards().is_some_and(Shards::settled),
             left: self.has_left,
         };
-        let has_news = self.told.as_ref() != Some(&status) || (self.ledger.has_changed() && self.shards().is_some());
+        let has_news =
+            self.told.as_ref() != Some(&status) || (self.assignments.has_changed() && self.shards().is_some());
         match self.claim.1 {
             Some(read) if has_news || now >= self.next_beat => self.answer(now, read, status),
             Some(_) => return self.next_beat.min(now + TICK),
@@ -304,10 +303,34 @@ impl<'a> Session<'a> {
         now + TICK
     }
 
+    fn is_silent(&self) -> bool {
+        matches!(self.health, Health::Stalled | Health::Silent)
+    }
+
+    /// W13: a silent application is reported only to a leader that grants. One that cannot store a move now would make it
+    /// after the outage, when the application may be well again.
+    fn watch_silence(&mut self, now: Instant) {
+        let falls_silent = self.health == Health::Speaking && self.claim.1.is_none() && now >= self.silent_at;
+        if !falls_silent && self.health != Health::Stalled {
+            return;
+        }
+        let shards = self.assignments.len();
+        let has_no_leader = |it: &Shards<Relay>| !it.valid_for().is_zero() && !AnyShards::new(it).has_leader();
+        if shards == 0 || !self.shards().is_some_and(has_no_leader) {
+            if !self.has_left {
+                tracing::warn!(shards, "the application is silent; its shards go to others");
+            }
+            self.give_up(Health::Silent);
+        } else if falls_silent {
+            tracing::warn!(shards, "the application is silent; it keeps its shards while no leader grants");
+            self.health = Health::Stalled;
+        }
+    }
+
     fn report_fitness(&self) {
         let silent = (self.health == Health::Silent).then_some("the application is silent");
         match (self.shards(), silent.or(self.unfit.as_deref())) {
-            (Some(shards), Some(why)) if self.health != Health::Speaking => shards.failed(why),
+            (Some(shards), Some(why)) if matches!(self.health, Health::Silent | Health::Gone) => shards.failed(why),
             (Some(shards), Some(why)) => shards.unfit(why),
             (Some(shards), None) => shards.fit(),
             (None, _) => {}
@@ -317,14 +340,11 @@ impl<'a> Session<'a> {
     /// Answers the latest claim. The application sent it before `read`, so it counts every time from no later than that.
     fn answer(&mut self, now: Instant, read: Instant, status: Status) {
         (self.answers, self.answered_at) = (self.answers + 1, now);
-        // Read before the shards: a deadline of a later lease is set only after those of the earlier one are over.
-        let lease_left = self.shards().map_or(Duration::ZERO, Shards::valid_for);
-        let valid = if lease_left.is_zero() { lease_left } else { self.stall_timeout.min(now - read + lease_left) };
-        let mut answer =
-            Answer { answer: self.answers, to: self.claim.0, valid_ms: millis(valid), status, ..Answer::default() };
-        if self.shards().is_some() {
-            self.ledger.tell(now, read, &mut answer);
+        let mut answer = Answer { answer: self.answers, to: self.claim.0, status, ..Answer::default() };
+        if let Some(shards) = self.shards() {
+            self.assignments.tell(now, read, shards.valid_for(), &mut answer);
         }
+        let valid = Duration::from_millis(answer.valid_ms);
         answer.lost_reservations = self.reservations.lost();
         let beat = if valid.is_zero() { TICK } else { (valid / 12).clamp(SHORTEST_BEAT, LONGEST_BEAT) };
         // Near the end of a lease `valid` is too short to expect the next claim within it.

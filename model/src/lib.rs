@@ -31,6 +31,7 @@
 //! | [`leader`] | the manager's decisions |
 //! | [`history`] | what moved, why, and how long it was not served |
 //! | [`holder`] | the executor's decisions |
+//! | [`ledger`] | what a holder has promised the application beside it |
 //! | [`election`] | one manager process standing for leadership |
 //! | [`archive`] | where archived entries are, as an operator writes it |
 //! | [`secret`] | what of a URL may be shown |
@@ -63,6 +64,7 @@ pub mod host_report;
 pub mod ids;
 pub mod leader;
 pub mod lease;
+pub mod ledger;
 pub mod membership;
 pub mod message;
 pub mod oplog;

@@ -8,6 +8,7 @@ use leasehold_model::{ShardCount, ShardId};
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 pub use crate::problem::{response as problem_response, unknown as unknown_response};
@@ -138,6 +139,12 @@ impl AnyShards {
     /// Adds to [`Shards::metrics`].
     pub fn register_metrics<T>(&self, register: impl FnOnce(&mut Registry) -> T) -> T {
         register(&mut lock(&self.member.metrics))
+    }
+
+    /// Whether a leader grants, as far as this process knows.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        self.member.has_leader.load(Ordering::Relaxed)
     }
 
     /// Gives the details that the leader hears with the next [`Shards::failed`].

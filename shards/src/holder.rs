@@ -30,6 +30,7 @@ use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -254,7 +255,12 @@ impl<H: Handler> ShardHost for Link<H> {
     }
 
     fn advise(&self, advice: Option<&Advice>) {
+        self.host.member.has_leader.store(true, Ordering::Relaxed);
         self.host.advise(advice);
+    }
+
+    fn leader_missing(&self) {
+        self.host.member.has_leader.store(false, Ordering::Relaxed);
     }
 
     fn is_alive(&self) -> bool {

@@ -45,6 +45,8 @@ pub(crate) struct Member {
     pub(crate) failed: AtomicBool,
     /// The details of that failure, if they are known.
     pub(crate) failure: Mutex<Option<Failure>>,
+    /// Whether a leader has granted since the last failed call or extension by witnesses.
+    pub(crate) has_leader: AtomicBool,
     /// Who hears of each shard that has loaded.
     pub(crate) observers: Mutex<Vec<UnboundedSender<Lease>>>,
     /// Set when the first lease is live.
@@ -107,6 +109,7 @@ impl Member {
             unfit: watch::Sender::new(None),
             failed: AtomicBool::new(false),
             failure: Mutex::default(),
+            has_leader: AtomicBool::new(false),
             observers: Mutex::default(),
             joined: SetOnce::new(),
             settled: SetOnce::new(),

@@ -94,7 +94,8 @@ def test_a_call_after_the_event_loop_was_blocked_past_valid_ms_is_refused_before
     world.cluster(1)
     h1 = world.start("h1", stall_timeout=1)
     held = h1.holds(1)
-    # While the package asks why, the shard may come back under a new epoch.
+    # Only the holder's word could let the assignment go on.
+    h1.holder().freeze()
     assert h1.ask("enter", shard=0, block=1.1) != {"epoch": held[0]}
 
 

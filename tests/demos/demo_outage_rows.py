@@ -8,6 +8,7 @@ from demo_cluster import Failed, wait_for
 from demo_ha_cluster import MANAGERS
 from demo_network import CONTROL
 from demo_outage_cluster import HOSTS, LOAD_S, PLAIN_LEASE_S, WITNESS_LEASE_S
+from demo_outage_stall import stalled_application
 from demo_outage_trial import CALLERS, RECOVERY_S, Finding, Trial
 from demo_postgres import PRIMARY, REPLICA
 
@@ -306,6 +307,7 @@ GROUPS = {
         poison_shard,
         refused_shard,
         deaf_leader,
+        stalled_application,
         late_hosts,
         unreachable_version,
         vanished_leader,

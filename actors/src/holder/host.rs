@@ -49,6 +49,9 @@ pub trait ShardHost: Send + 'static {
     /// What the leader said with a grant, after the shards of that grant were assigned. `None` from an older manager.
     fn advise(&self, _advice: Option<&Advice>) {}
 
+    /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) ends this.
+    fn leader_missing(&self) {}
+
     /// The process is on its way out: every shard that is left is being closed.
     fn leaving(&self) {}
 

@@ -45,7 +45,7 @@ async def an_answer_does_not_revive_a_shard_that_ran_out_while_the_loop_was_bloc
         holder.say(own={"3": 7})
         await until(shards.held)
         await holder.claim(loading=None)
-        for module in ("_member", "_shards", "_entry", "_locating", "_lease", "_assignment"):
+        for module in ("_member", "_shards", "_entry", "_locating", "_stall", "_assignment"):
             monkeypatch.setattr(f"leasehold.{module}.now", lambda: time.clock_gettime(time.CLOCK_BOOTTIME) + 601)
         assert shards.held() == []
         holder.say(own={"3": 7}, valid_ms=3_600_000)

@@ -66,6 +66,7 @@ export async function admitLater<S>(member: Member<S>, shard: number, patienceMs
   checkPatience(patienceMs);
   const deadline = host.clock() + patienceMs;
   for (;;) {
+    while (member.stall.mustWait()) await member.stall.decided;
     if (currentScope()?.barred) throw noShard("this request has been refused already");
     const refusal = await whyNotMine(member, shard);
     const loadedMeanwhile = admit(member, shard);

@@ -6,6 +6,7 @@ import type { Lease } from "./handler.js";
 import type { Host } from "./host.js";
 import { ShardLease } from "./lease.js";
 import { unscoped } from "./scope.js";
+import type { Stall } from "./stall.js";
 import { Deferred, sharedController, within } from "./waiting.js";
 import type { WireInteger } from "./wire.js";
 
@@ -83,13 +84,22 @@ export class Assignment<S> {
     this.#serving = Promise.resolve().then(() => this.#serve(prepared));
   }
 
-  /** Reads the clock, ends the lease if its time is over, and says whether it still holds. */
+  /** Reads the clock, ends the lease if its time is over, and says whether it still holds. See also `stall`. */
   check(): boolean {
     if (this.over.signal.aborted) return false;
     const now = this.#host.clock();
     if (now >= this.deadline && this.deadline <= this.#host.validUntil) this.end("GRACE_OVER");
     else if (now >= this.#host.validUntil) this.end("LEASE_ENDED");
     return !this.over.signal.aborted;
+  }
+
+  get stall(): Stall {
+    return this.#host.member.stall;
+  }
+
+  /** Whether it can go on after a stall. */
+  get mayResume(): boolean {
+    return !this.over.signal.aborted && !this.#isRevoked && this.#tasks.count === 0;
   }
 
   /** Admits no more calls. `beginHandOver` must follow. Asking again never extends the grace. */
@@ -211,8 +221,10 @@ export class Assignment<S> {
 
   /** Returns only after the last call, task and callback other than `onLost`. */
   async #serve(prepared: { state: S } | undefined): Promise<void> {
+    while (this.stall.mustWait()) await this.stall.decided;
     if (!this.check()) return;
     const loaded = await this.#load(prepared);
+    while (this.stall.mustWait()) await this.stall.decided;
     if (loaded && this.check()) {
       this.loaded = loaded;
       this.admits = true;

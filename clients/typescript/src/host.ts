@@ -90,10 +90,15 @@ export class Host<S> {
     this.#preparing.follow(valid ? (answer.prepare ?? []) : [], (shard) => valid && shard in own);
   }
 
-  /** Every shard is lost, including those being handed over. */
-  loseAll(): void {
-    for (const assignment of this.assignments.values()) if (assignment.check()) assignment.end("LEASE_ENDED");
+  /** Ends the lease. Every shard is lost, including those being handed over, unless `keeps` says otherwise. */
+  loseAll(keeps: (assignment: Assignment<S>) => boolean = () => false): void {
+    const { validUntil } = this;
+    // First, because the listeners of a loss may read the clock again.
     this.validUntil = Number.NEGATIVE_INFINITY;
+    for (const assignment of this.assignments.values()) {
+      if (keeps(assignment)) continue;
+      assignment.end(assignment.deadline <= Math.min(validUntil, this.clock()) ? "GRACE_OVER" : "LEASE_ENDED");
+    }
     this.#preparing.follow([]);
   }
 
@@ -191,7 +196,7 @@ export class Host<S> {
     if (!this.handler.load || this.clock() < this.#sampledAt + SAMPLE_EVERY_MS) return;
     this.#sampledAt = this.clock();
     for (const [shard, assignment] of this.assignments) {
-      if (!assignment.loaded || !assignment.admits || !assignment.check()) continue;
+      if (!assignment.loaded || !assignment.admits || !this.valid) continue;
       try {
         const load = this.handler.load(assignment.loaded.state);
         checkCount("its result", load, MAX_U32);

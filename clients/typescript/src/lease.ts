@@ -55,9 +55,16 @@ export class ShardLease<S> implements Lease {
   }
 
   async guard<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T> {
+    const { stall } = this.#assignment;
+    while (stall.mustWait()) await stall.decided;
     const { over } = this;
     over.throwIfAborted();
-    const result = await unlessAborted(over, work(over));
+    let result: T;
+    try {
+      result = await unlessAborted(over, work(over));
+    } finally {
+      while (stall.mustWait()) await stall.decided;
+    }
     this.over.throwIfAborted();
     return result;
   }
@@ -69,7 +76,7 @@ export class ShardLease<S> implements Lease {
       return result;
     } catch (error) {
       if (error instanceof Fenced) this.#assignment.fence(error);
-      else if (!this.over.aborted) this.#host.failedWrites++;
+      else if (!this.#assignment.over.signal.aborted) this.#host.failedWrites++;
       throw error;
     }
   }

@@ -8,6 +8,7 @@ import type { Member } from "./member.js";
 import { ObjectsLink } from "./objects/link.js";
 import { inUserTerms, type JoinOptions } from "./options.js";
 import { MAX_SILENCE_MS, Silence } from "./silence.js";
+import { LATE_MS } from "./stall.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
 import { type Incoming, VERSION } from "./wire.js";
 
@@ -142,13 +143,15 @@ export class Link<S> {
   }
 
   #watch(): void {
-    const { host } = this.#member;
+    const { host, stall } = this.#member;
     clearTimeout(this.#watchdog);
+    stall.notice();
     this.#member.expire();
     const leftMs = host.validUntil - host.clock();
-    if (Number.isFinite(leftMs)) {
-      this.#watchdog = setTimeout(() => this.#watch(), Math.max(1, Math.min(leftMs, WATCH_EVERY_MS)));
-    }
+    // It runs well before the deadline, so that a stall which ends just after the deadline makes it late.
+    const pauseMs = Math.max(1, Math.min(leftMs, Math.max(leftMs / 2, LATE_MS), WATCH_EVERY_MS));
+    stall.watchDue = Number.isFinite(leftMs) ? host.clock() + pauseMs : Number.POSITIVE_INFINITY;
+    if (Number.isFinite(leftMs)) this.#watchdog = setTimeout(() => this.#watch(), pauseMs);
   }
 
   #limitJoining(): void {

@@ -9,8 +9,9 @@ import { Reservations } from "./quotas.js";
 import { Requests } from "./requests.js";
 import { unscoped } from "./scope.js";
 import { Shards } from "./shards.js";
+import { Stall } from "./stall.js";
 import { Deferred } from "./waiting.js";
-import type { Answer, Claim, Incoming } from "./wire.js";
+import type { Answer, Claim, Hello, Incoming } from "./wire.js";
 
 /** The send times that are kept while the holder answers no claim. */
 const MAX_UNANSWERED = 256;
@@ -32,6 +33,7 @@ export interface Setup<S> {
 export class Member<S> {
   readonly name: string;
   readonly host: Host<S>;
+  readonly stall: Stall;
   readonly requests = new Requests();
   readonly reservations: Reservations;
   readonly shards: Shards<S>;
@@ -53,11 +55,14 @@ export class Member<S> {
   #holder: string | undefined;
   #seen = 0;
   #sent: { line: number; at: number }[] = [];
+  /** When the claim was sent that the holder answered last. */
+  #renewedAt = Number.NEGATIVE_INFINITY;
   #claimDue = false;
   #over = false;
 
   constructor(setup: Setup<S>) {
     this.name = setup.name;
+    this.stall = new Stall(setup.clock, () => this.expire());
     this.host = new Host(this, setup);
     this.reservations = new Reservations(this.requests, () => this.host.valid);
     this.shards = new Shards(this);
@@ -66,15 +71,25 @@ export class Member<S> {
 
   /** Takes a line of the holder, other than an error that closes the connection. */
   receive(message: Incoming): void {
-    if (message.type === "hello") this.#greet(message.holder, message.grace_ms);
+    if (message.type === "hello") this.#greet(message);
     else if (message.type === "shards") this.#apply(message);
     else this.requests.receive(message);
   }
 
-  /** Reads the clock. When the last answer's time is over, every shard and slot is lost. */
+  /** Reads the clock. When the last answer's time is over, every slot is lost. So is every shard, or the holder is asked. */
   expire(): void {
-    if (this.host.valid || this.host.validUntil === Number.NEGATIVE_INFINITY) return;
-    this.host.loseAll();
+    const { host, stall } = this;
+    if (host.valid || host.validUntil === Number.NEGATIVE_INFINITY || stall.asking) return;
+    if (host.assignments.size > 0 && this.requests.connected && stall.mayAsk(this.#renewedAt)) {
+      stall.begin(() => {
+        host.logger.warn(
+          "leasehold: the lease has ended: the event loop was blocked, and then the holder did not answer",
+        );
+        this.#loseShards();
+      });
+      host.loseAll((assignment) => assignment.mayResume);
+      this.claimSoon(AWAITED_SHARDS_PER_MS);
+    } else host.loseAll();
     this.reservations.loseSlots();
   }
 
@@ -97,6 +112,7 @@ export class Member<S> {
       reservations: this.reservations.open(),
       unfit: this.unfit,
       leave: this.leaving || undefined,
+      resume: this.stall.asking || undefined,
     };
     const at = this.host.clock();
     const line = this.requests.send(claim);
@@ -113,16 +129,21 @@ export class Member<S> {
   /** Ends the membership, once what is left has been told of its loss. */
   async end(error?: LeaseholdError): Promise<void> {
     if (this.#over) return;
-    this.host.loseAll();
+    this.#loseShards();
     this.reservations.loseAll();
     this.#over = true;
     await Promise.all([...this.host.assignments.values()].map(({ finished }) => finished.promise));
     this.ended.resolve(error);
   }
 
-  #greet(holder: string, graceMs: number): void {
+  #loseShards(): void {
+    this.host.loseAll();
+    this.stall.end();
+  }
+
+  #greet({ holder, grace_ms: graceMs, resumes = false }: Hello): void {
     if (holder !== this.#holder) {
-      this.host.loseAll();
+      this.#loseShards();
       this.host.forgetSets();
       this.reservations.loseAll();
       this.#holder = holder;
@@ -130,6 +151,7 @@ export class Member<S> {
       this.#sent = [];
     }
     this.host.graceMs = graceMs;
+    this.stall.holderAnswers = resumes;
     this.claim();
   }
 
@@ -139,7 +161,10 @@ export class Member<S> {
     const sent = this.#sent.findLast(({ line }) => line <= answer.to);
     if (!sent) throw new LeaseholdError("BAD_LINE", `the holder answered line ${answer.to}, which is no open claim`);
     this.#sent = this.#sent.filter(({ line }) => line >= sent.line);
+    // Only `resumed` revives what ran out before the answer was read.
     this.expire();
+    if (this.stall.asking && !this.#resume(answer, sent.at)) return;
+    this.#renewedAt = sent.at;
     this.#seen = answer.answer;
     this.shardCount ||= answer.shard_count ?? 0;
     this.id = answer.member ?? (answer.shard_count ? undefined : NOT_JOINED);
@@ -149,5 +174,22 @@ export class Member<S> {
     this.reservations.lose(answer.lost_reservations ?? []);
     if (this.holderReady && this.host.valid) this.joined.resolve();
     this.claimSoon(AWAITED_SHARDS_PER_MS);
+  }
+
+  /** Loses the assignments that do not go on after a stall. Returns whether the answer has decided on all. */
+  #resume(answer: Answer, sentAt: number): boolean {
+    if (!answer.resumed && !answer.left) return false;
+    const { host } = this;
+    const resumed = new Set(answer.resumed);
+    host.loseAll((assignment) => assignment.mayResume && resumed.has(assignment.lease.shard));
+    const goingOn = [...host.assignments.values()].filter(({ mayResume }) => mayResume).length;
+    if (goingOn > 0 && host.clock() >= sentAt + answer.valid_ms) {
+      // After a further stall the answer has run out too.
+      this.claimSoon();
+      return false;
+    }
+    host.logger.warn(`leasehold: the event loop was blocked past the lease's deadline; ${goingOn} shards go on`);
+    this.stall.end();
+    return true;
   }
 }

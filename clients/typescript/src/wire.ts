@@ -14,6 +14,7 @@ export interface Hello {
   type: "hello";
   holder: string;
   grace_ms: number;
+  resumes?: boolean;
 }
 
 export interface Answer {
@@ -27,6 +28,7 @@ export interface Answer {
   own?: ByShard<WireInteger>;
   leaving?: ByShard<number>;
   why?: ByShard<string>;
+  resumed?: number[];
   prepare?: number[];
   lost_reservations?: number[];
   ready?: boolean;
@@ -76,6 +78,7 @@ export interface Claim extends Holdings {
   reservations: number[];
   unfit?: string;
   leave?: true;
+  resume?: true;
 }
 
 export type Request =

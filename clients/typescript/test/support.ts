@@ -14,9 +14,11 @@ import { TestShards } from "leasehold/testkit";
 /** Longer than any test. */
 export const LONG_MS = 600_000;
 const PATIENCE_MS = 30_000;
+/** Tests move `performance.now`. */
+const realNow = performance.now.bind(performance);
 
 export async function until<T>(ask: () => T): Promise<NonNullable<T>> {
-  for (const deadline = performance.now() + PATIENCE_MS; performance.now() < deadline; await sleep(2)) {
+  for (const deadline = realNow() + PATIENCE_MS; realNow() < deadline; await sleep(2)) {
     const answer = ask();
     if (answer) return answer;
   }

@@ -98,6 +98,8 @@ bugs! {
     ReapsWhoAsks, "lone", L2 => "whoever renews while the store is slow to confirm the leader is reaped all the same",
     BelievesWhoRegisters, "late registration", Ends => "whoever registers is taken to be there: a dead process takes its successor's name (R35)",
     UsedEpochsForgotten, "follower lapse", E8 => "a host forgets the epochs under which it lost its shards (E8)",
+    StallResumesAfterLapse, "stalls", E8 => "an assignment goes on after a stall in which the holder's lease lapsed (W13)",
+    StallResumesOtherEpoch, "stalls", E8 => "an assignment goes on after a stall in which its shard left and came back (W13)",
     QuotaReturnsInUse, "slot orders", Q1 => "an executor returns slots that are in use (Q1)",
     QuotaReturnsAreAmounts, "slots", Q1 => "returns are added up, so a repeated report counts twice (Q2)",
     QuotaSlotsOutliveLease, "slot orders", Q3 => "work keeps its slots after the lease has ended (Q3)",

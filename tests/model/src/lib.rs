@@ -15,6 +15,7 @@ pub mod quota;
 pub mod run;
 pub mod scenario;
 mod search;
+pub mod stall;
 pub mod state;
 mod step;
 pub mod truth;

@@ -63,6 +63,8 @@ marks! {
     Refused => "a host refused a shard",
     RefusedByAll => "the leader heard that every host refuses a shard",
     Unfit => "the leader heard that a host is unfit",
+    Resumed => "an assignment went on after a stall",
+    NotResumed => "an application that woke heard that its assignment is lost",
     QuotaShared => "both executors held some of a resource",
     QuotaUsedUp => "all of a resource was held or spent",
     Deficit => "a limit was lowered below what was out",

@@ -4,7 +4,7 @@
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
 use leasehold_model_check::truth::Rule;
-use leasehold_model_check::{quota, witness, worlds};
+use leasehold_model_check::{quota, stall, witness, worlds};
 
 fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
     let bound = Bound { steps: Some(steps), progress: None };
@@ -49,6 +49,13 @@ fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders
         let Report { violation, unreached, .. } = explore(scenario.name, None, 1_000);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
+}
+
+/// W13, as deep as its planted bugs lie.
+#[test]
+fn an_assignment_goes_on_after_a_stall_only_if_its_holder_kept_it_all_along() {
+    let Report { violation, unreached, .. } = explore(stall::NAME, None, 60_000);
+    assert!(violation.is_none() && unreached.is_empty(), "{violation:#?}, {unreached:?}");
 }
 
 /// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make model-bugs` plants the rest.

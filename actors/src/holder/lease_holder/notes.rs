@@ -39,6 +39,7 @@ impl LeaseHolder {
                 tracing::warn!(%executor, late_ms, "lease lapsed: nothing is admitted until a manager grants again");
             }
             Note::RidingThrough { until } => {
+                self.host.leader_missing();
                 let left_ms = self.left_ms(*until);
                 tracing::warn!(%executor, left_ms, "no leader grants: riding through on witnesses");
             }
@@ -60,6 +61,7 @@ impl LeaseHolder {
                 tracing::info!(%executor, %manager, revision = revision.0, why, "push not applied");
             }
             Note::AttemptFailed { failures, next, error } => {
+                self.host.leader_missing();
                 let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
                 let managers = self.core.settings().managers.as_str();
                 tracing::warn!(%executor, managers, failures, left_ms, pause_ms, %error, "a call to the manager failed");

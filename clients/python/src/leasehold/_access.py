@@ -108,9 +108,11 @@ class Access:
 
     async def wait(self) -> None:
         """Waits for `wake`."""
-        self.check()
+        if not self.assignment.must_wait():
+            self.check()
         self._woken = self._store.member.loop.create_future()
         await self._woken
+        await self.assignment.confirm()
         self.check()
 
     async def listen(self) -> None:

@@ -64,7 +64,7 @@ class Alarms:
         if not loaded():
             await member.changes.until(lambda: loaded() or member.ended, SHARD_PATIENCE_S)
         assignment = loaded()
-        return assignment if assignment and assignment.alive() and not assignment.ending else None
+        return assignment if assignment and await assignment.confirm() and not assignment.ending else None
 
     async def _fails(self, assignment: Assignment, kind: Kind, key: str, due: int) -> bool:
         """Runs the alarm, while a hand-over waits. Returns whether the holder must pause before the next try."""

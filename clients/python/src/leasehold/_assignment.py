@@ -56,7 +56,7 @@ class Assignment(Scope):
         self.watchers: set[Callable[[], None]] = set()
         self.calls = 0
         self._timed_end = math.inf
-        self._begun = False
+        self._begun = self._seen_over = False
         self._may_spawn = True
         self._load_failed = False
         self._spawned: set[asyncio.Task[Any]] = set()
@@ -72,14 +72,40 @@ class Assignment(Scope):
             self.lose(Lost.LEASE_ENDED)
         elif now() >= self.grace_end:
             self.lose(Lost.GRACE_OVER)
+        elif self._seen_over:
+            self.lose(Lost.LEASE_ENDED)
         return not self.ended
+
+    def must_wait(self) -> bool:
+        # Reading the clock may end this assignment.
+        return not self.ended and self.member.stall.must_wait() and not self.ended
+
+    async def wait_after_stall(self) -> None:
+        await self.member.stall.wait()
+
+    def may_resume(self) -> bool:
+        """Whether it can go on after a stall."""
+        return not self.ending and not self._spawned and not self._seen_over
+
+    def time_left(self) -> float:
+        """Seconds until the lease or the grace ends. Any thread may ask."""
+        # The deadline is read first: one of a later lease is set only after this one has ended.
+        end = min(self.member.deadline, self.grace_end)
+        return 0.0 if self.ended or self._seen_over else max(end - now(), 0.0)
+
+    def note_seen_over(self) -> None:
+        """The service was told that no time is left, so no answer may revive this. Any thread may call it."""
+        member = self.member
+        if member.stall.holder_answers and not (self.ended or self._seen_over or member.forked):
+            self._seen_over = True
+            member.loop.call_soon_threadsafe(self.alive)
 
     def error(self) -> Exception:
         return LeaseOver(self.over or Over(lost=Lost.LEASE_ENDED))
 
     def awaits_calls(self) -> bool:
         """Whether the lease is valid, and a hand-over has not got past the calls. Any thread may ask."""
-        return self.stage is Stage.CALLS and self.lease.valid_for > 0
+        return self.stage is Stage.CALLS and self.time_left() > 0
 
     def end_call(self) -> None:
         """Any thread may call it."""
@@ -89,7 +115,7 @@ class Assignment(Scope):
 
     async def _serve(self, prepared: list[Any]) -> None:
         await self._load(prepared)
-        if not self.alive():
+        if not await self.confirm():
             return
         self.stage = Stage.CALLS
         self.member.begin_serving(self)

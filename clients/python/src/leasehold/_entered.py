@@ -53,6 +53,12 @@ class EnteredRequest(_scope.Scope):
         """Like `alive`, for any thread."""
         return self.alive() if self._assignment.member.is_loop_thread() else not self.ended
 
+    def must_wait(self) -> bool:
+        return self._assignment.must_wait()
+
+    async def wait_after_stall(self) -> None:
+        await self._assignment.wait_after_stall()
+
     def error(self) -> Exception:
         return self._assignment.error() if self._assignment.ended else LeaseholdError("OUTCOME_UNKNOWN", self._why)
 
@@ -83,13 +89,13 @@ class EnteredRequest(_scope.Scope):
         except SocketClosed:
             pass
         except Exception as error:
-            if self.alive():
+            if await self.confirm():
                 raise
             if not isinstance(error, LeaseOver) and not isinstance(error.__context__, SocketClosed):
                 log.exception("%s failed after it was ended", self._reply)
 
     async def _send(self, event: Event) -> None:
-        if self.alive():
+        if await self.confirm():
             await self._reply.send(event)
             self._review()
             return
@@ -99,7 +105,7 @@ class EnteredRequest(_scope.Scope):
 
     async def _receive(self) -> Event:
         event = None if self._disconnected else await self._next_event()
-        if not self.alive() and self._assignment.ended:
+        if not await self.confirm() and self._assignment.ended:
             self._disconnect()
         if event is not None and not self._disconnected:
             self._uploading &= bool(event.get("more_body"))

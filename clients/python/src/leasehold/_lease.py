@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ._clock import now
 from ._errors import LeaseOver, Over, whole_number
 
 if TYPE_CHECKING:
@@ -45,9 +44,9 @@ class Lease:
     @property
     def valid_for(self) -> float:
         """Seconds that the shard stays yours without a renewal. In a hand-over, at most the rest of the grace."""
-        # The deadline is read first: one of a later lease is set only after this one has ended.
-        end = min(self._assignment.member.deadline, self._assignment.grace_end)
-        return 0.0 if self._assignment.ended else max(end - now(), 0.0)
+        if not (left := self._assignment.time_left()):
+            self._assignment.note_seen_over()
+        return left
 
     @property
     def is_ending(self) -> bool:
@@ -85,7 +84,7 @@ class Lease:
     async def guard(self, work: Awaitable[T]) -> T:
         """Awaits `work` while the lease is valid, which includes a hand-over. Else cancels it and raises `LeaseOver`.
 
-        The clock is read before each step, so work does not go on after a pause that outlasted the lease.
+        The clock is read before each step, so after a pause the work goes on only if the shard is still yours.
         """
         return await self._assignment.guard(work)
 

@@ -41,6 +41,7 @@ class Locator:
         if not 0 <= shard < member.shards.shard_count:
             return no_such_shard(shard, member.shard_count)
         while True:
+            await member.stall.wait()
             refusal = await self._refusal(shard)
             if self._admitting(shard):
                 return None
@@ -55,7 +56,7 @@ class Locator:
 
     async def _refusal(self, shard: int) -> NotMine:
         here = self.member.assignments.get(shard)
-        if here is not None and here.lease.valid_for:
+        if here is not None and here.time_left():
             why = "its next owner has not taken over yet" if here.ending else "it is loading here"
             return unavailable(shard, "HANDOFF_IN_PROGRESS", f"shard {shard} is being handed off: {why}", self._name)
         location = await self.locate(shard)

@@ -20,6 +20,7 @@ from ._handler import Handler, callback
 from ._preparing import Preparing
 from ._quotas import Ledger, Quotas
 from ._scope import Changes
+from ._stall import LATE_S, Stall
 
 if TYPE_CHECKING:
     from ._shards import Shards
@@ -51,13 +52,14 @@ class Member:
         self.shards, self.handler = shards, handler
         self.channel, self.changes = Channel(), Changes()
         self.preparing, self.ledger, self.quotas = Preparing(self), Ledger(self), Quotas(self)
+        self.stall = Stall(self, self._lapse)
         self.started = self.joined = self.forked = self.ended = False
         self.error: LeaseholdError | None = None
 
         # What the holder has said.
         self.holder: str | None = None
         self.grace = self.reserve = 0.0
-        self.deadline = -math.inf
+        self.deadline = self._renewed_at = -math.inf
         self.shard_count = 0
         self.writer = ""
         self.id: str | None = None
@@ -106,6 +108,7 @@ class Member:
     def after_fork(self) -> None:
         """Runs in the child, where no callback may run and nothing may be sent."""
         self.forked, self._live, self.deadline, self.channel.write = True, False, -math.inf, None
+        self.stall.asking = False
 
     def is_loop_thread(self) -> bool:
         return threading.get_ident() == self._thread and self.loop.is_running()
@@ -125,6 +128,7 @@ class Member:
             self.forget_holder()
         self.holder, self.channel.write = hello["holder"], write
         self.grace, self.reserve = grace_and_reserve(hello["grace_ms"], self.shards._options, self.handler)
+        self.stall.holder_answers = bool(hello.get("resumes"))
         self.ledger.send_settlements()
         self._send_claim()
 
@@ -141,19 +145,36 @@ class Member:
             self.channel.answer(message["to"], message)
 
     def check_time(self) -> bool:
-        """Returns whether the last answer still holds. If it has just run out, everything is lost."""
+        """Returns whether the last answer still holds. If it has just run out, all is lost, or the holder is asked."""
         if now() < self.deadline:
             return True
-        if self._live:
+        if self._live and self.assignments and self.stall.may_ask(self._renewed_at):
+            self._ask_to_resume()
+        elif self._live:
             if self.assignments or not self.leave:
                 log.warning("the lease has ended: the holder or managers were silent, or the event loop was blocked")
             self._lapse()
         return False
 
     def _lapse(self) -> None:
-        self._live, self.deadline = False, -math.inf
+        self.stall.end()
+        self._end_lease(keeps=lambda _: False)
+
+    def _ask_to_resume(self) -> None:
+        self.stall.begin()
+        self._end_lease(keeps=Assignment.may_resume)
+
+    def _resume(self, shards: set[int]) -> None:
+        """Loses the assignments that do not go on. Threads admit by the next deadline, so this comes before it."""
         for assignment in self.assignments.values():
-            assignment.lose(Lost.LEASE_ENDED)
+            if assignment.shard not in shards or not assignment.may_resume():
+                assignment.lose(Lost.LEASE_ENDED)
+
+    def _end_lease(self, keeps: Callable[[Assignment], bool]) -> None:
+        self._live, self.deadline, self.stall.watch_due = False, -math.inf, math.inf
+        for assignment in self.assignments.values():
+            if not keeps(assignment):
+                assignment.lose(Lost.LEASE_ENDED)
         self.preparing.keep(())
         self.ledger.lose_slots()
         self.changed()
@@ -161,12 +182,20 @@ class Member:
     def _watch_deadline(self) -> None:
         if self.watch is not None:
             self.watch.cancel()
+        self.stall.notice()
         if self.check_time():
-            self.watch = self.loop.call_later(min(self.deadline - now(), WATCH_S), self._watch_deadline)
+            # It runs well before the deadline, so that a stall which ends just after the deadline makes it late.
+            left = self.deadline - now()
+            pause = min(left, max(left / 2, LATE_S), WATCH_S)
+            self.watch, self.stall.watch_due = self.loop.call_later(pause, self._watch_deadline), now() + pause
 
     def _apply(self, answer: Message) -> None:
-        # An answer must not revive what ran out before it was read.
+        # Only `resumed` revives what ran out before the answer was read.
         self.check_time()
+        if self.stall.asking and not answer.get("left"):
+            if "resumed" not in answer:
+                return
+            self._resume(set(answer["resumed"]))
         while self._sent_at and next(iter(self._sent_at)) < answer["to"]:
             self._sent_at.popitem(last=False)
         sent_at = self._sent_at.get(answer["to"], -math.inf)
@@ -184,13 +213,22 @@ class Member:
         if answer.get("left"):
             self._lapse()
             return
-        self.deadline = sent_at + answer["valid_ms"] / 1000
+        self.deadline, self._renewed_at = sent_at + answer["valid_ms"] / 1000, sent_at
         self._live |= now() < self.deadline
+        if self.stall.asking:
+            self._end_stall()
         self._watch_deadline()
         self.changed()
         if self._live:
             self._end_assignments(sorted(moved), sent_at, _by_shard(answer, "why"))
             self._begin_work(answer.get("prepare", ()))
+
+    def _end_stall(self) -> None:
+        """After a further stall the answer may have run out too. Then the next claim asks again."""
+        going_on = sum(not assignment.ended for assignment in self.assignments.values())
+        if self._live or not going_on:
+            log.warning("the event loop was blocked past the lease's deadline; %d shards go on", going_on)
+            self.stall.end()
 
     def _take_sets(self, answer: Message) -> set[int]:
         """Returns the shards that have changed in `own`, and those that are or were leaving."""
@@ -314,6 +352,7 @@ class Member:
             "reservations": list(self.ledger.open),
             "unfit": self.unfit,
             "leave": self.leave,
+            "resume": self.stall.asking,
         }
         claim = {"type": "claim", "seen": self._seen, "have": self._have}
         return claim | {name: value for name, value in optional.items() if value}

@@ -61,6 +61,7 @@ class Objects(Generic[T]):
                 if time < store.member.deadline and store.member.is_loop_thread():
                     store.cache.touch(cached, time)
                     return self._serve(cached)
+            await store.wait_after_stall()
             with closing(self._access(key)) as access:
                 if not access.cached.loaded:
                     await access.load()
@@ -89,6 +90,7 @@ class Objects(Generic[T]):
     async def _watch(self, key: str, view: Callable[[Cached], V]) -> AsyncGenerator[V, None]:
         seen, pacer = None, self._shards._store.pacer
         try:
+            await self._shards._store.wait_after_stall()
             with closing(self._access(key)) as access:
                 cached = access.cached
                 if not cached.loaded:
@@ -100,10 +102,12 @@ class Objects(Generic[T]):
                         await access.listen()
                     else:
                         await pacer.wait()
+                        await access.assignment.confirm()
                         access.check()
                         if cached.loaded:
                             seen, access.stays = (cached.version, cached.data), False
                             yield view(cached)
+                            await access.assignment.confirm()
                             access.check()
         except ShardLeft:
             if seen is None:

@@ -41,7 +41,20 @@ class Scope(ABC):
 
     @abstractmethod
     def alive(self) -> bool:
-        """Reads the clock, and ends the scope if its time is over."""
+        """Reads the clock, and ends the scope if its time is over. Where you can wait, use `confirm`."""
+
+    def must_wait(self) -> bool:
+        """Reads the clock, and says whether the scope's fate is open after a stall."""
+        return False
+
+    async def wait_after_stall(self) -> None:
+        """Returns once `must_wait` is false."""
+
+    async def confirm(self) -> bool:
+        """Like `alive`, but after a stall it first waits for the holder's answer."""
+        if self.must_wait():
+            await self.wait_after_stall()
+        return self.alive()
 
     @abstractmethod
     def error(self) -> Exception:
@@ -68,19 +81,22 @@ class Scope(ABC):
         return task
 
     async def guard(self, work: Awaitable[T]) -> T:
-        if not self.alive():
+        try:
+            if not await self.confirm():
+                raise self.error()
+        except BaseException:
             discard(work)
-            raise self.error()
+            raise
         caller = asyncio.current_task()
         assert caller is not None
         cancellations = caller.cancelling()
         try:
             result = await self.start(work)
         except asyncio.CancelledError:
-            if caller.cancelling() > cancellations or self.alive():
+            if caller.cancelling() > cancellations or await self.confirm():
                 raise
             raise self.error() from None
-        if not self.alive():
+        if not await self.confirm():
             raise self.error()
         return result
 
@@ -90,6 +106,12 @@ class Scope(ABC):
         steps = work.__await__()
         thrown: BaseException | None = None
         while True:
+            # A cancellation waits too, since the work may catch it and go on.
+            while not isinstance(thrown, GeneratorExit) and self.must_wait():
+                try:
+                    yield from self.wait_after_stall().__await__()
+                except asyncio.CancelledError as cancelled:
+                    thrown = cancelled
             try:
                 if not self.ended and not self.alive():
                     yield  # Receives the cancellation that `alive` has just caused.

@@ -53,6 +53,11 @@ class Store:
             self.cache.drop_rows()
             self.channel.tell({"type": "cache_dropped", "drop": message["drop"]})
 
+    async def wait_after_stall(self) -> None:
+        """Comes before `admit`, which cannot wait for the holder's answer."""
+        if self.member.is_loop_thread():
+            await self.member.stall.wait()
+
     def admit(self, key: str) -> tuple[Assignment, bool]:
         """The assignment of `key`, and whether the caller's request or turn holds it already. Raises `ShardLeft`."""
         check_key("key", key, MAX_KEY_BYTES)

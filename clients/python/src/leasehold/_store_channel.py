@@ -91,7 +91,12 @@ class StoreChannel:
             self._flush_due = True
             asyncio.get_running_loop().call_soon(self._flush)
 
+    def _waits_after_stall(self, again: Callable[[], None]) -> bool:
+        return bool(self._unsent) and self._unsent[0].assignment.member.stall.defers(again)
+
     def _flush(self) -> None:
+        if self._waits_after_stall(self._flush):
+            return
         self._flush_due = False
         if self.write is None:
             return
@@ -117,6 +122,8 @@ class StoreChannel:
         return True
 
     def _watch(self) -> None:
+        if self._waits_after_stall(self._watch):
+            return
         for _ in range(len(self._unsent)):
             if not self._refuse_if_late(pending := self._unsent.popleft()):
                 self._unsent.append(pending)

@@ -99,6 +99,7 @@ class TurnContext(Generic[T]):
             raise ObjectError("NESTED_TURN", f"open was called inside a turn on {outer.cached}; end that block first")
         if self._idempotency_key is not None:
             check_key("idempotency_key", self._idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
+        await self._store.wait_after_stall()
         assignment, is_held = self._store.admit(self._key)
         access = self._access = TurnAccess(self._store, assignment, self._kind, self._key, is_held)
         try:
@@ -140,7 +141,7 @@ class TurnContext(Generic[T]):
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         outcome = "failed"
         try:
-            self._end_block(error)
+            await self._end_block(error)
             if error is None:
                 outcome = await self._commit()
         except ObjectError as failure:
@@ -151,7 +152,7 @@ class TurnContext(Generic[T]):
             self._access.close()
             self._entry._release()
 
-    def _end_block(self, error: BaseException | None) -> None:
+    async def _end_block(self, error: BaseException | None) -> None:
         """Raises if the turn was cancelled. A cancellation that somebody else has asked for goes on as it is."""
         access = self._access
         task, access.task = access.task, None
@@ -160,8 +161,10 @@ class TurnContext(Generic[T]):
         if isinstance(error, asyncio.CancelledError):
             if is_only_ours:
                 raise access.too_late() from error
-        elif isinstance(error, Exception | None) and (access.cancelled or access.cached.shard.turns_are_over()):
-            raise access.too_late() from error
+        elif isinstance(error, Exception | None):
+            await access.assignment.confirm()
+            if access.cancelled or access.cached.shard.turns_are_over():
+                raise access.too_late() from error
 
     async def _commit(self) -> str:
         """K4: stores state, alarm and result together. Returns the outcome for the metrics."""

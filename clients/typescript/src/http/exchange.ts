@@ -11,13 +11,16 @@ import { ERROR_HEADER, ObjectError } from "../objects/errors.js";
 import { outcomeUnknown, type Problem, problem } from "../problem.js";
 import { noShard } from "../routing.js";
 import { currentScope, Scope } from "../scope.js";
+import type { Stall } from "../stall.js";
 import { type Guarded, guard, guardExpress } from "./frameworks.js";
+import { HeldOutput } from "./held.js";
 import { InvalidKey } from "./keys.js";
 import type { RequestEntry } from "./middleware.js";
 
 const SHARD_HEADER = "leasehold-shard";
 /** How long a hand-over waits for a silent caller, unless a quarter of the grace is less. */
 const MAX_SILENCE_MS = 1000;
+const LEASE_ENDED = "the lease of its shard ended";
 const FAILED: Problem = { status: 500, headers: { "content-type": "text/plain" }, body: "Internal Server Error\n" };
 
 /** The process as it was when a request arrived. */
@@ -45,6 +48,7 @@ export abstract class Exchange<S> implements Watcher, Guarded {
   #pending = 1;
   #answered = false;
   #timers: NodeJS.Timeout[] = [];
+  #heldOutput: HeldOutput | undefined;
 
   constructor(request: IncomingMessage, receiver: Receiver) {
     this.request = request;
@@ -57,6 +61,14 @@ export abstract class Exchange<S> implements Watcher, Guarded {
 
   /** Ends the request if it is a subscription, in the way that makes its client connect again. */
   protected abstract endSubscription(): void;
+
+  /** What ends the connection properly from where the output stands now, if anything does. */
+  protected abstract lastWords(unknown: Problem): string | Buffer | undefined;
+
+  /** Set while the request holds its entry. */
+  protected get stall(): Stall | undefined {
+    return this.#released ? undefined : this.#call?.assignment.stall;
+  }
 
   protected get holdsEntry(): boolean {
     return this.#call !== undefined && !this.#released;
@@ -82,7 +94,14 @@ export abstract class Exchange<S> implements Watcher, Guarded {
     guardExpress(this.request);
   }
 
+  whenDecided(step: () => void): void {
+    if (this.#call) this.#call.assignment.stall.whenDecided(step);
+    else step();
+  }
+
   mayGoOn(): boolean {
+    // Fastify cannot wait. What its handler sends is held back.
+    if (this.#call?.assignment.stall.mustWait() && !this.#call.assignment.over.signal.aborted) return !this.isCut;
     this.checkLease();
     const assignment = this.#released ? this.#call?.assignment : undefined;
     // Without its entry, a request does not hold up the flush.
@@ -116,7 +135,7 @@ export abstract class Exchange<S> implements Watcher, Guarded {
       this.answer(this.substitute(error.status, (name) => error.headers[name], error) ?? error);
       return;
     }
-    this.checkLease();
+    this.checkOutput();
     if (error instanceof ObjectError) {
       this.answer(this.#report(error));
       return;
@@ -143,14 +162,34 @@ export abstract class Exchange<S> implements Watcher, Guarded {
   }
 
   onLeaseOver(): void {
+    this.#heldOutput?.drop();
+    this.#heldOutput = undefined;
     this.isEnding = true;
     this.endSubscription();
-    this.cut("the lease of its shard ended");
+    this.cut(LEASE_ENDED);
   }
 
   /** Reads the clock. If the lease is over, the request is cut when this returns. */
   protected checkLease(): void {
-    if (this.#call?.assignment.check() === false && !this.#released) this.onLeaseOver();
+    if (!this.#released && this.#call?.assignment.check() === false && !this.#released) this.onLeaseOver();
+  }
+
+  /** Comes before any output. Like `checkLease`, but after a stall the output waits for the holder's answer. */
+  protected checkOutput(): void {
+    const { stall } = this;
+    if (!stall?.mustWait() || this.#released) this.checkLease();
+    else if (!this.#heldOutput) this.#holdOutput(stall);
+  }
+
+  #holdOutput(stall: Stall): void {
+    this.#heldOutput = new HeldOutput(this.request.socket, this.lastWords(outcomeUnknown(LEASE_ENDED)));
+    this.#pending++;
+    stall.whenDecided(() => {
+      this.checkLease();
+      this.#heldOutput?.send();
+      this.#heldOutput = undefined;
+      this.#settle();
+    });
   }
 
   /** What to send instead of an answer with this status and these headers. A refusal must be true (F1). */

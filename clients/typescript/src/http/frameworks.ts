@@ -12,6 +12,8 @@ export interface Guarded {
   readonly scope: Scope;
   /** Reads the clock, and says whether more of the application's handlers may begin. */
   mayGoOn(): boolean;
+  /** Runs `step` now, or after the holder's answer if the process has just stalled. */
+  whenDecided(step: () => void): void;
 }
 
 interface ExpressApp {
@@ -56,7 +58,11 @@ function guardedStep(handle: Method): Method {
     const guarded = guardOf(args[0]);
     if (!guarded) return handle.apply(this, args);
     // The callback of a shared connection may have called `next`, in another context.
-    return guarded.mayGoOn() ? guarded.scope.resume(() => handle.apply(this, args)) : undefined;
+    let result: unknown;
+    guarded.whenDecided(() => {
+      if (guarded.mayGoOn()) result = guarded.scope.resume(() => handle.apply(this, args));
+    });
+    return result;
   };
 }
 

@@ -1,10 +1,11 @@
 /** A request that is answered through a `ServerResponse`. */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
-import type { Problem } from "../problem.js";
+import { type Problem, rawResponse } from "../problem.js";
 import { Exchange, type Receiver } from "./exchange.js";
 import { guardFastify, hasEnded } from "./frameworks.js";
 import { MEMBER_HEADER } from "./gateway-headers.js";
+import { HeldInput } from "./held.js";
 import { callBack, intercept, type Method } from "./intercept.js";
 
 /** An upload has stalled after so many checks in a row without progress. A blocked event loop costs only one. */
@@ -20,6 +21,7 @@ export class PlainExchange<S> extends Exchange<S> {
   /** An event stream is `ending` from the middleware's call of `end` until that has passed any compression. */
   #output: "unchecked" | "passing" | "ending" | "dropped" = "unchecked";
   #isEventStream = false;
+  readonly #heldInput = new HeldInput();
 
   constructor(request: IncomingMessage, response: ServerResponse, receiver: Receiver) {
     super(request, receiver);
@@ -74,6 +76,17 @@ export class PlainExchange<S> extends Exchange<S> {
     } else if (this.isLongPoll && !response.headersSent) this.cut("it is a long poll, and must go to another process");
   }
 
+  protected lastWords(unknown: Problem): string | undefined {
+    const response = this.#response;
+    if (response.headersSent || !response.socket) return undefined;
+    const headers = { ...unknown.headers };
+    for (const name of response.getHeaderNames()) {
+      if (CORS_HEADER.test(name)) headers[name] = String(response.getHeader(name));
+    }
+    if (this.receiver.memberId !== undefined) headers[MEMBER_HEADER] = this.receiver.memberId;
+    return rawResponse({ ...unknown, headers });
+  }
+
   #writeHead([status, ...rest]: unknown[]): ServerResponse {
     const response = this.#response;
     const reason = typeof rest[0] === "string" ? rest[0] : undefined;
@@ -107,7 +120,7 @@ export class PlainExchange<S> extends Exchange<S> {
 
   /** Runs before anything of the application is sent, and may answer in its place. */
   #check(status: number): void {
-    this.checkLease();
+    this.checkOutput();
     if (this.#output !== "unchecked") return;
     const substitute = this.substitute(status, (name) => this.#response.getHeader(name));
     if (substitute) this.answer(substitute);
@@ -146,7 +159,10 @@ export class PlainExchange<S> extends Exchange<S> {
   /** A body parser starts the endpoint at the body's end, so a request that was cut must not come to one. */
   #emit(args: unknown[]): unknown {
     const [event] = args;
-    if (event !== "data" && event !== "end") return this.#original.emit(...args);
+    const isInput = event === "data" || event === "end";
+    const again = (): unknown => this.#emit(args);
+    if ((isInput || this.#heldInput.isWaiting) && this.#heldInput.holds(this.stall, again)) return true;
+    if (!isInput) return this.#original.emit(...args);
     this.checkLease();
     if (!this.isCut) return this.#original.emit(...args);
     return event === "end" && this.request.listenerCount("error") > 0 && this.#original.emit("error", aborted());

@@ -6,6 +6,7 @@ import type { Duplex } from "node:stream";
 import { type Problem, rawResponse } from "../problem.js";
 import { Exchange, type Receiver } from "./exchange.js";
 import { MEMBER_HEADER } from "./gateway-headers.js";
+import { HeldInput } from "./held.js";
 import { callBack, intercept, type Method, observeListeners } from "./intercept.js";
 
 const INTERNAL_ERROR = 1011;
@@ -60,8 +61,13 @@ export class UpgradeExchange<S> extends Exchange<S> {
     if (this.#stage === "open") this.#close(SERVICE_RESTART);
   }
 
+  protected lastWords(unknown: Problem): string | Buffer | undefined {
+    if (this.#stage === "handshake") return this.#marked(rawResponse(unknown));
+    return this.#stage === "open" ? closeFrame(SERVICE_RESTART) : undefined;
+  }
+
   #output(method: "write" | "end", args: unknown[]): unknown {
-    if (this.#stage === "handshake") this.checkLease();
+    if (this.#stage === "handshake") this.checkOutput();
     if (this.#stage === "handshake") return this.#collectHead(method, args);
     if (this.#stage !== "dropped") return this.#original[method](...args);
     callBack(args, new Error("the connection is closed"));
@@ -106,16 +112,19 @@ export class UpgradeExchange<S> extends Exchange<S> {
 
   /** Delivers messages only under the entry, and keeps it until their listeners are done. */
   #guard(webSocket: WebSocket): void {
-    const emit: Method = intercept(webSocket, "emit", (event, ...args) => {
+    const heldInput = new HeldInput();
+    const deliver: Method = (event, ...args) => {
       if (event !== "message" && event !== "close") return emit(event, ...args);
+      if (heldInput.holds(this.stall, () => deliver(event, ...args))) return true;
       this.checkLease();
       if (event === "message" && !this.holdsEntry) return false;
       if (event === "close") this.answered();
       observeListeners(webSocket, event, (result) => this.waitFor(result));
       return this.scope.run(() => emit(event, ...args));
-    });
+    };
+    const emit: Method = intercept(webSocket, "emit", deliver);
     const send: Method = intercept(webSocket, "send", (...args) => {
-      this.checkLease();
+      this.checkOutput();
       return send(...args);
     });
   }
@@ -127,7 +136,7 @@ export class UpgradeExchange<S> extends Exchange<S> {
     if (socket.destroyed) return;
     if (webSocket) webSocket.close(code);
     else {
-      this.#original.end(Buffer.from([0x88, 2, code >> 8, code & 0xff]));
+      this.#original.end(closeFrame(code));
       this.#dropInput();
     }
     const silence = setTimeout(() => socket.destroy(), this.silenceMs);
@@ -144,6 +153,10 @@ export class UpgradeExchange<S> extends Exchange<S> {
 function webSocketOn(socket: Duplex): WebSocket | undefined {
   const symbol = Object.getOwnPropertySymbols(socket).find(({ description }) => description === "websocket");
   return symbol && Reflect.get(socket, symbol);
+}
+
+function closeFrame(code: number): Buffer {
+  return Buffer.from([0x88, 2, code >> 8, code & 0xff]);
 }
 
 function field(name: string): RegExp {

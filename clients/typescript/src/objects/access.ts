@@ -54,12 +54,16 @@ export class Access {
     if (this.#cancelled) throw this.#cancelled;
   }
 
-  /** Settles as `work` does, or throws as soon as this is cancelled. */
+  /** Settles as `work` does, or throws as soon as this is cancelled. After a stall it waits for the holder's answer. */
   wait<T>(work: PromiseLike<T>): Promise<T> {
+    const { stall } = this.object.shard.assignment;
     return new Promise((resolve, reject) => {
       this.#stopWaiting = reject;
-      work.then(resolve, reject);
-      this.check();
+      work.then(
+        (value) => stall.whenDecided(() => resolve(value)),
+        (error) => stall.whenDecided(() => reject(error)),
+      );
+      if (this.#cancelled || !stall.mustWait()) this.check();
     });
   }
 
@@ -95,8 +99,9 @@ export class Access {
 
   /** Once it is sent, a commit is awaited whatever becomes of the shard. */
   commit(change: Change, next: Row): Promise<void> {
-    const { store } = this.object.shard.runtime;
+    const { store, member } = this.object.shard.runtime;
     const send = (): Promise<void> => {
+      if (member.stall.mustWait()) return member.stall.decided.then(() => this.commit(change, next));
       this.check();
       this.object.shard.accesses.delete(this);
       return this.object.commit(change, next);

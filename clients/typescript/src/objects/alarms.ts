@@ -49,6 +49,7 @@ export class Alarms {
   async #attempt(due: DueAlarm): Promise<boolean> {
     const callback = this.#kinds.get(due.kind)?.callback;
     const assignment = await this.#assignment(due);
+    while (assignment?.stall.mustWait()) await assignment.stall.decided;
     if (!callback || !assignment?.admits) return false;
     const access = new Access(this.#runtime.objectsOf(assignment).object(due.kind, due.key));
     try {

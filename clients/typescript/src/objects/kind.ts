@@ -5,6 +5,7 @@ import type { Assignment } from "../assignment.js";
 import type { Awaitable } from "../handler.js";
 import { whyNotMine } from "../routing.js";
 import { blockAssignment, currentScope, inBlock } from "../scope.js";
+import type { Stall } from "../stall.js";
 import { Access } from "./access.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
 import { checkKey, idempotencyKeyIn } from "./checks.js";
@@ -22,12 +23,14 @@ const MAX_WAITING_TURNS = 1024;
 /** @internal */
 export class Kind<T> implements Objects<T> {
   readonly #runtime: Runtime;
+  readonly #stall: Stall;
   readonly #name: string;
   readonly #encoding: Encoding<T>;
   readonly #turns: TurnCounts;
 
   constructor(runtime: Runtime, name: string, options: KindOptions<T>) {
     this.#runtime = runtime;
+    this.#stall = runtime.member.stall;
     this.#name = name;
     this.#encoding = new Encoding(options, new Warnings(runtime.member.host.logger, name));
     this.#turns = runtime.metrics.addKind(name);
@@ -39,11 +42,13 @@ export class Kind<T> implements Objects<T> {
     try {
       if (typeof block !== "function") throw new TypeError("block: expected a function");
       const idempotencyKey = idempotencyKeyIn(options);
+      while (this.#stall.mustWait()) await this.#stall.decided;
       access = this.#admitTurn(key) ?? (await this.#refuse(key));
       const { object, scope } = access;
       const turn = access.takeTurn();
       const row = turn instanceof Promise ? await turn : turn;
       const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
+      while (this.#stall.mustWait()) await this.#stall.decided;
       access.check();
       if (stored) return this.#repeat(access, stored) as R;
       const draft = new Draft(access, this.#encoding, row);
@@ -52,6 +57,7 @@ export class Kind<T> implements Objects<T> {
       access.until = "half the grace";
       const running = inBlock(call.assignment, () => block(draft));
       const value = running instanceof Promise ? await access.wait(running) : running;
+      while (this.#stall.mustWait()) await this.#stall.decided;
       return await this.#commit(access, draft, value, idempotencyKey);
     } catch (error) {
       this.#turns[call ? "failed" : "refused"]++;
@@ -65,6 +71,7 @@ export class Kind<T> implements Objects<T> {
 
   async read(key: string): Promise<T> {
     try {
+      while (this.#stall.mustWait()) await this.#stall.decided;
       const object = this.#find(key) ?? (await this.#refuse(key));
       const { assignment } = object.shard;
       let { row } = object;
@@ -96,6 +103,7 @@ export class Kind<T> implements Objects<T> {
       throw new TypeError("options: expected { signal }, with an AbortSignal");
     }
     try {
+      while (this.#stall.mustWait()) await this.#stall.decided;
       yield* watchStates(this.#find(key) ?? (await this.#refuse(key)), view, signal);
     } catch (error) {
       await this.#fail(key, error);

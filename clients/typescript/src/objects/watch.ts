@@ -17,14 +17,18 @@ export async function* watchStates<V>(
   signal: AbortSignal | undefined,
 ): AsyncGenerator<V, void, undefined> {
   const watcher = new Watcher(object, signal);
+  const { stall } = object.shard.assignment;
   let shown: Row | undefined;
   try {
-    while (watcher.isActive) {
+    for (;;) {
+      while (stall.mustWait()) await stall.decided;
+      if (!watcher.isActive) return;
       const { row } = object;
       if (!row) await (shown ? watcher.loadAgain() : watcher.load());
       else if (shown && isSame(row.state, shown.state)) await watcher.nextChange();
       else {
         await object.shard.runtime.pacer.wait();
+        while (stall.mustWait()) await stall.decided;
         if (!watcher.isActive || !object.row) continue;
         shown = object.row;
         yield view(object, shown);

@@ -1,11 +1,12 @@
-//! What the application was told of each shard, and when the shard may be released.
+//! Connects the library's assignments to the [`Ledger`], which decides what the application is told and what is released.
 //!
-//! An entry holds the shard's [`Delegation`], so the library releases the shard only once the entry is removed. That takes
-//! the application's word, its end, or the end of the last promise (E1).
+//! An entry holds the shard's [`Delegation`], so the library releases the shard only once the ledger drops the entry.
 
 use crate::protocol::{Answer, Claim, millis};
 use crate::relay::{Callback, Gauge, Loaded};
 use futures::FutureExt;
+use leasehold_model::Tick;
+use leasehold_model::ledger::{Delegated, Expired, Ledger, Sets, Stage};
 use leasehold_shards::{Delegation, Lease, Lost, Over, Refusal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,29 +20,17 @@ const FAILURES_COUNTED: u64 = 3;
 
 struct Entry {
     delegation: Delegation,
-    /// Until when the application may act on the shard. `None` before it was told of it.
-    promised: Option<Instant>,
     loaded: Option<Loaded>,
     load: Gauge,
     calls: u64,
-}
-
-/// A shard that is being handed over or is lost.
-struct Going {
-    entry: Entry,
-    /// When the grace ends.
-    until: Instant,
-    /// The first answer in which it was not in `own`.
-    told: Option<u64>,
+    /// Dropping it completes the hand-over.
     flushed: Option<oneshot::Sender<()>>,
 }
 
-pub(crate) struct Ledger {
-    grace: Duration,
-    own: BTreeMap<u32, Entry>,
-    going: BTreeMap<u32, Going>,
-    /// No promise for a going shard ends before this. It saves looking at all of them after each line.
-    next_expiry: Option<Instant>,
+pub(crate) struct Assignments {
+    ledger: Ledger<Entry>,
+    /// Where the ledger's clock begins.
+    origin: Instant,
     preparing: BTreeMap<u32, (Option<Loaded>, Gauge)>,
     failed_writes: u64,
     /// Whether the next answer has news.
@@ -66,12 +55,9 @@ impl Entry {
         if floor > self.lease().epoch() { self.lease().fenced(floor) } else { self.delegation.lose(why) }
     }
 
-    fn promise(&mut self, until: Instant) {
-        self.promised = self.promised.max(Some(until));
-    }
-
     /// Takes in what `claim` says of this shard. Returns whether the application has refused it and does not have it.
-    fn hear(&mut self, shard: u32, claim: &Claim) -> bool {
+    fn hear(&mut self, claim: &Claim) -> bool {
+        let shard = self.lease().shard();
         let refusal = claim.refuse.get(&shard).filter(|refusal| refusal.epoch == self.lease().epoch());
         if let (None, Some(floor)) = (refusal, self.floor_in(claim)) {
             self.lose(floor, Lost::LeaseEnded);
@@ -97,23 +83,34 @@ impl Entry {
     }
 }
 
-impl Going {
-    /// `None` while the application may flush. It may have loaded a shard that the library still takes for loading.
-    fn loss(&self, now: Instant) -> Option<&'static str> {
-        match self.entry.lease().over().now_or_never() {
-            None | Some(Over::Lost(Lost::MovedWhileLoading)) if now < self.until => None,
-            None | Some(Over::Lost(Lost::MovedWhileLoading | Lost::GraceOver)) => Some("GRACE_OVER"),
-            Some(Over::Lost(Lost::EpochChanged)) => Some("EPOCH_CHANGED"),
-            Some(Over::Lost(Lost::Fenced)) => Some("FENCED"),
-            Some(_) => Some("LEASE_ENDED"),
+impl Delegated for Entry {
+    fn epoch(&self) -> u64 {
+        self.lease().epoch()
+    }
+
+    fn stage(&self) -> Stage {
+        if self.lease().ending().now_or_never().is_none() {
+            return Stage::Held;
+        }
+        match self.lease().over().now_or_never() {
+            // The application may have loaded a shard that the library still takes for loading.
+            None | Some(Over::Lost(Lost::MovedWhileLoading)) => Stage::Leaving,
+            Some(Over::Lost(Lost::GraceOver)) => Stage::Lost("GRACE_OVER"),
+            Some(Over::Lost(Lost::EpochChanged)) => Stage::Lost("EPOCH_CHANGED"),
+            Some(Over::Lost(Lost::Fenced)) => Stage::Lost("FENCED"),
+            Some(_) => Stage::Lost("LEASE_ENDED"),
         }
     }
 }
 
-impl Ledger {
-    pub(crate) fn new(grace: Duration) -> Self {
-        let (own, going, preparing) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Self { grace, own, going, next_expiry: None, preparing, failed_writes: 0, changed: false }
+impl Assignments {
+    pub(crate) fn new(grace: Duration, stall_timeout: Duration) -> Self {
+        let (ledger, origin) = (Ledger::new(grace, stall_timeout), Instant::now());
+        Self { ledger, origin, preparing: BTreeMap::new(), failed_writes: 0, changed: false }
+    }
+
+    fn tick(&self, at: Instant) -> Tick {
+        Tick::ZERO.plus(at - self.origin)
     }
 
     pub(crate) const fn has_changed(&self) -> bool {
@@ -122,28 +119,30 @@ impl Ledger {
 
     /// How many shards the application may have.
     pub(crate) fn len(&self) -> usize {
-        self.own.len() + self.going.len()
+        self.ledger.count()
     }
 
     pub(crate) fn owns(&self, shard: u32) -> bool {
-        self.own.contains_key(&shard)
+        self.ledger.owned(shard).is_some()
     }
 
     /// The shards that the application was told to load, and has neither loaded nor let go.
     pub(crate) fn loading(&self) -> impl Iterator<Item = u32> {
-        let entries = self.own.values().chain(self.going.values().map(|going| &going.entry));
-        entries.filter(|entry| entry.promised.is_some() && entry.loaded.is_some()).map(|entry| entry.lease().shard())
+        self.ledger.promised().filter(|entry| entry.loaded.is_some()).map(|entry| entry.lease().shard())
     }
 
     pub(crate) fn note(&mut self, now: Instant, callback: Callback) {
+        let now = self.tick(now);
         self.changed = true;
         match callback {
             Callback::Assigned { delegation, loaded, load } => {
                 let shard = delegation.lease().shard();
                 self.preparing.remove(&shard);
-                self.own.insert(shard, Entry { delegation, promised: None, loaded: Some(loaded), load, calls: 0 });
-                // `on_lost` may have come first.
-                self.check(now, shard);
+                self.ledger.assign(
+                    now,
+                    shard,
+                    Entry { delegation, loaded: Some(loaded), load, calls: 0, flushed: None },
+                );
             }
             Callback::Prepare { shard, prepared, load } => drop(self.preparing.insert(shard, (Some(prepared), load))),
             Callback::CalledOff { shard, load } => {
@@ -152,36 +151,26 @@ impl Ledger {
                 }
             }
             Callback::Revoked { shard, flushed } => {
-                self.check(now, shard);
-                if let Some(going) = self.going.get_mut(&shard) {
-                    going.flushed = Some(flushed);
+                self.ledger.check(now, shard);
+                if let Some(entry) = self.ledger.assignment_mut(shard).filter(|entry| entry.stage() != Stage::Held) {
+                    entry.flushed = Some(flushed);
                 }
             }
-            Callback::Lost { shard } => self.check(now, shard),
-        }
-    }
-
-    /// Takes `shard` out of `own` if its lease is ending. One that the application never heard of is released.
-    fn check(&mut self, now: Instant, shard: u32) {
-        if self.own.get(&shard).is_some_and(|entry| entry.lease().ending().now_or_never().is_some())
-            && let Some(entry) = self.own.remove(&shard).filter(|entry| entry.promised.is_some())
-        {
-            self.next_expiry = self.next_expiry.into_iter().chain(entry.promised).min();
-            self.going.insert(shard, Going { entry, until: now + self.grace, told: None, flushed: None });
+            Callback::Lost { shard } => self.ledger.check(now, shard),
         }
     }
 
     pub(crate) fn hear(&mut self, claim: &Claim) {
         self.count_writes(claim.failed_writes);
         let before = self.len();
-        self.own.retain(|shard, entry| entry.promised.is_none() || !entry.hear(*shard, claim));
-        self.going.retain(|_, Going { entry, told, .. }| {
+        self.ledger.release_refused(|entry| entry.hear(claim));
+        for entry in self.ledger.going() {
             if let Some(floor) = entry.floor_in(claim) {
                 entry.lose(floor, Lost::GraceOver);
             }
-            entry.is_in(claim) || told.is_none_or(|told| claim.seen < told)
-        });
-        self.changed |= self.len() != before;
+        }
+        self.ledger.hear(claim.seen, &claim.have, claim.resume);
+        self.changed |= self.len() != before || claim.resume;
         for (shard, (prepared, _)) in &mut self.preparing {
             let failure = claim.prepare_failed.get(shard).map(Refusal::elsewhere);
             if let Some(prepared) = prepared.take_if(|_| failure.is_some() || claim.prepared.contains(shard)) {
@@ -193,7 +182,7 @@ impl Ledger {
 
     /// Repeats the outcomes of the application's writes, so that `status` names a process whose writes fail.
     fn count_writes(&mut self, failed: u64) {
-        let Some(lease) = self.own.values().map(Entry::lease).next() else { return };
+        let Some(lease) = self.ledger.own().map(Entry::lease).next() else { return };
         let count = |outcome: Result<(), ()>| drop(lease.write(std::future::ready(outcome)).now_or_never());
         if failed < self.failed_writes {
             count(Ok(()));
@@ -205,53 +194,37 @@ impl Ledger {
 
     /// Releases the going shards whose last promise has ended.
     pub(crate) fn expire(&mut self, now: Instant) {
-        if self.next_expiry.is_none_or(|expiry| now < expiry) {
-            return;
-        }
-        for (_, going) in self.going.extract_if(.., |_, going| going.entry.promised <= Some(now)) {
+        for Expired { assignment, was_told, is_grace_over } in self.ledger.expire(self.tick(now)) {
             // An application that never heard of the hand-over was silent, which is logged once for all its shards.
-            if going.told.is_some() {
-                going.entry.delegation.lose(if now < going.until { Lost::LeaseEnded } else { Lost::GraceOver });
+            if was_told {
+                assignment.delegation.lose(if is_grace_over { Lost::GraceOver } else { Lost::LeaseEnded });
             }
             self.changed = true;
         }
-        self.next_expiry = self.going.values().filter_map(|going| going.entry.promised).min();
     }
 
-    /// Lists the shards in `answer`, and notes what it promises. Its times count from `read`, when its claim was read.
-    pub(crate) fn tell(&mut self, now: Instant, read: Instant, answer: &mut Answer) {
-        let valid_until = read + Duration::from_millis(answer.valid_ms);
-        Vec::from_iter(self.own.keys().copied()).into_iter().for_each(|shard| self.check(now, shard));
-        for (shard, entry) in &mut self.own {
-            entry.promise(valid_until);
-            answer.own.insert(*shard, entry.lease().epoch());
-            answer.writer.get_or_insert_with(|| entry.lease().writer().to_owned());
-        }
-        for (shard, going) in &mut self.going {
-            going.told.get_or_insert(answer.answer);
-            if let Some(why) = going.loss(now) {
-                answer.why.insert(*shard, why);
-            } else {
-                going.entry.promise(valid_until.min(going.until));
-                answer.leaving.insert(*shard, millis(going.until - read));
-            }
-        }
+    /// Fills in the shards of `answer` and its `valid_ms`. See [`Ledger::tell`].
+    pub(crate) fn tell(&mut self, now: Instant, read: Instant, lease_left: Duration, answer: &mut Answer) {
+        let Sets { valid, own, leaving, why, resumed } =
+            self.ledger.tell(self.tick(now), self.tick(read), lease_left, answer.answer);
+        (answer.valid_ms, answer.own, answer.why, answer.resumed) = (millis(valid), own, why, resumed);
+        answer.leaving.extend(leaving.into_iter().map(|(shard, left)| (shard, millis(left))));
+        answer.writer = self.ledger.own().next().map(|entry| entry.lease().writer().to_owned());
         answer.prepare.extend(self.preparing.keys());
         self.changed = false;
     }
 
     /// Releases everything. The application has ended, or every promise has.
     pub(crate) fn clear(&mut self) {
-        self.going.values().for_each(|going| going.entry.delegation.lose(Lost::LeaseEnded));
-        self.own.clear();
-        self.going.clear();
+        self.ledger.going().for_each(|entry| entry.delegation.lose(Lost::LeaseEnded));
+        self.ledger.clear();
         self.preparing.clear();
     }
 }
 
 /// A holder that is stopped at once has no word from its application, so its shards wait for the lease.
-impl Drop for Ledger {
+impl Drop for Assignments {
     fn drop(&mut self) {
-        std::mem::forget((std::mem::take(&mut self.own), std::mem::take(&mut self.going)));
+        std::mem::forget(std::mem::replace(&mut self.ledger, Ledger::new(Duration::ZERO, Duration::ZERO)));
     }
 }
