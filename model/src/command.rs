@@ -13,6 +13,7 @@ use crate::refusal::Credential;
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
 use crate::steering::{Request, Steer};
 use crate::time::Ttl;
+use crate::timeline::{Era, Timeline};
 use crate::witness::WitnessedLease;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,7 +59,9 @@ pub enum Command {
     /// Records which witnesses may extend a lease, or that none may (W1).
     SetWitnessedLease(ExecutorId, Option<WitnessedLease>),
     /// Records that the state is complete on this timeline of PostgreSQL, and raises the base of new epochs (W9).
-    SetTimeline(u32),
+    SetTimeline(Timeline),
+    /// Records that an operator has gone back to an earlier timeline (W11).
+    SetEra(Era),
     /// Starts or ends a drain of whoever has this name.
     SetDraining(ExecutorName, bool),
     /// Starts a drain that ends with this life. A drain of its name stays as it is.
@@ -281,7 +284,8 @@ impl Draft {
             Command::Quota(command) => self.change_quotas(command),
             Command::SetLeaseLength(id, length) => self.amend(*id, |row| row.lease_length = *length),
             Command::SetWitnessedLease(id, lease) => self.set_witnessed_lease(*id, lease.as_ref()),
-            Command::SetTimeline(number) => Ok(Outcome::changed_if(self.state.store_timeline(*number))),
+            Command::SetTimeline(timeline) => Ok(Outcome::changed_if(self.state.store_timeline(*timeline))),
+            Command::SetEra(era) => Ok(Outcome::changed_if(self.state.store_era(*era))),
             Command::SetDraining(name, draining) => {
                 let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
                 let outcome = self.amend(id, |row| row.draining = *draining)?;

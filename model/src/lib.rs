@@ -87,7 +87,7 @@ pub mod state;
 pub mod status;
 pub mod steering;
 pub mod time;
-mod timeline;
+pub mod timeline;
 pub mod uses;
 pub mod witness;
 

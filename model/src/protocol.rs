@@ -13,6 +13,7 @@ use crate::quota::{QuotaGrant, QuotaReport};
 use crate::routing::HASH_SCHEME;
 use crate::set::{Claim, ShardSet};
 use crate::time::Ttl;
+use crate::timeline::Timeline;
 use crate::witness::Witnessing;
 use std::collections::BTreeSet;
 
@@ -53,6 +54,8 @@ pub struct Registration {
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
+    /// The timeline of the last grant to this process, in any life (W11).
+    pub timeline: Option<Timeline>,
 }
 
 impl Registration {
@@ -75,6 +78,7 @@ impl Registration {
             report: HostReport::default(),
             program: Program::default(),
             tunnel_hash: None,
+            timeline: None,
             asks_witnesses: false,
             progress: None,
         }
@@ -106,6 +110,8 @@ pub struct Renewal {
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
+    /// The timeline of its last grant (W11).
+    pub timeline: Option<Timeline>,
 }
 
 impl Renewal {
@@ -123,6 +129,7 @@ impl Renewal {
             report,
             program,
             quotas: None,
+            timeline: None,
             asks_witnesses: false,
             progress: None,
         }
@@ -171,12 +178,23 @@ pub struct Grant {
     pub witnessing: Witnessing,
     /// The executor may keep the shards of the set that are open, and must open none until another grant allows it (W9).
     pub keep_only: bool,
+    /// The timeline of the leader's PostgreSQL server. `None` with another store, or from an older manager.
+    pub timeline: Option<Timeline>,
 }
 
 impl Grant {
     /// A grant that says only what the first release said.
     #[must_use]
     pub const fn new(set: ShardSet, ttl: Ttl, seq: GrantSeq) -> Self {
-        Self { set, ttl, seq, quotas: None, advice: None, witnessing: Witnessing::Unsupported, keep_only: false }
+        Self {
+            set,
+            ttl,
+            seq,
+            quotas: None,
+            advice: None,
+            witnessing: Witnessing::Unsupported,
+            keep_only: false,
+            timeline: None,
+        }
     }
 }

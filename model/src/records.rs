@@ -17,7 +17,7 @@ use crate::quota::Ledger;
 use crate::reachability::Probing;
 use crate::state::ClusterState;
 use crate::steering::{Parked, Pause, Pin};
-use crate::timeline::Timeline;
+use crate::timeline::{Era, StoredTimeline};
 use crate::witness::WitnessedLease;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -160,7 +160,8 @@ impl<R: Record> Table<R> {
 pub(crate) struct Records {
     pub(crate) quotas: Ledger,
     pub(crate) witnessed_leases: Table<WitnessedLease>,
-    pub(crate) timeline: Table<Timeline>,
+    pub(crate) timeline: Table<StoredTimeline>,
+    pub(crate) era: Table<Era>,
     pub(crate) life_drains: Table<LifeDrain>,
     pub(crate) forgotten: Table<Forgotten>,
     pub(crate) probing: Table<Probing>,
@@ -183,6 +184,7 @@ impl ClusterState {
         self.records.quotas = Ledger::load(stored, &self)?;
         self.records.witnessed_leases = Table::load(stored)?;
         self.records.timeline = Table::load(stored)?;
+        self.records.era = Table::load(stored)?;
         self.records.life_drains = Table::load(stored)?;
         self.records.forgotten = Table::load(stored)?;
         self.records.probing = Table::load(stored)?;
@@ -218,6 +220,7 @@ impl Records {
         self.quotas.add_changes(&before.quotas, &mut changes);
         changes.add(&before.witnessed_leases, &self.witnessed_leases);
         changes.add(&before.timeline, &self.timeline);
+        changes.add(&before.era, &self.era);
         changes.add(&before.life_drains, &self.life_drains);
         changes.add(&before.forgotten, &self.forgotten);
         changes.add(&before.probing, &self.probing);

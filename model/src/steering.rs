@@ -33,6 +33,8 @@ pub enum Steer {
     Park(ShardId),
     /// Let a parked shard be loaded again.
     Unpark(ShardId),
+    /// Grant on this timeline of PostgreSQL, and give up the later ones (W11).
+    AcceptTimeline(u32),
 }
 
 impl Steer {
@@ -45,7 +47,7 @@ impl Steer {
             | Self::Unpin(shard)
             | Self::Park(shard)
             | Self::Unpark(shard) => Some(*shard),
-            Self::Pause | Self::Resume => None,
+            Self::Pause | Self::Resume | Self::AcceptTimeline(_) => None,
         }
     }
 
@@ -60,6 +62,7 @@ impl Steer {
             Self::Resume => "resume",
             Self::Park(_) => "park",
             Self::Unpark(_) => "unpark",
+            Self::AcceptTimeline(_) => "accept-timeline",
         }
     }
 }
@@ -77,6 +80,7 @@ impl fmt::Display for Steer {
             Self::Resume => f.write_str("balancing is resumed"),
             Self::Park(shard) => write!(f, "shard {shard} is parked"),
             Self::Unpark(shard) => write!(f, "shard {shard} is unparked"),
+            Self::AcceptTimeline(number) => write!(f, "timeline {number} is accepted"),
         }
     }
 }
@@ -174,7 +178,7 @@ impl ClusterState {
         self.records.pins.iter().filter_map(move |(shard, _)| Some((*shard, self.pin(*shard, now_ms)?)))
     }
 
-    /// Changes the pins, the parked shards or the pause. A move is only checked.
+    /// Changes the pins, the parked shards or the pause. A move is only checked, and an era has a command of its own.
     pub(crate) fn steer(&mut self, Request { steer, by, at_ms }: &Request) -> Result<Outcome, Refusal> {
         let invalid = |field, value: String, accepted: String| {
             Err(Refusal::InvalidField(InvalidValue::new(field, value, accepted)))
@@ -219,6 +223,7 @@ impl ClusterState {
             Steer::Unpin(shard) => self.records.pins.remove(shard).is_some(),
             Steer::Pause => self.pause().is_none() && self.records.pauses.insert((), Pause { by: by.clone() }),
             Steer::Resume => self.records.pauses.remove(&()).is_some(),
+            Steer::AcceptTimeline(_) => true,
         };
         Ok(if changed { Outcome::Changed } else { Outcome::Unchanged })
     }

@@ -1,24 +1,94 @@
 //! PostgreSQL's timeline. A later one than the stored shows that the database has failed over, and may have lost commits.
+//! An earlier one than leases were granted on shows that it has gone back.
 
 use crate::ids::ShardEpoch;
 use crate::records::{Record, RecordKey};
 use crate::state::ClusterState;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The epochs that a shard can use on one timeline.
 const EPOCHS_PER_TIMELINE: u64 = 1 << 32;
 
+/// What a server that takes writes says of itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct ServerTimeline {
+    /// PostgreSQL's system identifier, which a primary shares with its replicas. 0 if the server refuses to say.
+    pub system: u64,
+    /// Each promotion begins a higher one.
+    pub number: u32,
+}
+
+/// The timeline on which a leader grants. Executors and witnesses remember it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Timeline {
+    /// The leader's server.
+    pub server: ServerTimeline,
+    /// Rises when an operator accepts an earlier timeline.
+    pub era: u32,
+    /// New epochs on this timeline are above this one.
+    pub epoch_base: ShardEpoch,
+    /// Whether it forbids grants on earlier timelines. It does if the leader has a demotion time.
+    pub is_binding: bool,
+}
+
+impl Timeline {
+    /// Whether this one is later than `other`. Timelines of different systems have no order.
+    #[must_use]
+    pub fn outranks(&self, other: &Self) -> bool {
+        self.server.system == other.server.system && (self.era, self.server.number) > (other.era, other.server.number)
+    }
+
+    /// The later of two timelines of one system, with the higher base.
+    #[must_use]
+    pub(crate) fn merge(self, other: Self) -> Self {
+        let later = if other.outranks(&self) { other } else { self };
+        Self { epoch_base: self.epoch_base.max(other.epoch_base), ..later }
+    }
+
+    /// The era that outranks this timeline, and begins above its epochs.
+    pub(crate) fn next_era(&self) -> Era {
+        Era { number: self.era.saturating_add(1), epoch_base: raise(self.epoch_base, 1) }
+    }
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "timeline {}", self.server.number)?;
+        if self.era > 0 { write!(f, " of era {}", self.era) } else { Ok(()) }
+    }
+}
+
+fn raise(base: ShardEpoch, timelines: u32) -> ShardEpoch {
+    let base = base.get().saturating_add(u64::from(timelines) * EPOCHS_PER_TIMELINE);
+    ShardEpoch::new(base).unwrap_or(ShardEpoch::MAX).min(ShardEpoch::GREATEST_FLOOR)
+}
+
 /// The timeline on which the stored state is known to be complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Timeline {
-    pub number: u32,
+pub(crate) struct StoredTimeline {
+    number: u32,
     /// New epochs are above this one, and so above all that lost commits may have minted.
+    epoch_base: ShardEpoch,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    era: u32,
+}
+
+const fn is_zero(era: &u32) -> bool {
+    *era == 0
+}
+
+/// What an operator stores by going back to an earlier timeline. It has a record of its own, which an older manager keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub struct Era {
+    number: u32,
+    /// Above all epochs of the timelines that were given up.
     epoch_base: ShardEpoch,
 }
 
 /// The key of the only record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Current;
+pub struct Current;
 
 impl RecordKey for Current {
     fn to_text(&self) -> String {
@@ -30,32 +100,65 @@ impl RecordKey for Current {
     }
 }
 
-impl Record for Timeline {
+impl Record for StoredTimeline {
     type Key = Current;
     const TABLE: &'static str = "timeline";
+    const EXCLUDES_OLDER_MANAGERS: bool = false;
+}
+
+impl Record for Era {
+    type Key = Current;
+    const TABLE: &'static str = "era";
     const EXCLUDES_OLDER_MANAGERS: bool = false;
 }
 
 impl ClusterState {
     /// The same state, as read from a server on this timeline.
     #[must_use]
-    pub fn read_on_timeline(self, server_timeline: Option<u32>) -> Self {
+    pub fn read_on_timeline(self, server_timeline: Option<ServerTimeline>) -> Self {
         Self { server_timeline, ..self }
     }
 
-    pub(crate) fn stored_timeline(&self) -> Option<u32> {
-        self.records.timeline.get(&Current).map(|timeline| timeline.number)
+    fn stored_timeline(&self) -> Option<&StoredTimeline> {
+        self.records.timeline.get(&Current)
+    }
+
+    fn era(&self) -> Era {
+        self.records.era.get(&Current).copied().unwrap_or_default()
     }
 
     pub(crate) fn epoch_base(&self) -> ShardEpoch {
-        self.records.timeline.get(&Current).map_or(ShardEpoch::NEVER_OWNED, |timeline| timeline.epoch_base)
+        self.stored_timeline().map_or(ShardEpoch::NEVER_OWNED, |stored| stored.epoch_base).max(self.era().epoch_base)
     }
 
-    /// The base rises by the difference, because `pg_upgrade` starts the numbers again. Returns whether anything changed.
-    pub(crate) fn store_timeline(&mut self, number: u32) -> bool {
-        let failovers = self.stored_timeline().map_or(0, |stored| number.saturating_sub(stored));
-        let base = self.epoch_base().get().saturating_add(u64::from(failovers) * EPOCHS_PER_TIMELINE);
-        let epoch_base = ShardEpoch::new(base).unwrap_or(ShardEpoch::MAX).min(ShardEpoch::GREATEST_FLOOR);
-        self.records.timeline.insert(Current, Timeline { number, epoch_base })
+    /// The timeline that this state was read on, with the base that it has or is going to have.
+    pub(crate) fn timeline(&self, is_binding: bool) -> Option<Timeline> {
+        let server = self.server_timeline?;
+        // The base rises by the difference, because `pg_upgrade` starts the numbers again.
+        let failovers = self.stored_timeline().map_or(0, |stored| server.number.saturating_sub(stored.number));
+        Some(Timeline { server, era: self.era().number, epoch_base: raise(self.epoch_base(), failovers), is_binding })
+    }
+
+    pub(crate) fn has_stored(&self, timeline: &Timeline) -> bool {
+        self.stored_timeline().is_some_and(|it| (it.era, it.number) == (timeline.era, timeline.server.number))
+    }
+
+    /// Whether executors may hold shards by commits that this state lacks.
+    pub(crate) fn may_lack_commits(&self, timeline: &Timeline) -> bool {
+        self.stored_timeline().map_or(0, |stored| stored.era) < timeline.era || self.has_failed_over(timeline)
+    }
+
+    pub(crate) fn has_failed_over(&self, timeline: &Timeline) -> bool {
+        self.stored_timeline().is_some_and(|stored| stored.number < timeline.server.number)
+    }
+
+    /// Returns whether anything changed.
+    pub(crate) fn store_timeline(&mut self, Timeline { server, era, epoch_base, .. }: Timeline) -> bool {
+        self.records.timeline.insert(Current, StoredTimeline { number: server.number, epoch_base, era })
+    }
+
+    /// Returns whether anything changed.
+    pub(crate) fn store_era(&mut self, era: Era) -> bool {
+        self.records.era.insert(Current, era)
     }
 }

@@ -218,3 +218,16 @@ async fn a_leader_that_vanishes_without_a_reset_is_replaced() {
     network.set(Relay::StopRequests);
     standby.elections.store(&standby.win().await).load(&cluster(), count(SHARDS)).await.unwrap();
 }
+
+#[tokio::test]
+async fn w11_a_promoted_replica_is_of_its_primarys_system_and_a_server_that_refuses_to_say_is_of_system_0() {
+    let primary = Postgres::start();
+    primary.sql(ORDINARY);
+    let replica = primary.replica();
+    replica.promote();
+    let system = async |server: &Postgres| open(&as_ordinary(&server.url())).await.system();
+    let identifier = primary.sql("SELECT system_identifier FROM pg_control_system()").trim().parse::<u64>().unwrap();
+    assert_eq!([system(&primary).await, system(&replica).await], [identifier; 2]);
+    replica.sql("REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC");
+    assert_eq!(system(&replica).await, 0);
+}

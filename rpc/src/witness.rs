@@ -1,7 +1,7 @@
 //! Calls to witnesses. Each goes to the one manager that it names, whether that leads or not.
 
 use crate::channel::{Channel, Dialer};
-use crate::client::send;
+use crate::client::{send, unusable};
 use crate::manager::unknown_method;
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::{decode, encode, status};
@@ -60,7 +60,7 @@ impl Witnesses for WitnessClient {
     async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
         let mut client = ManagerServiceClient::new(self.channel(&poll.witness).inner);
         let call = move |request| async move { client.poll_witness(request).await.map_err(from_older_manager) };
-        send(encode::witness::poll(poll), MAX_LEASE, call).await.map(decode::witness::poll_answer)
+        decode::witness::poll_answer(send(encode::witness::poll(poll), MAX_LEASE, call).await?).map_err(unusable)
     }
 }
 

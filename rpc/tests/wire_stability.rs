@@ -119,6 +119,7 @@ fn a_lease_travels_as_a_signed_number_of_milliseconds_only() {
         "advice leasehold.v1.Advice",
         "witnessing leasehold.v1.Witnessing",
         "keep_only bool",
+        "timeline leasehold.v1.Timeline",
         "quotas leasehold.v1.QuotaGrant",
     ];
     assert_eq!(fields, [&["set leasehold.v1.ShardSet", "ttl_ms int64", "seq uint64"], others.as_slice()].concat());

@@ -21,7 +21,7 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use leasehold_gateway::problem::Problem;
 use leasehold_model::routing::shard_of_key;
-use leasehold_model::{ExecutorName, InvalidValue, ShardId, history};
+use leasehold_model::{Address, ExecutorName, InvalidValue, ShardId, history};
 use leasehold_rpc::blocking;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
@@ -116,13 +116,20 @@ async fn status(page: State<Arc<Page>>) -> Response {
 #[derive(Deserialize)]
 struct Restart {
     executor: Option<ExecutorName>,
+    manager: Option<Address>,
 }
 
 async fn may_restart(page: State<Arc<Page>>, query: Parameters<Restart>) -> Result<(StatusCode, String), Problem> {
-    let Restart { executor } = parameters(query, "executor=NAME")?;
-    let no = match page.source.report().await {
-        Ok(report) => report.restart_blocker(executor.as_ref()),
-        Err(absent) => Some(absent.to_string()),
+    const ACCEPTED: &str = "executor=NAME or manager=HOST:PORT";
+    let no = match parameters(query, ACCEPTED)? {
+        Restart { executor: Some(_), manager: Some(_) } => {
+            return Err(InvalidValue::new("query", "both", ACCEPTED).into());
+        }
+        Restart { manager: Some(manager), .. } => page.source.restart_blocker(&manager).await,
+        Restart { executor, manager: None } => match page.source.report().await {
+            Ok(report) => report.restart_blocker(executor.as_ref()),
+            Err(absent) => Some(absent.to_string()),
+        },
     };
     Ok(match no {
         None => (StatusCode::OK, "yes\n".to_owned()),

@@ -88,6 +88,13 @@ impl Source {
         self.answer(report).await
     }
 
+    /// Why `manager` should not be restarted now, if there is a reason.
+    pub(super) async fn restart_blocker(&self, manager: &Address) -> Option<String> {
+        let Self::Replica(front, ..) = self else { return Some("this cluster has only one manager".to_owned()) };
+        let late = |_| Some(format!("the managers were not listed within {DEADLINE:?}"));
+        timeout(DEADLINE, front.restart_blocker(manager)).await.unwrap_or_else(late)
+    }
+
     async fn answer<T>(&self, question: impl Future<Output = Result<T, CallError>>) -> Result<T, NoReport> {
         let mut leader_http = None;
         let reason = match timeout(DEADLINE, question).await {

@@ -16,7 +16,7 @@ use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
-    Stage, StopElection, Witness, elect_on_own_thread,
+    Peers, Stage, StopElection, Witness, elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
@@ -83,6 +83,8 @@ impl ReplicaProcess {
         // Longer than its own lease no leadership waits for its store.
         manager.store_patience = leadership.lease_ttl;
         let (ttl, allowance) = (store.ttl, config.lease.allowance);
+        let witnesses = Arc::new(WitnessClient::new(Dialer::tcp().secured(security)));
+        let peers = Peers::new(&manager, witnesses.clone());
         let parts = ElectionParts {
             elections,
             // As patient as a successor, who would wait for the lease of one that is dead.
@@ -92,7 +94,7 @@ impl ReplicaProcess {
             clock: Arc::new(HolderClock),
             manager,
             with: ManagerContext {
-                witnesses: Some(Arc::new(WitnessClient::new(Dialer::tcp().secured(security)))),
+                witnesses: Some(witnesses),
                 links: Arc::new(Dialed(Dialer::tcp().secured(security))),
                 clock: Arc::new(GranterClock),
                 metrics: ManagerMetrics::register(&mut registry),
@@ -109,7 +111,8 @@ impl ReplicaProcess {
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
         let connections = config.limits.connections as usize;
         // Also without `witness.managers`: while that setting is rolled out or back, a leader may list this manager.
-        let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), &mut registry);
+        let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
+        servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);

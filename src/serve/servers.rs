@@ -45,6 +45,17 @@ impl Servers {
         self.tasks.push(tokio::spawn(task));
     }
 
+    /// Runs a task that is dropped when the servers must stop.
+    pub(super) fn spawn_until_stop(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let stop = self.shutdown();
+        self.spawn(async {
+            tokio::select! {
+                () = task => {}
+                () = stop => {}
+            }
+        });
+    }
+
     /// Resolves when callers cannot reach the process any more.
     pub(super) async fn failed(&self) -> Failure {
         let mut unreachable = self.unreachable.subscribe();

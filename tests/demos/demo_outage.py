@@ -21,6 +21,8 @@ from multiprocessing.connection import Connection, wait
 from demo_cluster import BEGAN, Failed, allow, say
 from demo_outage_cluster import STORES, OutageCluster
 from demo_outage_rows import GROUPS, asynchronous_failover
+from demo_outage_timelines import ROWS as TIMELINE_ROWS
+from demo_outage_timelines import AsynchronousPair
 from demo_outage_trial import Finding, Trial
 from demo_story import arguments
 
@@ -48,7 +50,7 @@ def run_row(row: str, options: argparse.Namespace, results: Connection) -> None:
     say(f"{row}: {title(row)}")
     try:
         with contextlib.ExitStack() as cleanup:
-            cluster = OutageCluster(options, folder)
+            cluster = OutageCluster(options, folder, AsynchronousPair if ROWS[row] in TIMELINE_ROWS else None)
             cleanup.callback(cluster.end)
             cluster.start_control_plane()
             trial = Trial(row, cluster, findings)
@@ -95,7 +97,8 @@ def report(results: dict[str, list[Finding]]) -> None:
 
 
 def chosen(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[str]:
-    possible = {name: row for name, row in ROWS.items() if options.store != "etcd" or row is not asynchronous_failover}
+    impossible = (asynchronous_failover, *TIMELINE_ROWS) if options.store == "etcd" else ()
+    possible = {name: row for name, row in ROWS.items() if row not in impossible}
     words = " ".join(options.rows).replace(",", " ").split() or ["outages"]
     if unknown := [word for word in words if word not in possible | GROUPS]:
         parser.error(f"there is no row {unknown[0]} on {options.store}; choose from {', '.join(possible | GROUPS)}")

@@ -26,13 +26,14 @@ HERE = Path(__file__).resolve().parent
 LOAD_S = 0.1
 # The defaults of witness.lease and lease.duration.
 WITNESS_LEASE_S, PLAIN_LEASE_S = 6, 60
+DEMOTION_S = 30  # Patroni's ttl
 
 
 class OutageCluster(NetworkCluster):
     """It has the recommended settings, and otherwise the defaults."""
 
-    def __init__(self, options: argparse.Namespace, folder: str) -> None:
-        super().__init__(options, folder, STORES[options.store], HOSTS)
+    def __init__(self, options: argparse.Namespace, folder: str, store: type | None = None) -> None:
+        super().__init__(options, folder, store or STORES[options.store], HOSTS)
         self.witnesses = options.witnesses
         self.ownership = Ownership(self.folder / "journal")
 
@@ -40,8 +41,8 @@ class OutageCluster(NetworkCluster):
         settings = [*self.store.settings(), f"cluster.shard_count={self.shards}", "leadership.standby_grpc=redirect"]
         if self.witnesses:
             settings.append(f"witness.managers={self.manager_grpc}")
-        if self.witnesses and isinstance(self.store, Patroni):
-            settings.append("leadership.demotion_time=30s")
+        if self.witnesses and not isinstance(self.store, Etcd):
+            settings.append(f"leadership.demotion_time={DEMOTION_S}s")
         self.serve(name, "shard-manager", "serve", *settings)
 
     def start_control_plane(self) -> None:

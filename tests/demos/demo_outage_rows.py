@@ -9,6 +9,7 @@ from demo_ha_cluster import MANAGERS
 from demo_network import CONTROL
 from demo_outage_cluster import HOSTS, LOAD_S, PLAIN_LEASE_S, WITNESS_LEASE_S
 from demo_outage_stall import stalled_application
+from demo_outage_timelines import former_primary_returns, lost_registration
 from demo_outage_trial import CALLERS, RECOVERY_S, Finding, Trial
 from demo_postgres import PRIMARY, REPLICA
 
@@ -302,6 +303,8 @@ def vanished_majority(trial: Trial) -> None:
 # The longest rows come first, so that parallel runs end together.
 GROUPS = {
     "outages": (
+        former_primary_returns,
+        lost_registration,
         database_away,
         asynchronous_failover,
         poison_shard,

@@ -96,6 +96,11 @@ class Postgres:
         replication = "SELECT state, sync_state FROM pg_stat_replication"
         wait_for(f"the replica to be {expected}", lambda: self.sql(PRIMARY, replication) == expected)
 
+    def wait_until_caught_up(self) -> None:
+        """Waits until the replica has all that the primary has committed by now."""
+        position = self.sql(PRIMARY, "SELECT pg_current_wal_lsn()")
+        wait_for("the replica to catch up", lambda: self.sql(REPLICA, f"SELECT pg_last_wal_replay_lsn() >= '{position}'") == "t")
+
     def lock_holders(self, server):
         """The hosts whose sessions hold an advisory lock."""
         locks = "pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory' AND granted"

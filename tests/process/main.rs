@@ -49,6 +49,7 @@ mod services;
 mod standbys;
 mod status;
 mod stopping;
+mod timelines;
 mod tunnels;
 mod upgrades;
 mod uplink;

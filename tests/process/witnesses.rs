@@ -1,8 +1,8 @@
 //! Witnesses with mutual TLS and tokens, for an agents' executor and a library host. Cuts of the network: `make demo-outage`.
 
 use crate::library::Named;
-use crate::processes::{free_address, text, wait_for};
-use crate::replicas::{REDIRECT, Replicas};
+use crate::processes::{Place, free_address, text, wait_for};
+use crate::replicas::{REDIRECT, Replica, Replicas};
 use crate::security::credentials::{self, CA, CERT, JOIN, KEY, MEMBER, manager_command};
 use leasehold_harness::Postgres;
 use leasehold_shards::join;
@@ -40,6 +40,7 @@ fn secured_hosts_keep_their_shards_and_slots_while_the_store_is_down_and_witness
     }
     // From here on the majority needs the witness that has never seen the store.
     managers[1].kill();
+    says(&addresses[0], &format!("witness {} does not answer this manager", addresses[1]));
     let since = Instant::now();
     wait_for("a whole lease to pass", || (since.elapsed() > LEASE).then_some(()));
 
@@ -48,4 +49,25 @@ fn secured_hosts_keep_their_shards_and_slots_while_the_store_is_down_and_witness
     executor.wait_for_log("a leader grants again");
     assert_eq!((held(), slot.is_lost()), (before, false));
     assert!(!executor.log().contains("lease lapsed"), "{}", executor.log());
+}
+
+#[test]
+fn c7_may_restart_answers_for_a_witness_also_without_a_leader() {
+    let mut cluster = Replicas { store: Postgres::start(), place: Place::new() };
+    cluster.store.stop();
+    let addresses = [(); 3].map(|()| free_address());
+    let list = format!("--set=witness.managers={}", addresses.join(","));
+    let [mut process, _second, mut third] =
+        addresses.each_ref().map(|it| cluster.begin(it, &[REDIRECT, &[&list]].concat()));
+    let asked = Replica { grpc: process.address(), http: process.logged("serving", "http"), process };
+    let answers = |manager: &str, status: u16, part: &str| {
+        let ask = || asked.get(&format!("/v1/may-restart?manager={manager}"));
+        wait_for(part, || Some(ask()).filter(|answer| answer.0 == status && answer.1.contains(part)));
+    };
+    answers(&addresses[1], 200, "yes");
+    third.kill();
+    answers(&addresses[1], 503, &format!("no: witness {} does not answer", addresses[2]));
+    answers(&addresses[2], 200, "yes");
+    answers("stranger:1", 503, "no: the managers cannot be listed");
+    answers("no-port", 400, "manager");
 }

@@ -1,6 +1,8 @@
 //! What the network side talks to where managers are several: the leader's handle while this process leads, otherwise `NOT_LEADER`
 //! with the leader's address.
 
+mod reports;
+
 use super::gate::Gate;
 use super::handle::ManagerHandle;
 use super::older_managers::OlderManagers;
@@ -93,63 +95,6 @@ impl ManagerFront {
     #[must_use]
     pub fn with_witness(self, witness: Witness) -> Self {
         Self { witness: Some(Arc::new(witness)), ..self }
-    }
-
-    /// W8: says who rides through, whether this process leads or not. A leader also names the witnesses that fail.
-    async fn full_status(&self) -> Result<ClusterStatus, CallError> {
-        let check = async { self.leadership()?.handle.check_witnesses().await };
-        let (status, failing) = tokio::join!(self.cluster_status(), check);
-        let riding = self.witness.as_ref().and_then(|witness| witness.riding_through());
-        let no_leader = |cause: &str, riding| {
-            Err(Refusal::StoreUnavailable { why: format!("{riding}; nothing joins or moves: {cause}") }.into())
-        };
-        match (status, riding) {
-            (Ok(mut status), riding) => {
-                // An extension runs on for some seconds after its executor is back with the leader.
-                let riding = riding.filter(|_| !status.troubles.is_empty());
-                failing?.into_iter().chain(riding.map(|it| it.to_string())).for_each(|it| status.add_trouble(it));
-                Ok(status)
-            }
-            (Err(CallError::Refused(Refusal::StoreUnavailable { why })), Some(riding)) => no_leader(&why, riding),
-            (Err(CallError::Refused(Refusal::NotLeader { leader: None })), Some(riding)) => {
-                no_leader("no manager has been elected", riding)
-            }
-            (Err(error), _) => Err(error),
-        }
-    }
-
-    /// The leader's status, the managers and the store's members.
-    async fn cluster_status(&self) -> Result<ClusterStatus, CallError> {
-        let status = async { self.leadership()?.handle.status(Detail::Full).await }.await;
-        let Some(roster) = &self.roster else { return status };
-        // The last leader that this process saw may be its own former leadership.
-        let is_granting = |leader: &Address| {
-            self.witness.as_ref().is_none_or(|own| own.address != *leader && own.riding_through().is_none())
-        };
-        let mut status = match status {
-            Ok(status) => status,
-            // A leader that grants knows better than a probe from here.
-            Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })) if is_granting(&leader) => {
-                return Err(Refusal::NotLeader { leader: Some(leader) }.into());
-            }
-            Err(error) => {
-                return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
-            }
-        };
-        let (managers, members, outage, findings) =
-            tokio::join!(roster.managers(), roster.members(), roster.outage(), roster.findings());
-        match (managers, outage) {
-            (Ok(managers), _) => status.add_managers(managers),
-            (Err(_), Some(outage)) => {
-                status.block_restarts(&outage);
-                status.troubles.insert(0, outage);
-            }
-            (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
-        }
-        status.add_store_members(members);
-        findings.problems.into_iter().for_each(|problem| status.add_trouble(problem));
-        status.notes.extend(findings.notes);
-        Ok(status)
     }
 
     /// This process's leadership.

@@ -4,7 +4,7 @@ use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, ReportReachability};
 use super::leader::placement::{AskPreviewer, SteerPlacement};
-use super::leader::polling::{AwaitYield, CheckWitnesses};
+use super::leader::polling::AwaitYield;
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
@@ -86,6 +86,12 @@ impl ManagerHandle {
         Arc::clone(&self.published.borrow())
     }
 
+    /// The same, unless gateways must not route by it.
+    fn routable(&self) -> Result<Arc<Published>, CallError> {
+        let published = self.published();
+        published.refusal.clone().map_or(Ok(published), |refusal| Err(refusal.into()))
+    }
+
     /// What has moved.
     #[must_use]
     pub const fn shared_history(&self) -> &SharedHistory {
@@ -129,11 +135,6 @@ impl ManagerHandle {
     pub(super) async fn yields(&self) -> bool {
         let (election, told) = oneshot::channel();
         self.leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
-    }
-
-    /// A sentence for each witness that does not answer the leader.
-    pub(super) async fn check_witnesses(&self) -> Result<Vec<String>, CallError> {
-        self.leader.send(CheckWitnesses).await.map_err(closed)
     }
 
     /// Ends the leadership once no write is in flight.
@@ -218,11 +219,11 @@ impl Manager for ManagerHandle {
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
-        Ok(self.members.routing(&self.published()))
+        Ok(self.members.routing(&*self.routable()?))
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
-        Ok(self.feeds.watch(pace))
+        self.routable().map(|_| self.feeds.watch(pace))
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

@@ -180,11 +180,10 @@ impl Leader {
         let (calendar, grace) =
             (Calendar { origin: now, origin_ms: wall_ms }, settings.leader.membership.reconnect_grace);
         let members = MembersReader::new(Arc::clone(&with.clock), calendar, grace);
-        let terms = settings.leader.witnesses.as_ref().map(|witnesses| witnesses.terms.clone());
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
-        let (published, publications) = watch::channel(Arc::new(Published::new(manager, state, Default::default())));
+        let (published, publications) = watch::channel(Arc::new(Published::by(&core, state)));
         let (ended, end) = watch::channel(None);
         let leader = Self {
             core,
@@ -195,7 +194,7 @@ impl Leader {
             push_deadline: settings.push_deadline,
             sessions: sessions::Sessions::default(),
             followers: Followers::default(),
-            polling: polling::Polling::new(with.witnesses, terms),
+            polling: polling::Polling::new(with.witnesses),
             members,
             replies: HashMap::new(),
             next_request: 0,
@@ -332,7 +331,7 @@ impl Leader {
         self.metrics.members().published(state.members());
         membership::log_tunnels(self.published.borrow().state.members(), state.members());
         super::move_log::log_moves(&state, &changes.moves);
-        self.published.send_replace(Arc::new(Published::new(self.core.manager(), state, self.core.failures().clone())));
+        self.published.send_replace(Arc::new(Published::by(&self.core, state)));
     }
 
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {

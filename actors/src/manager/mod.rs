@@ -22,6 +22,7 @@ mod metrics;
 mod move_log;
 mod not_served;
 mod older_managers;
+mod peers;
 mod persistence;
 mod quota_metrics;
 mod registration_queue;
@@ -39,6 +40,7 @@ pub use handle::{ExecutorLinks, ManagerHandle};
 pub use history::SharedHistory;
 pub use leader::{Leader, LeadershipEnd, Stop};
 pub use metrics::ManagerMetrics;
+pub use peers::Peers;
 pub use persistence::Persistence;
 pub use stage::Stage;
 pub use witness::Witness;
@@ -50,6 +52,7 @@ use crate::clock::SharedClock;
 use actix::{Actor, Addr, Context};
 use leasehold_model::leader as core;
 use leasehold_model::quota::Definitions;
+use leasehold_model::timeline::ServerTimeline;
 use leasehold_model::{ClusterName, ManagerId, ShardCount};
 use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::Error as StoreError;
@@ -109,7 +112,9 @@ pub async fn start(
     with: ManagerContext,
 ) -> Result<Running, StoreError> {
     let state = store.load(&settings.cluster, settings.shard_count).await?;
-    let state = Arc::new(state.read_on_timeline(store.timeline().await?));
+    let system = store.system();
+    let timeline = store.timeline().await?.map(|number| ServerTimeline { system, number });
+    let state = Arc::new(state.read_on_timeline(timeline));
     let manager = ManagerId(uuid::Uuid::new_v4());
     tracing::info!(
         manager = %manager,

@@ -1,9 +1,11 @@
 //! This process as a witness. It answers on the caller's thread, and waits for neither the leader nor the store.
 
 use super::front::LeaderStatus;
+use super::peers::Peers;
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
 use async_trait::async_trait;
+use futures::future::join_all;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::witness::{self, ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, RidingThrough};
 use leasehold_model::{Address, Tick};
@@ -24,6 +26,8 @@ pub struct Witness {
     /// `None` once the process stops.
     core: Arc<Mutex<Option<witness::Witness>>>,
     pub(super) address: Address,
+    /// `None` if this manager's own settings list no witnesses.
+    pub(super) peers: Option<Peers>,
     clock: SharedClock,
     status: watch::Receiver<LeaderStatus>,
     extended: Counter,
@@ -37,16 +41,35 @@ impl Witness {
         address: Address,
         clock: SharedClock,
         status: watch::Receiver<LeaderStatus>,
+        peers: Option<Peers>,
         registry: &mut Registry,
     ) -> Self {
         let requests = Family::<[(&str, &str); 1], Counter>::default();
         let [extended, refused, polls] =
             ["extended", "refused", "poll"].map(|kind| requests.get_or_create(&[("kind", kind)]).clone());
         let core = Arc::new(Mutex::new(Some(witness::Witness::start(address.clone(), clock.now()))));
-        let witness = Self { core, address, clock, status, extended, refused, polls };
+        let witness = Self { core, address, peers, clock, status, extended, refused, polls };
         registry.register("leasehold_witness_requests", "Requests that this manager answered as a witness", requests);
         registry.register_collector(Box::new(witness.clone()));
         witness
+    }
+
+    /// W11: learns the timelines that its predecessor had noted, from the other witnesses. Run it once, at the start.
+    pub async fn recover(self) {
+        let Some(peers) = self.peers.as_ref().filter(|peers| peers.settings.demotion_time.is_some()) else { return };
+        let learn = async |witness: &Address| {
+            let noted = peers.first_answer(witness).await.and_then(|answer| {
+                self.with_core(|core, _| {
+                    answer.timelines.into_iter().for_each(|timeline| core.note(timeline));
+                    Ok(())
+                })
+            });
+            noted.inspect_err(|error| tracing::warn!(%witness, %error, "a witness has not told its timelines")).is_ok()
+        };
+        let learnt = join_all(peers.addresses().iter().filter(|witness| **witness != self.address).map(learn)).await;
+        if !learnt.contains(&false) {
+            tracing::info!("this witness has learnt the timelines of the others");
+        }
     }
 
     /// Answers nobody any more. Call it before the port is closed: open connections outlast that, and a successor may bind it.
@@ -82,10 +105,10 @@ impl Witnesses for Witness {
     }
 
     async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
-        let silences = self.with_core(|core, now| core.poll(now, &poll))?;
-        // An empty poll is an operator's `status`.
-        self.polls.inc_by(u64::from(!silences.is_empty()));
-        Ok(PollAnswer { silences, is_standby: self.status.borrow().leader().is_some() })
+        let answer = self.with_core(|core, now| core.poll(now, &poll))?;
+        // An empty poll is an operator's `status`, or a witness that starts.
+        self.polls.inc_by(u64::from(!poll.executors.is_empty() || poll.timeline.is_some()));
+        Ok(PollAnswer { is_standby: self.status.borrow().leader().is_some(), ..answer })
     }
 }
 

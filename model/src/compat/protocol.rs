@@ -177,6 +177,7 @@ impl From<(Registration, RegistrationExtras)> for protocol::Registration {
             tunnel_hash,
             progress,
             asks_witnesses: false,
+            timeline: None,
         }
     }
 }

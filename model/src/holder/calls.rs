@@ -102,6 +102,7 @@ impl Holder {
             weight,
             oplog_store,
             previous_life: self.previous_life,
+            timeline: self.timeline,
             program,
             report: self.report.clone(),
             ..Registration::new(cluster, self.life.clone(), name, address)
@@ -114,6 +115,7 @@ impl Holder {
             epoch_floors: self.floors.iter().map(|(shard, epoch)| (*shard, *epoch)).collect(),
             report: self.report.clone(),
             program: self.identity.program.clone(),
+            timeline: self.timeline,
             ..Renewal::new(self.life.executor, self.life.lease_key.clone(), claim, following.heard)
         }
     }
@@ -215,7 +217,7 @@ impl Holder {
         self.apply(set, out);
         if counts {
             (self.failures, self.was_shed) = (0, false);
-            self.ttl = Some(ttl);
+            (self.ttl, self.timeline) = (Some(ttl), grant.timeline.or(self.timeline));
             self.take_terms(attempt.noted, grant, out);
             self.ever_granted = true;
             self.arm(now, out);

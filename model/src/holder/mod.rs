@@ -106,6 +106,8 @@ pub struct Holder {
     stored_ttl: Option<Ttl>,
     /// `None` if the last grant named no witnesses.
     extensions: Option<witnesses::Extensions>,
+    /// The timeline of the last grant that named one. It outlasts a life.
+    timeline: Option<crate::timeline::Timeline>,
     /// Whether the last grant forbade opening shards.
     keep_only: bool,
     /// Whether the lease was live when it was last looked at.
@@ -164,6 +166,7 @@ impl Holder {
             ttl: None,
             stored_ttl: None,
             extensions: None,
+            timeline: None,
             keep_only: false,
             live: false,
             shards: Shards::default(),

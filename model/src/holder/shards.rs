@@ -36,6 +36,10 @@ impl Shards {
         holdings(all)
     }
 
+    pub(super) fn open(&self) -> impl Iterator<Item = ShardId> {
+        self.open.keys().copied()
+    }
+
     pub(super) fn draining(&self) -> Holdings {
         holdings(self.draining.iter().map(|(shard, draining)| (*shard, draining.epoch)))
     }

@@ -95,8 +95,9 @@ impl Holder {
         let (lease, ride_through_left) = (extensions.terms.lease, extensions.ceiling.since(now));
         for witness in extensions.terms.managers.addresses() {
             let call = WitnessCall { witness: witness.clone(), noted: now, executor: self.life.executor };
-            let lease_key = self.life.lease_key.clone();
-            let request = ExtensionRequest { witness: witness.clone(), lease_key, lease, ride_through_left };
+            let (witness, lease_key) = (witness.clone(), self.life.lease_key.clone());
+            let (timeline, serving) = (self.timeline, Some(self.shards.open().collect()));
+            let request = ExtensionRequest { witness, lease_key, lease, ride_through_left, timeline, serving };
             out.push(Effect::AskWitness { call, request, within: lease.as_duration() / 2 });
         }
         self.arm_witnesses(out);

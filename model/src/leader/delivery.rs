@@ -17,8 +17,8 @@ impl Leader {
 
     /// Pushes `id` its committed set, which has changed.
     pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
-        // Sets then depend on what renewals say, so only grants carry them.
-        if self.reconciliation.is_some() {
+        // After a failover, sets depend on what renewals say, so only grants carry them.
+        if self.reconciliation.is_some() || !self.guard.is_open() {
             return;
         }
         let (Some(row), Some(record)) = (self.state.executor(id), self.records.get_mut(id)) else { return };

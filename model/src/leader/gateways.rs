@@ -168,6 +168,10 @@ impl Leader {
 
     /// G3, G7: reaps silent gateways and purges old records. What is not committed is found again by the next check.
     pub(super) fn check_gateways(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        if self.guard.is_outranked() {
+            // Their beats are refused, so their silence says nothing.
+            return self.schedule_gateway_check(now);
+        }
         self.schedule_gateway_check(now);
         self.set_gone(now, self.gone(now), out);
         if self.gateways.expiring {

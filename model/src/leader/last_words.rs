@@ -62,6 +62,7 @@ fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
         | Command::SetLeaseLength(..)
         | Command::SetWitnessedLease(..)
         | Command::SetTimeline(_)
+        | Command::SetEra(_)
         | Command::SetDraining(..)
         | Command::DrainLife(_)
         | Command::Forget(_)

@@ -24,6 +24,7 @@ mod registration;
 mod renewal;
 mod search;
 mod standstill;
+mod timelines;
 mod views;
 
 pub use crate::compat::status::Overview;
@@ -33,8 +34,8 @@ pub use failures::Failures;
 pub use gateways::GatewayCall;
 pub use leases::PollId;
 pub use note::Note;
-pub(crate) use views::millis;
 pub use views::{ClusterOverview, Previewer, Published, View, routing_table};
+pub(crate) use views::{millis, ranges};
 
 use crate::command::{Command, Outcome};
 use crate::compat::follower_mark::kind_of;
@@ -58,6 +59,7 @@ use records::Records;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use timelines::TimelineGuard;
 
 /// What an operator can set of a leader's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -157,6 +159,7 @@ pub struct Leader {
     woke: Tick,
     state: Arc<ClusterState>,
     leases: Leases,
+    guard: TimelineGuard,
     /// `None` unless PostgreSQL has just failed over.
     reconciliation: Option<Reconciliation>,
     records: Records,
@@ -188,11 +191,13 @@ impl Leader {
         now: Tick,
         out: &mut Vec<Effect>,
     ) -> Self {
-        let reconciliation = Reconciliation::begin(&settings, &state, now);
+        let timeline = TimelineGuard::timeline_of(&settings, &state);
+        let reconciliation = Reconciliation::begin(&settings, &state, timeline, now);
         out.extend(reconciliation.iter().map(|it| Effect::Note(Note::Reconciling(it.describe(now)))));
         let grants_from = reconciliation.as_ref().map_or(now, Reconciliation::grants_from);
         let mut leader = Self {
             leases: Leases::take_over(&settings, &state, grants_from),
+            guard: TimelineGuard::new(&settings, timeline, grants_from),
             reconciliation,
             quotas: Allocator::take_over(now, settings.lease.as_duration(), &state),
             planner: Planner::new(&state, settings.rules()),
@@ -225,7 +230,8 @@ impl Leader {
         state.executors().for_each(|(id, _)| leader.push_set(id, now, out));
         leader.arm(now.plus(leader.settings.pass_interval()), out);
         leader.observe_gateways(now);
-        leader.set_timer(leader.gateways.next_check(), out);
+        leader.poll(now, out);
+        leader.set_timer(leader.gateways.next_check().min(leader.next_poll()), out);
         leader.want_pass(now, out);
         leader
     }
@@ -236,6 +242,12 @@ impl Leader {
             return Self::decline(event, out);
         }
         self.notice_standstill(now, out);
+        if let Event::Reserve(request, _) | Event::Gateway(request, ..) = event
+            && self.guard.is_outranked()
+            && let Some(refusal) = self.timeline_refusal()
+        {
+            return Self::refuse(request, refusal, out);
+        }
         match event {
             Event::Register { request, registration, key_hash, at_ms } => {
                 self.on_register(request, registration, (key_hash, at_ms), out);
@@ -274,8 +286,8 @@ impl Leader {
         }
         if !self.over {
             self.plan_quotas(now, out);
-            self.leases.poll(now, &self.state, out);
-            self.set_timer(self.gateways.next_check().min(self.leases.next_poll()), out);
+            self.poll(now, out);
+            self.set_timer(self.gateways.next_check().min(self.next_poll()), out);
         }
     }
 
@@ -348,7 +360,7 @@ impl Leader {
             self.check_gateways(now, out);
         }
         // Gateways, polls and callers that wait for a quota, need the timer often. That must not cost a pass each time.
-        if (gateways_due || self.quotas.next_wake().min(self.leases.next_poll()) <= now) && now < self.due {
+        if (gateways_due || self.quotas.next_wake().min(self.next_poll()) <= now) && now < self.due {
             return self.set_timer(self.due, out);
         }
         self.due = Tick::NEVER;
@@ -435,9 +447,8 @@ impl Leader {
                 self.registered(now, request, *registration, out);
             }
             (Purpose::Steer(request, asked), None) => {
-                self.steered(now, *asked);
                 out.push(Effect::Reply(request, Reply::Done));
-                self.want_pass(now, out);
+                self.steered(now, *asked, out);
             }
             (Purpose::Answer(request), None) => {
                 out.push(Effect::Reply(request, Reply::Done));
@@ -503,7 +514,7 @@ impl Leader {
         self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));
         let (before, changes) = (std::mem::replace(&mut self.state, Arc::clone(&committed.state)), &committed.changes);
         self.pass.observe(changes);
-        if self.reconciliation.take_if(|it| Some(it.timeline()) == self.state.stored_timeline()).is_some() {
+        if self.reconciliation.take_if(|it| self.state.has_stored(it.timeline())).is_some() {
             out.push(Effect::Note(Note::Reconciled));
         }
         self.note_moving(out);

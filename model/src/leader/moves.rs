@@ -232,16 +232,27 @@ impl Leader {
             let accepted = format!("an executor that takes shards; this one {objection}");
             return Self::refuse(request, Refusal::InvalidField(InvalidValue::new("to", to, accepted)), out);
         }
+        let mut commands = Vec::new();
+        if let Steer::AcceptTimeline(number) = steer {
+            match self.guard.accept(number) {
+                Ok(era) => commands.push(Command::SetEra(era)),
+                Err(refusal) => return Self::refuse(request, refusal, out),
+            }
+        }
         let asked = Request { steer, by, at_ms: self.unix_ms(now) };
-        self.commit(Purpose::Steer(request, Box::new(asked.clone())), vec![Command::Steer(asked)], out);
+        commands.push(Command::Steer(asked.clone()));
+        self.commit(Purpose::Steer(request, Box::new(asked)), commands, out);
     }
 
     /// The request is in the history. A move begins only now, so that a refused one has no effect.
-    pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request) {
+    pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request, out: &mut Vec<Effect>) {
         if let Steer::Move(shard, to) = steer {
             self.planner.wish(now, shard, to, by);
         } else if let Steer::Unpark(shard) = steer {
             self.planner.unpark(&self.state, shard);
+        } else if let Steer::AcceptTimeline(_) = steer {
+            return self.end(format!("{steer}; the next leader waits for the leases of later timelines"), out);
         }
+        self.want_pass(now, out);
     }
 }

@@ -19,6 +19,10 @@ pub enum Note {
     Reconciling(String),
     /// Shards move again after that.
     Reconciled,
+    /// PostgreSQL has gone back to an earlier timeline, and nothing is granted. Says what to do (W11).
+    Outranked(String),
+    /// The same without a demotion time: the leader grants all the same.
+    WentBack(String),
     /// A pass ended: shards released and granted by its plan.
     Passed {
         /// Taken out of a set.

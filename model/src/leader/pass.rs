@@ -1,6 +1,5 @@
 //! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed.
 
-use super::reconciliation::unstored_timeline;
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Changes, Command, Draft};
 use crate::history::Lapse;
@@ -69,7 +68,7 @@ impl Pass {
 impl Leader {
     /// Something happened that a pass should see.
     pub(super) fn want_pass(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        if self.pass.running {
+        if self.pass.running || !self.guard.is_open() {
             self.pass.again = true;
         } else if now < self.pass.not_before {
             self.arm(self.pass.not_before, out);
@@ -95,7 +94,7 @@ impl Leader {
         if let Some(reconciliation) = &self.reconciliation {
             commands.extend(reconciliation.finish(now, &self.state));
         } else {
-            commands.extend(unstored_timeline(&self.settings, &self.state).map(Command::SetTimeline));
+            commands.extend(self.guard.unstored(&self.state));
             commands.extend(self.floors());
         }
         commands.extend(self.pass.confirmed_releases());

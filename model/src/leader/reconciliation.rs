@@ -1,62 +1,121 @@
 //! W9: after a failover of PostgreSQL, executors may hold shards by commits that the new primary lacks.
 //!
 //! The leader first grants nothing, until the former primary has stopped committing. Then it confirms only the shards on
-//! which the store and their owner agree, and gives out nothing. When every lease of the lost history is over, one write
-//! stores the timeline and gives the other shards new epochs. A leader that takes over before that write begins anew.
+//! which the store and their owner agree, and gives out nothing. Meanwhile the witnesses refuse the executors that the
+//! store does not know. When every lease of the lost history is over, one write stores the timeline and gives the other shards
+//! new epochs. A leader that takes over before that write begins anew.
 
-use super::{Settings, millis};
+use super::timelines::TimelineGuard;
+use super::{PollId, Settings, millis};
 use crate::command::Command;
-use crate::error::Refusal;
-use crate::ids::{ExecutorId, ShardEpoch, ShardId};
+use crate::ids::{Address, ExecutorId, LeaseKeyHash, ShardEpoch, ShardId};
 use crate::protocol::Renewal;
 use crate::report::span;
 use crate::set::Holdings;
 use crate::state::ClusterState;
-use crate::time::Tick;
+use crate::time::{Tick, Ttl};
+use crate::timeline::Timeline;
+use crate::witness::{MAX_POLLED, PollAnswer, Terms};
 use imbl::{OrdMap, OrdSet};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Reconciliation {
-    timeline: u32,
+    timeline: Timeline,
+    /// Otherwise an operator has gone back to an earlier timeline.
+    is_failover: bool,
     grants_from: Tick,
     earliest_end: Tick,
     /// What each executor that has renewed owns in the store, and has admitted all along.
     confirmed: OrdMap<ExecutorId, Holdings>,
     /// The stored executors that may still hold a set of the lost history.
     awaited: OrdSet<ExecutorId>,
+    terms: Vec<Terms>,
+    /// The executors that were stored at the take-over. `None` once all others have lapsed, or if a poll cannot list them.
+    known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
+    /// For each recent poll, how long each witness had been silent towards all others when it began.
+    silences: BTreeMap<PollId, BTreeMap<Address, Duration>>,
+    /// When the leases of all others have ended, with their extensions.
+    unknown_end: Tick,
 }
 
-/// The server's timeline, if it is watched and another one is stored.
-pub(super) fn unstored_timeline(settings: &Settings, state: &ClusterState) -> Option<u32> {
-    settings.witnesses.as_ref()?.demotion_time?;
-    state.server_timeline.filter(|timeline| Some(*timeline) != state.stored_timeline())
+/// Why nothing is granted, if the timeline is the reason.
+pub(super) fn obstacle(guard: &TimelineGuard, reconciliation: Option<&Reconciliation>, now: Tick) -> Option<String> {
+    let waiting = reconciliation.filter(|it| now < it.grants_from && !guard.is_outranked());
+    waiting.map(|it| it.describe(now)).or_else(|| guard.obstacle())
 }
 
 impl Reconciliation {
-    /// `None` unless the server is on a later timeline than the stored one.
-    pub fn begin(settings: &Settings, state: &ClusterState, now: Tick) -> Option<Self> {
-        let (witnesses, stored) = settings.witnesses.as_ref().zip(state.stored_timeline())?;
-        let timeline = state.server_timeline.filter(|timeline| *timeline > stored)?;
+    /// `None` unless `timeline` is later than the stored one.
+    pub fn begin(settings: &Settings, state: &ClusterState, timeline: Option<Timeline>, now: Tick) -> Option<Self> {
+        let (witnesses, timeline) =
+            settings.witnesses.as_ref().zip(timeline.filter(|it| state.may_lack_commits(it)))?;
         let grants_from = now.plus(witnesses.demotion_time?);
-        // Stored executors are awaited one by one. This time is for those whose registration was lost.
-        let lost_leases = (witnesses.terms.lease.as_duration() * 2).max(settings.lease.as_duration());
-        let (earliest_end, awaited) = (grants_from.plus(lost_leases), state.executors().map(|(id, _)| id).collect());
-        Some(Self { timeline, grants_from, earliest_end, confirmed: OrdMap::new(), awaited })
+        let stored_terms = state.executors().flat_map(|(id, _)| state.witness_terms(id));
+        let terms = BTreeSet::from_iter(stored_terms.chain([&witnesses.terms]));
+        let longest =
+            |length: fn(&Terms) -> Ttl| terms.iter().map(|it| length(it).as_duration()).max().unwrap_or_default();
+        // Stored executors are awaited one by one. These times are for those whose registration was lost.
+        let earliest_end = grants_from.plus((longest(|it| it.lease) * 2).max(settings.lease.as_duration()));
+        let unknown_end = grants_from.plus(longest(|it| it.ride_through));
+        let known = BTreeSet::from_iter(state.executors().map(|(_, row)| row.key_hash));
+        Some(Self {
+            timeline,
+            is_failover: state.has_failed_over(&timeline),
+            grants_from,
+            earliest_end,
+            confirmed: OrdMap::new(),
+            awaited: state.executors().map(|(id, _)| id).collect(),
+            terms: terms.into_iter().cloned().collect(),
+            known: (known.len() <= MAX_POLLED).then(|| Arc::new(known)),
+            silences: BTreeMap::new(),
+            unknown_end,
+        })
     }
 
-    pub const fn timeline(&self) -> u32 {
-        self.timeline
+    pub const fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    /// When all grants of the lost history have ended.
+    pub const fn earliest_end(&self) -> Tick {
+        self.earliest_end
+    }
+
+    /// All terms that an executor of the lost history may hold.
+    pub fn terms(&self) -> &[Terms] {
+        &self.terms
+    }
+
+    /// The only executors that witnesses may extend. `None` if there is nothing to ask them.
+    pub const fn known_executors(&self) -> Option<&Arc<BTreeSet<LeaseKeyHash>>> {
+        self.known.as_ref()
+    }
+
+    /// W3 for all executors that the store does not know. Returns whether this answer shows that they have lapsed.
+    pub fn hear_witness(&mut self, now: Tick, (id, witness): &(PollId, Address), answer: &PollAnswer) -> bool {
+        let is_awaited = self.known.is_some() && self.earliest_end <= id.0;
+        let Some(silence) = answer.silence_towards_unknown.filter(|_| is_awaited) else { return false };
+        self.silences.retain(|poll, _| self.terms.iter().any(|terms| now.since(poll.0) < terms.lease.as_duration()));
+        let silences = self.silences.entry(*id).or_default();
+        silences.insert(witness.clone(), silence.saturating_sub(id.elapsed(now)));
+        let has_majority = |terms: &Terms| {
+            let answers = terms.managers.addresses().iter().filter_map(|witness| silences.get(witness));
+            answers.filter(|silence| **silence >= terms.lease.as_duration()).count() >= terms.managers.majority()
+        };
+        let have_lapsed = self.terms.iter().all(has_majority);
+        if have_lapsed {
+            (self.known, self.unknown_end) = (None, self.unknown_end.min(now));
+        }
+        have_lapsed
     }
 
     /// Until this instant a leader on the former primary may grant.
     pub const fn grants_from(&self) -> Tick {
         self.grants_from
-    }
-
-    /// The answer to a registration or a renewal, while nothing is granted.
-    pub fn refusal(&self, now: Tick) -> Option<Refusal> {
-        (now < self.grants_from).then(|| Refusal::LeadershipUnconfirmed { why: self.describe(now) })
     }
 
     /// Takes in a renewal. `follows` means that its executor has applied a set of this leader.
@@ -89,7 +148,8 @@ impl Reconciliation {
 
     /// The write that ends the reconciliation. Empty until that is safe.
     pub fn finish(&self, now: Tick, state: &ClusterState) -> Vec<Command> {
-        if now < self.earliest_end || self.awaited.iter().any(|id| state.executor(*id).is_some()) {
+        if now < self.earliest_end.max(self.unknown_end) || self.awaited.iter().any(|id| state.executor(*id).is_some())
+        {
             return Vec::new();
         }
         let new_epochs = self.withheld(state).map(|(shard, above)| Command::RaiseEpoch { shard, above });
@@ -107,9 +167,16 @@ impl Reconciliation {
             )
         } else if now < self.earliest_end {
             format!("no shard moves for {}", left(self.earliest_end))
+        } else if now < self.unknown_end {
+            format!(
+                "no shard moves until a majority of the witnesses, of version 0.1.3 or later, confirms that no lost \
+                 executor serves, for {} at most",
+                left(self.unknown_end)
+            )
         } else {
             "no shard moves until every executor has renewed or lapsed".to_owned()
         };
-        format!("PostgreSQL has failed over to timeline {} and may have lost commits: {outlook}", self.timeline)
+        let event = if self.is_failover { "has failed over" } else { "has gone back" };
+        format!("PostgreSQL {event} to timeline {} and may have lost commits: {outlook}", self.timeline.server.number)
     }
 }

@@ -94,7 +94,8 @@ impl Leader {
         (key_hash, registered_at_ms): (LeaseKeyHash, i64),
         out: &mut Vec<Effect>,
     ) {
-        if let Err(refusal) = self.screen(&registration).and_then(|()| self.check_granting()) {
+        let screened = self.screen(&registration).map(|()| self.hear_timeline(registration.timeline, out));
+        if let Some(refusal) = screened.err().or_else(|| self.timeline_refusal()) {
             return Self::refuse(request, refusal, out);
         }
         let terms = self.leases.terms_for(registration.asks_witnesses);

@@ -1,14 +1,13 @@
 //! Granting: the renewal path. Nothing here waits for a write (R6); one confirmation serves everyone who waited when it began (R7).
 
-use super::leases::{Granted, PollId, Withheld};
+use super::leases::{Granted, Withheld};
 use super::{Confirmation, Effect, Leader, Note, Reply, RequestId, Waiting};
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
-use crate::ids::{Address, ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
+use crate::ids::{ExecutorId, GrantSeq, LeaseKeyHash, ShardEpoch, ShardId};
 use crate::protocol::{Grant, Renewal};
 use crate::set::Claim;
 use crate::time::Tick;
-use crate::witness::PollAnswer;
 
 impl Leader {
     pub(super) fn on_renew(
@@ -19,7 +18,10 @@ impl Leader {
         out: &mut Vec<Effect>,
     ) {
         let id = renewal.executor;
-        if let Err(refusal) = self.authenticated(id, key_hash).and_then(|_| self.check_granting()) {
+        let unknown = self.authenticated(id, key_hash).err();
+        self.hear_timeline(renewal.timeline.filter(|_| unknown.is_none()), out);
+        // An executor that only a later timeline knows must ride through, so it is not told that it is unknown.
+        if let Some(refusal) = self.timeline_refusal().or(unknown) {
             return Self::refuse(request, refusal, out);
         }
         self.hear_program(id, &renewal.program);
@@ -103,11 +105,6 @@ impl Leader {
         self.leases.hear_witness_support(now, (&self.state, id), renewal.asks_witnesses, follows)
     }
 
-    /// Refuses while a leader on a former primary may still grant.
-    pub(super) fn check_granting(&self) -> Result<(), Refusal> {
-        self.reconciliation.as_ref().and_then(|it| it.refusal(self.active)).map_or(Ok(()), Err)
-    }
-
     pub(super) fn await_confirmation(
         &mut self,
         request: RequestId,
@@ -136,6 +133,9 @@ impl Leader {
 
     fn grant(&mut self, now: Tick, waiting: Waiting, out: &mut Vec<Effect>) {
         let Waiting { request, executor: id, catalog, .. } = waiting;
+        if let Some(refusal) = self.timeline_refusal() {
+            return Self::refuse(request, refusal, out);
+        }
         let Granted { ttl, seq, witnessing, deadline } = match self.leases.grant(now, &self.state, waiting) {
             Ok(granted) => granted,
             Err(Withheld::Reaping) => return,
@@ -154,15 +154,9 @@ impl Leader {
             record.heard_at = Some(now);
         }
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
-        let (advice, keep_only) = (self.advice_for(id), self.reconciliation.is_some());
-        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, witnessing, keep_only };
+        let (advice, keep_only, timeline) = (self.advice_for(id), self.reconciliation.is_some(), self.guard.own());
+        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, witnessing, keep_only, timeline };
         out.push(Effect::Reply(request, Reply::Granted(grant)));
         self.arm(deadline, out);
-    }
-
-    pub(super) fn on_polled(&mut self, now: Tick, from: (PollId, Address), answer: &PollAnswer, out: &mut Vec<Effect>) {
-        if self.leases.hear_witness(now, &self.state, from, answer) {
-            self.want_pass(now, out);
-        }
     }
 }

@@ -119,7 +119,7 @@ pub struct ClusterState {
     pub(crate) oplog_store: Option<Arc<OplogStoreRef>>,
     pub(crate) records: Records,
     /// The timeline of the PostgreSQL server that it was read from. Not stored.
-    pub(crate) server_timeline: Option<u32>,
+    pub(crate) server_timeline: Option<crate::timeline::ServerTimeline>,
 }
 
 /// A stored or computed state that breaks an invariant; says which and where.

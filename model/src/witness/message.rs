@@ -3,9 +3,12 @@
 //! A witness knows an executor by the hash of its lease key. So only the executor can ask for an extension, and only a
 //! manager can have it refused.
 
-use crate::ids::{Address, LeaseKeyHash};
+use crate::ids::{Address, LeaseKeyHash, ShardId};
 use crate::message::LeaseKey;
 use crate::time::Ttl;
+use crate::timeline::Timeline;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The most executors in one poll.
@@ -22,6 +25,10 @@ pub struct ExtensionRequest {
     pub lease: Ttl,
     /// How much longer the executor can ride through. For `status` only.
     pub ride_through_left: Duration,
+    /// The timeline of its last grant. The witness notes it (W11).
+    pub timeline: Option<Timeline>,
+    /// The shards that it serves. `None` from an older executor. For `status` only.
+    pub serving: Option<Vec<ShardId>>,
 }
 
 /// A witness's answer to an executor.
@@ -44,6 +51,19 @@ pub struct Poll {
     pub refuse: Vec<LeaseKeyHash>,
     /// For how long.
     pub refuse_for: Ttl,
+    /// The leader's timeline. The witness notes it. If it knows a later one, it refuses nobody for this leader (W11).
+    pub timeline: Option<Timeline>,
+    /// After a failover: the executors in the store. The witness is to refuse all others, unless they have a grant on
+    /// `timeline` (W9).
+    pub known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
+}
+
+impl Poll {
+    /// A poll that asks about nobody and changes nothing.
+    #[must_use]
+    pub const fn empty(witness: Address, refuse_for: Ttl) -> Self {
+        Self { witness, executors: Vec::new(), refuse: Vec::new(), refuse_for, timeline: None, known: None }
+    }
 }
 
 /// A witness's answer to the leader.
@@ -53,6 +73,12 @@ pub struct PollAnswer {
     pub silences: Vec<Silence>,
     /// Whether the witness is a standby that sees the election.
     pub is_standby: bool,
+    /// The latest timeline that it has noted of each system.
+    pub timelines: Vec<Timeline>,
+    /// How far back its memory reaches. `None` from an older witness, which notes no timeline.
+    pub remembers_for: Option<Duration>,
+    /// With [`Poll::known`]: how long it has certainly extended no other executor. `None` from an older witness.
+    pub silence_towards_unknown: Option<Duration>,
 }
 
 /// How long a witness has certainly not extended an executor's lease.

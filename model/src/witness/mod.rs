@@ -9,10 +9,12 @@
 
 mod memory;
 mod message;
+mod riding;
 mod stored;
 
-pub use memory::{RidingThrough, Witness};
+pub use memory::{MAX_SYSTEMS, Witness};
 pub use message::{ExtensionAnswer, ExtensionRequest, MAX_POLLED, Poll, PollAnswer, Silence};
+pub use riding::RidingThrough;
 pub use stored::WitnessedLease;
 
 use crate::ids::{Address, InvalidValue};

@@ -4,8 +4,9 @@ use super::bench::*;
 use leasehold_model::error::Refusal;
 use leasehold_model::holder::{Effect, Event, Purpose, WitnessCall};
 use leasehold_model::protocol::Grant;
+use leasehold_model::timeline::{ServerTimeline, Timeline};
 use leasehold_model::witness::{ExtensionAnswer, Terms, Witnessing};
-use leasehold_model::{ShardId, Ttl};
+use leasehold_model::{ShardEpoch, ShardId, Ttl};
 
 const YES: ExtensionAnswer = ExtensionAnswer { extended: true, has_leader: false };
 
@@ -142,4 +143,20 @@ fn w9_a_grant_that_only_confirms_opens_no_shard_that_was_closed_meanwhile() {
     assert!(matches!(admission(&effects)[..], [Effect::ArmFence(_)]), "{effects:?}");
     let effects = bench.answer(Ok(Grant { set: set(M2, 11, &[(1, 9)]), ..witnessed(2, LIST) }));
     assert!(matches!(admission(&effects)[..], [_, Effect::OpenShard(..)]), "{effects:?}");
+}
+
+#[test]
+fn w11_the_timeline_of_a_grant_goes_to_witnesses_and_leaders_also_in_the_next_life() {
+    let server = ServerTimeline { system: 7, number: 2 };
+    let timeline = Some(Timeline { server, era: 0, epoch_base: ShardEpoch::NEVER_OWNED, is_binding: true });
+    let mut bench = Bench::started();
+    bench.answer(Ok(Grant { timeline, ..witnessed(1, LIST) }));
+    bench.fire(Purpose::Call);
+    assert_eq!(bench.renewal().timeline, timeline);
+    let request = |effect| if let Effect::AskWitness { request, .. } = effect { Some(request) } else { None };
+    let request = bench.fire(Purpose::Witnesses).into_iter().find_map(request).unwrap();
+    assert_eq!((request.timeline, request.serving), (timeline, Some(vec![ShardId(1)])));
+    bench.answer(Err(Refusal::UnknownExecutor.into()));
+    bench.step(Event::NewIdentity(life(2)));
+    assert_eq!(bench.registration().timeline, timeline);
 }

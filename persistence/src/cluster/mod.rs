@@ -221,6 +221,11 @@ pub trait StateStore: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The identifier of the PostgreSQL system that the timeline belongs to. 0 if that is unknown.
+    fn system(&self) -> u64 {
+        0
+    }
+
     /// Forgets history that nothing needs, up to and including `upto`. A failure delays nothing.
     ///
     /// # Errors

@@ -62,6 +62,7 @@ pub struct PostgresClusterStore {
     jobs: Jobs,
     lock: LockHandle,
     timeline: Option<u32>,
+    system: u64,
     /// Empty with one host, and after an election, which watches by itself.
     _promotions: JoinSet<()>,
 }
@@ -102,7 +103,7 @@ impl PostgresClusterStore {
         let (cluster, counters) = (cluster.clone(), Arc::<Counters>::default());
         let (jobs, received) = Jobs::new(&counters);
         runtime.spawn(writer::run((server, cluster.clone()), connection, title, (lock.clone(), counters), received));
-        Self { cluster, jobs, lock, timeline: title.timeline, _promotions: JoinSet::new() }
+        Self { cluster, jobs, lock, timeline: title.timeline, system: title.system, _promotions: JoinSet::new() }
     }
 
     /// The store of a leadership that is over: it confirms nothing and takes no write.
@@ -112,6 +113,7 @@ impl PostgresClusterStore {
             jobs: Jobs::new(&Arc::default()).0,
             lock: LockHandle::released(),
             timeline: None,
+            system: 0,
             _promotions: JoinSet::new(),
         }
     }
@@ -165,6 +167,10 @@ impl StateStore for PostgresClusterStore {
 
     async fn timeline(&self) -> Result<Option<u32>, Error> {
         Ok(self.timeline)
+    }
+
+    fn system(&self) -> u64 {
+        self.system
     }
 
     /// Nothing to do: the rows are the present state, and PostgreSQL's own autovacuum clears what was replaced.

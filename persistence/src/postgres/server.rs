@@ -148,6 +148,12 @@ impl Server {
         timeline::read(connection, self.timeouts().silence).await.map_err(|failed| self.failure(&self.place, &failed))
     }
 
+    /// The identifier of the system that this timeline belongs to. 0 if the server refuses to say.
+    pub async fn system(&self, connection: &mut PgConnection) -> Result<u64, Error> {
+        let system = timeline::read_system(connection, self.timeouts().silence).await;
+        system.map(Option::unwrap_or_default).map_err(|failed| self.failure(&self.place, &failed))
+    }
+
     /// Whether no server on a later timeline is known to have replaced that of `session`.
     pub fn is_current(&self, session: &Session) -> bool {
         self.primary.replaced(session.timeline).is_none()

@@ -16,12 +16,26 @@ const QUERIES: [&str; 2] = [
 
 /// The timeline of a server that accepts writes, or `None` if it refuses every query. It never changes during a session.
 pub(crate) async fn read(connection: &mut PgConnection, limit: Duration) -> Result<Option<u32>, Failed> {
-    for query in QUERIES {
+    Ok(first_answer(connection, &QUERIES, limit).await?.and_then(|it| it.try_into().ok()))
+}
+
+/// The identifier that a primary shares with its replicas, or `None` if the server refuses to say.
+pub(crate) async fn read_system(connection: &mut PgConnection, limit: Duration) -> Result<Option<u64>, Failed> {
+    let query = "SELECT system_identifier FROM pg_control_system()";
+    Ok(first_answer(connection, &[query], limit).await?.map(i64::cast_unsigned))
+}
+
+async fn first_answer(
+    connection: &mut PgConnection,
+    queries: &[&'static str],
+    limit: Duration,
+) -> Result<Option<i64>, Failed> {
+    for &query in queries {
         let ask = async { raw_sql(query).fetch_one(&mut *connection).await?.try_get::<Option<i64>, _>(0) };
         match within(limit, ask).await {
-            Ok(timeline) => return Ok(timeline.and_then(|it| it.try_into().ok())),
+            Ok(number) => return Ok(number),
             Err(failed) if refused(&failed) && !is_transient(&failed) => {
-                tracing::debug!(error = %failed, query, "the server refuses a query for its timeline");
+                tracing::debug!(error = %failed, query, "the server refuses a query about its history");
             }
             Err(failed) => return Err(failed),
         }

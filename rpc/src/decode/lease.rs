@@ -55,7 +55,8 @@ pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
         let advice = wire.advice.map(placement::advice).transpose().within("advice")?;
         let ttl = ttl(wire.ttl_ms)?;
         let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
-        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, witnessing, keep_only: wire.keep_only })
+        let (keep_only, timeline) = (wire.keep_only, witness::optional_timeline(wire.timeline)?);
+        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, witnessing, keep_only, timeline })
     };
     decoded().within("grant")
 }
@@ -72,6 +73,7 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
         name: ExecutorName::new(wire.name)?,
         address: Address::new(wire.address)?,
         asks_witnesses: wire.asks_witnesses,
+        timeline: witness::optional_timeline(wire.timeline)?,
         zone: zone(wire.zone)?,
         weight: Weight::new(wire.weight)?,
         lease_key: LeaseKey::from_slice(&wire.lease_key)?,
@@ -113,6 +115,7 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
         heard,
         epoch_floors,
         asks_witnesses: wire.asks_witnesses,
+        timeline: witness::optional_timeline(wire.timeline)?,
         condition: condition(wire.condition)?,
         report: host_report(wire.report)?,
         program: program(wire.program)?,

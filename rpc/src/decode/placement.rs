@@ -74,6 +74,7 @@ pub(crate) fn steer(wire: wire::SteerPlacementRequest) -> Decoded<Steer> {
         Action::Unpin(shard) => Steer::Unpin(any_shard(shard)?),
         Action::Park(shard) => Steer::Park(any_shard(shard)?),
         Action::Unpark(shard) => Steer::Unpark(any_shard(shard)?),
+        Action::AcceptTimeline(number) => Steer::AcceptTimeline(number),
         Action::Paused(true) => Steer::Pause,
         Action::Paused(false) => Steer::Resume,
     })

@@ -1,12 +1,14 @@
 //! What is said to witnesses, and about them.
 
-use super::{Decoded, Path, at_most, bytes32};
+use super::{Decoded, Path, any_shard, at_most, bytes32};
 use crate::wire;
 use leasehold_model::message::LeaseKey;
+use leasehold_model::timeline::{ServerTimeline, Timeline};
 use leasehold_model::witness::{
-    ExtensionAnswer, ExtensionRequest, List, MAX_POLLED, Poll, PollAnswer, Silence, Terms, Witnessing,
+    ExtensionAnswer, ExtensionRequest, List, MAX_POLLED, MAX_SYSTEMS, Poll, PollAnswer, Silence, Terms, Witnessing,
 };
-use leasehold_model::{Address, LeaseKeyHash, Ttl};
+use leasehold_model::{Address, LeaseKeyHash, ShardCount, ShardEpoch, ShardId, Ttl};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An extension is as long as the grant: `lease`.
@@ -20,12 +22,28 @@ pub(super) fn witnessing(wire: Option<wire::Witnessing>, lease: Ttl) -> Decoded<
     Ok(Witnessing::On(Terms { managers: List::try_from(addresses)?, lease, ride_through }))
 }
 
+fn timeline(wire::Timeline { system, number, era, epoch_base, binding }: wire::Timeline) -> Decoded<Timeline> {
+    let epoch_base = ShardEpoch::new(epoch_base).called("epoch_base")?;
+    Ok(Timeline { server: ServerTimeline { system, number }, era, epoch_base, is_binding: binding })
+}
+
+pub(super) fn optional_timeline(wire: Option<wire::Timeline>) -> Decoded<Option<Timeline>> {
+    wire.map(timeline).transpose().within("timeline")
+}
+
+fn served_shards(wire::ServedShards { shards }: wire::ServedShards) -> Decoded<Vec<ShardId>> {
+    at_most("shards", shards.len(), ShardCount::MAX as usize)?;
+    shards.into_iter().map(any_shard).collect()
+}
+
 pub(crate) fn extension_request(wire: wire::ExtendLeaseRequest) -> Decoded<ExtensionRequest> {
     Ok(ExtensionRequest {
         witness: Address::new(wire.witness).called("witness")?,
         lease_key: LeaseKey::from_slice(&wire.lease_key)?,
         lease: Ttl::from_ms(wire.lease_ms).called("lease_ms")?,
         ride_through_left: Duration::from_millis(wire.ride_through_left_ms),
+        timeline: optional_timeline(wire.timeline)?,
+        serving: wire.serving.map(served_shards).transpose().within("serving")?,
     })
 }
 
@@ -39,16 +57,26 @@ fn key_hashes(field: &str, hashes: &[Vec<u8>]) -> Decoded<Vec<LeaseKeyHash>> {
 }
 
 pub(crate) fn poll(wire: wire::PollWitnessRequest) -> Decoded<Poll> {
+    let known = wire.known.map(|known| key_hashes("known", &known.executors)).transpose()?;
     Ok(Poll {
         witness: Address::new(wire.witness).called("witness")?,
         executors: key_hashes("executors", &wire.executors)?,
         refuse: key_hashes("refuse", &wire.refuse)?,
         refuse_for: Ttl::from_ms(wire.refuse_for_ms).called("refuse_for_ms")?,
+        timeline: optional_timeline(wire.timeline)?,
+        known: known.map(|known| Arc::new(known.into_iter().collect())),
     })
 }
 
-pub(crate) fn poll_answer(wire: wire::PollWitnessResponse) -> PollAnswer {
+pub(crate) fn poll_answer(wire: wire::PollWitnessResponse) -> Decoded<PollAnswer> {
     let silence =
         |wire::Silence { span_ms, after_extension }| Silence { span: Duration::from_millis(span_ms), after_extension };
-    PollAnswer { silences: wire.silences.into_iter().map(silence).collect(), is_standby: wire.is_standby }
+    at_most("timelines", wire.timelines.len(), MAX_SYSTEMS)?;
+    Ok(PollAnswer {
+        silences: wire.silences.into_iter().map(silence).collect(),
+        is_standby: wire.is_standby,
+        timelines: wire.timelines.into_iter().map(timeline).collect::<Decoded<_>>().within("timelines")?,
+        remembers_for: wire.remembers_for_ms.map(Duration::from_millis),
+        silence_towards_unknown: wire.silence_towards_unknown_ms.map(Duration::from_millis),
+    })
 }

@@ -36,6 +36,7 @@ pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
         quotas: grant.quotas.as_ref().map(quota::grant),
         witnessing: witness::witnessing(&grant.witnessing),
         keep_only: grant.keep_only,
+        timeline: grant.timeline.map(witness::timeline),
     })
 }
 
@@ -45,6 +46,7 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
         cluster: registration.cluster.into(),
         shard_count: registration.shard_count.map(|count| count.get()),
         asks_witnesses: registration.asks_witnesses,
+        timeline: registration.timeline.map(witness::timeline),
         hash_scheme: registration.hash_scheme,
         executor_id: registration.executor.as_bytes().to_vec(),
         name: registration.name.into(),
@@ -82,6 +84,7 @@ pub(crate) fn renewal(renewal: Renewal) -> wire::RenewShardLeaseRequest {
         heard_grant: renewal.heard.0,
         condition: condition(renewal.condition),
         asks_witnesses: renewal.asks_witnesses,
+        timeline: renewal.timeline.map(witness::timeline),
         floor_shards,
         floor_epochs,
         report: host_report(renewal.report),

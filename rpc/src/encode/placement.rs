@@ -50,6 +50,7 @@ pub(crate) fn steer(steer: Steer) -> wire::SteerPlacementRequest {
         Steer::Unpin(shard) => Action::Unpin(shard.0),
         Steer::Park(shard) => Action::Park(shard.0),
         Steer::Unpark(shard) => Action::Unpark(shard.0),
+        Steer::AcceptTimeline(number) => Action::AcceptTimeline(number),
         Steer::Pause => Action::Paused(true),
         Steer::Resume => Action::Paused(false),
     };

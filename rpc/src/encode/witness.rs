@@ -2,6 +2,7 @@
 
 use crate::wire;
 use leasehold_model::LeaseKeyHash;
+use leasehold_model::timeline::Timeline;
 use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, Silence, Witnessing};
 use std::time::Duration;
 
@@ -20,12 +21,28 @@ pub(super) fn witnessing(witnessing: &Witnessing) -> Option<wire::Witnessing> {
     }
 }
 
+pub(super) const fn timeline(Timeline { server, era, epoch_base, is_binding }: Timeline) -> wire::Timeline {
+    wire::Timeline {
+        system: server.system,
+        number: server.number,
+        era,
+        epoch_base: epoch_base.get(),
+        binding: is_binding,
+    }
+}
+
+fn hashes<'a>(hashes: impl IntoIterator<Item = &'a LeaseKeyHash>) -> Vec<Vec<u8>> {
+    hashes.into_iter().map(|hash| hash.0.to_vec()).collect()
+}
+
 pub(crate) fn extension_request(request: ExtensionRequest) -> wire::ExtendLeaseRequest {
     wire::ExtendLeaseRequest {
         witness: request.witness.into(),
         lease_key: request.lease_key.0.to_vec(),
         lease_ms: request.lease.as_ms(),
         ride_through_left_ms: millis(request.ride_through_left),
+        timeline: request.timeline.map(timeline),
+        serving: request.serving.map(|shards| wire::ServedShards { shards: shards.iter().map(|it| it.0).collect() }),
     }
 }
 
@@ -34,12 +51,13 @@ pub(crate) const fn extension_answer(answer: ExtensionAnswer) -> wire::ExtendLea
 }
 
 pub(crate) fn poll(poll: Poll) -> wire::PollWitnessRequest {
-    let hashes = |hashes: &[LeaseKeyHash]| hashes.iter().map(|hash| hash.0.to_vec()).collect();
     wire::PollWitnessRequest {
         witness: poll.witness.into(),
         executors: hashes(&poll.executors),
         refuse: hashes(&poll.refuse),
         refuse_for_ms: poll.refuse_for.as_ms(),
+        timeline: poll.timeline.map(timeline),
+        known: poll.known.map(|known| wire::KnownExecutors { executors: hashes(&*known) }),
     }
 }
 
@@ -48,5 +66,8 @@ pub(crate) fn poll_answer(answer: PollAnswer) -> wire::PollWitnessResponse {
     wire::PollWitnessResponse {
         silences: answer.silences.into_iter().map(silence).collect(),
         is_standby: answer.is_standby,
+        timelines: answer.timelines.into_iter().map(timeline).collect(),
+        remembers_for_ms: answer.remembers_for.map(millis),
+        silence_towards_unknown_ms: answer.silence_towards_unknown.map(millis),
     }
 }

@@ -138,6 +138,11 @@ fn progress(g: &mut Gen, claimed: usize) -> progress::Progress {
     }
 }
 
+fn timeline(g: &mut Gen) -> timeline::Timeline {
+    let server = timeline::ServerTimeline { system: u64::arbitrary(g), number: u32::arbitrary(g) };
+    timeline::Timeline { server, era: u32::arbitrary(g), epoch_base: epoch(g), is_binding: bool::arbitrary(g) }
+}
+
 impl Make for Grant {
     fn make(g: &mut Gen) -> Self {
         let any = u64::arbitrary(g) % Ttl::MAX_MS + 1;
@@ -148,6 +153,7 @@ impl Make for Grant {
         Self {
             witnessing: g.choose(&[Witnessing::Unsupported, Witnessing::Off, Witnessing::On(terms)]).unwrap().clone(),
             keep_only: bool::arbitrary(g),
+            timeline: maybe(g, timeline),
             set: set(g),
             ttl,
             seq: GrantSeq(signed(g).max(1)),
@@ -177,6 +183,7 @@ impl Make for Registration {
             program: Default::default(),
             progress: maybe(g, |g| progress(g, 0)),
             asks_witnesses: bool::arbitrary(g),
+            timeline: maybe(g, timeline),
             tunnel_hash: maybe(g, |g| LeaseKeyHash(bytes32(g))),
         }
     }
@@ -188,6 +195,7 @@ impl Make for Renewal {
         Self {
             progress: maybe(g, |g| progress(g, claim.shards.len())),
             asks_witnesses: bool::arbitrary(g),
+            timeline: maybe(g, timeline),
             epoch_floors: some(g, |g| (ShardId(u32::arbitrary(g) % 65_536), epoch(g))),
             condition: condition(g),
             ..Self::new(executor(g), LeaseKey(bytes32(g)), claim, GrantSeq(signed(g)))

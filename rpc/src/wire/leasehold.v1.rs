@@ -1890,7 +1890,7 @@ pub struct Advice {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SteerPlacementRequest {
-    #[prost(oneof = "steer_placement_request::Action", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "steer_placement_request::Action", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub action: ::core::option::Option<steer_placement_request::Action>,
 }
 /// Nested message and enum types in `SteerPlacementRequest`.
@@ -1913,6 +1913,9 @@ pub mod steer_placement_request {
         /// The shard that may be loaded again.
         #[prost(uint32, tag = "6")]
         Unpark(u32),
+        /// The timeline of PostgreSQL on which leases are to be granted, although there were grants on a later one.
+        #[prost(uint32, tag = "7")]
+        AcceptTimeline(u32),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2024,6 +2027,24 @@ pub struct Witnessing {
     #[prost(uint64, tag = "2")]
     pub ride_through_ms: u64,
 }
+/// The timeline of PostgreSQL on which a leader grants. Of one system, the higher era is later, and then the higher number.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Timeline {
+    /// PostgreSQL's system identifier. 0 if the server refuses to say.
+    #[prost(fixed64, tag = "1")]
+    pub system: u64,
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// Rises when an operator accepts an earlier timeline.
+    #[prost(uint32, tag = "3")]
+    pub era: u32,
+    /// New epochs on this timeline are above this one: 0 to 2^63-1.
+    #[prost(uint64, tag = "4")]
+    pub epoch_base: u64,
+    /// Whether it forbids grants on earlier timelines.
+    #[prost(bool, tag = "5")]
+    pub binding: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendLeaseRequest {
     /// The witness, as the grant names it. A manager with another address refuses.
@@ -2038,6 +2059,18 @@ pub struct ExtendLeaseRequest {
     /// How much longer it can ride through. For the status only.
     #[prost(uint64, tag = "4")]
     pub ride_through_left_ms: u64,
+    /// The timeline of its last grant.
+    #[prost(message, optional, tag = "5")]
+    pub timeline: ::core::option::Option<Timeline>,
+    /// Absent from an executor before 0.1.3. For the status only.
+    #[prost(message, optional, tag = "6")]
+    pub serving: ::core::option::Option<ServedShards>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServedShards {
+    /// At most 65536, each below 65536.
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendLeaseResponse {
@@ -2062,6 +2095,18 @@ pub struct PollWitnessRequest {
     /// For how long: 1 to 86400000.
     #[prost(uint64, tag = "4")]
     pub refuse_for_ms: u64,
+    /// The leader's timeline. The witness notes it. If it knows a later one, it refuses nobody for this leader.
+    #[prost(message, optional, tag = "5")]
+    pub timeline: ::core::option::Option<Timeline>,
+    /// After a failover of the store. The witness is to refuse all others, unless they have a grant on `timeline`.
+    #[prost(message, optional, tag = "6")]
+    pub known: ::core::option::Option<KnownExecutors>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownExecutors {
+    /// At most 32768 hashes of lease keys, 32 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub executors: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PollWitnessResponse {
@@ -2071,6 +2116,15 @@ pub struct PollWitnessResponse {
     /// Whether the witness is a standby that sees the election.
     #[prost(bool, tag = "2")]
     pub is_standby: bool,
+    /// The latest timeline that it has noted of each system: at most 8.
+    #[prost(message, repeated, tag = "3")]
+    pub timelines: ::prost::alloc::vec::Vec<Timeline>,
+    /// How far back its memory reaches. Absent from a witness before 0.1.3, which notes no timeline.
+    #[prost(uint64, optional, tag = "4")]
+    pub remembers_for_ms: ::core::option::Option<u64>,
+    /// With `known`: how long it has certainly extended no other executor. Rounded down.
+    #[prost(uint64, optional, tag = "5")]
+    pub silence_towards_unknown_ms: ::core::option::Option<u64>,
 }
 /// How long a witness has certainly not extended an executor's lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2104,6 +2158,9 @@ pub struct Grant {
     /// The executor may keep the shards of the set that are open, and must open none until another grant allows it.
     #[prost(bool, tag = "31")]
     pub keep_only: bool,
+    /// Absent unless the managers' store is PostgreSQL.
+    #[prost(message, optional, tag = "32")]
+    pub timeline: ::core::option::Option<Timeline>,
     /// Absent if no resource is defined, or the renewal had no quota report.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaGrant>,
@@ -2155,6 +2212,9 @@ pub struct RegisterRequest {
     /// Whether it can call each witness at its own address.
     #[prost(bool, tag = "35")]
     pub asks_witnesses: bool,
+    /// The timeline of the last grant to this process.
+    #[prost(message, optional, tag = "36")]
+    pub timeline: ::core::option::Option<Timeline>,
     /// SHA-256 of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     #[prost(bytes = "vec", optional, tag = "70")]
     pub tunnel_hash: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
@@ -2222,6 +2282,9 @@ pub struct RenewShardLeaseRequest {
     /// Whether it can call each witness at its own address.
     #[prost(bool, tag = "35")]
     pub asks_witnesses: bool,
+    /// The timeline of the last grant to this process.
+    #[prost(message, optional, tag = "36")]
+    pub timeline: ::core::option::Option<Timeline>,
     /// Absent if the executor does not support quotas.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaReport>,

@@ -1,4 +1,4 @@
-//! `shard-manager move`, `pin`, `unpin`, `park`, `unpark` and `rebalance`.
+//! `shard-manager move`, `pin`, `unpin`, `park`, `unpark`, `rebalance` and `accept-timeline`.
 
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
@@ -61,6 +61,13 @@ pub(super) enum PlacementCommand {
     /// Pause, resume or preview balancing
     #[command(subcommand)]
     Rebalance(Rebalance),
+    /// Grant leases on an earlier timeline of PostgreSQL, and give up all commits of the later ones
+    AcceptTimeline {
+        /// Its number, as `status` names it
+        timeline: u32,
+        #[command(flatten)]
+        ask: Change,
+    },
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -95,6 +102,7 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
         PlacementCommand::Unpin { shard, ask } => (Steer::Unpin(ShardId(shard)), ask),
         PlacementCommand::Park { shard, ask } => (Steer::Park(ShardId(shard)), ask),
         PlacementCommand::Unpark { shard, ask } => (Steer::Unpark(ShardId(shard)), ask),
+        PlacementCommand::AcceptTimeline { timeline, ask } => (Steer::AcceptTimeline(timeline), ask),
         PlacementCommand::Rebalance(Rebalance::Pause(ask)) => (Steer::Pause, ask),
         PlacementCommand::Rebalance(Rebalance::Resume(ask)) => (Steer::Resume, ask),
         PlacementCommand::Rebalance(Rebalance::Plan { by, without, ask }) => {
@@ -112,6 +120,11 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
         }
         Steer::Move(shard, _) | Steer::Pin(shard, ..) => {
             format!("{steer}; `shard-manager explain {shard}` shows where it is")
+        }
+        Steer::AcceptTimeline(_) => {
+            format!(
+                "{steer}; keep the later server stopped. `shard-manager status` shows when leases are granted again"
+            )
         }
         Steer::Unpin(_) | Steer::Park(_) | Steer::Pause | Steer::Resume => steer.to_string(),
     })?;

@@ -115,4 +115,8 @@ bugs! {
     WitnessOldListIgnored, "witness settings", S5 => "a majority of the newest list alone ends a lease (W5)",
     WitnessFailoverSkipsWait, "witness timelines", S5 => "a leader grants and reaps while the former primary still commits (W9)",
     WitnessFailoverReusesEpochs, "witness timelines", S2 => "epochs of lost commits are minted again (W9)",
+    WitnessUnknownHostsIgnored, "witness lost registration", S1 => "shards are given out while an executor that the store has lost is extended (W9)",
+    WitnessTimelineIgnored, "witness earlier timeline", S1 => "a leader grants although it has heard of a later timeline (W11)",
+    WitnessTimelineNotLearnt, "witness earlier timeline", S1 => "a restarted witness does not learn the timeline from executors (W11)",
+    WitnessEraReusesEpochs, "witness eras", S2 => "a new era mints the epochs of the timeline that was given up (W11)",
 }

@@ -74,10 +74,12 @@ marks! {
     Extended => "witnesses extended a lease",
     ExtendedInHandOver => "witnesses extended the lease of an executor that was to release a shard",
     ExtendedInChange => "witnesses extended a lease while its lengths or its list changed",
-    WitnessRefused => "a witness refused an executor that stayed away from the leader",
+    WitnessRefused => "a witness refused an executor",
     Yielded => "a leader that executors did not reach wanted to yield",
     MoveLost => "a former primary gave a shard to an executor",
     Reconciled => "a leader on a later timeline moved shards again",
+    Outranked => "a leader heard of a later timeline, and granted nothing",
+    EraBegun => "an operator accepted an earlier timeline",
     Healed => "faults stopped and every shard was served again",
 }
 

@@ -42,7 +42,7 @@ fn quotas_stay_within_their_limits_in_walks_that_use_them_up() {
     }
 }
 
-/// W1 to W7 and W9, in the first walks of each kind.
+/// W1 to W7, W9 and W11, in the first walks of each kind.
 #[test]
 fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders() {
     for scenario in witness::ALL.iter().filter(|scenario| scenario.walks()) {

@@ -42,12 +42,13 @@ impl LeaseHolder {
     pub(super) fn ask_witness(
         &mut self,
         call: WitnessCall,
-        request: ExtensionRequest,
+        mut request: ExtensionRequest,
         within: Duration,
         ctx: &mut Context<Self>,
     ) {
         let Some(witnesses) = self.extending.witnesses.clone() else { return };
         self.extending.used_at = Some(call.noted);
+        request.serving.iter_mut().for_each(|open| self.keep_served(open));
         let answer = timed(within, async move { witnesses.extend(request).await });
         ctx.spawn(answer.into_actor(self).map(move |answer, holder, ctx| {
             let (outcome, failure) = match &answer {

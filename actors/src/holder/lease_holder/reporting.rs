@@ -2,11 +2,11 @@
 
 use super::LeaseHolder;
 use actix::{AsyncContext, Context, Handler, Message};
-use leasehold_model::Tick;
 use leasehold_model::holder::{Attempt, Event};
 use leasehold_model::progress::Progress;
 use leasehold_model::protocol::Ending;
 use leasehold_model::set::Holdings;
+use leasehold_model::{ShardId, Tick};
 
 /// Host to `LeaseHolder`: a load or a preparation has ended, or was dropped. The leader is told at once.
 #[derive(Debug, Clone, Copy, Message)]
@@ -56,6 +56,13 @@ impl LeaseHolder {
             ctx.notify(Progressed);
         }
         progress
+    }
+
+    /// Takes out of `open` what the host is still loading, and everything if its application has failed.
+    pub(super) fn keep_served(&self, open: &mut Vec<ShardId>) {
+        let mut progress = Progress::default();
+        self.host.add_progress(&self.core.claim().map(|claim| claim.shards).unwrap_or_default(), &mut progress);
+        open.retain(|shard| !progress.failed && !progress.loading.contains_key(shard));
     }
 
     /// A process whose application has failed leaves as a crashed one. No renewal may have said so yet.

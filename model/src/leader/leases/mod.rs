@@ -263,9 +263,7 @@ impl Leases {
         let length = if state.witnessed_lease(id).is_some() { lease.length } else { row.lease_length };
         let deadline = pause.extend(lease.deadline(), heard, length.as_duration());
         self.executors.set_deadline(id, deadline);
-        if let Some(polls) = &mut self.polls {
-            polls.unable_until(pause.end);
-        }
+        self.unable_until(pause.end);
     }
 
     /// The leadership is over. Returns every request that still waits.

@@ -6,6 +6,7 @@ use crate::ids::{Address, ExecutorId};
 use crate::leader::{Effect, Note};
 use crate::state::ClusterState;
 use crate::time::{Tick, Ttl};
+use crate::timeline::Timeline;
 use crate::witness::{MAX_POLLED, Poll, PollAnswer, Terms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,6 +17,13 @@ const POLLS_PER_LEASE: u32 = 12;
 /// Ties answers to their poll: the instant at which it began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PollId(pub Tick);
+
+impl PollId {
+    /// How much of a silence may lie after the poll began. An eighth more covers the greatest allowance between clocks.
+    pub(in crate::leader) fn elapsed(self, now: Tick) -> Duration {
+        now.since(self.0) + now.since(self.0) / 8
+    }
+}
 
 #[derive(Debug, Clone, Hash)]
 struct OpenPoll {
@@ -111,13 +119,18 @@ impl Polls {
 }
 
 impl Leases {
+    /// Until `end` the leader has refused everybody, so nobody has stayed away.
+    pub fn unable_until(&mut self, end: Tick) {
+        self.polls.iter_mut().for_each(|polls| polls.unable_until(end));
+    }
+
     /// When the next poll is due. While every executor renews, that instant never comes.
     pub fn next_poll(&self) -> Tick {
         self.polls.as_ref().map_or(Tick::NEVER, |polls| polls.not_before.max(self.executors.earliest_deadline()))
     }
 
     /// Begins a poll, if one is due. It asks about an executor only after that one's deadline.
-    pub fn poll(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) {
+    pub fn poll(&mut self, now: Tick, (state, timeline): (&ClusterState, Option<Timeline>), out: &mut Vec<Effect>) {
         let is_due = self.next_poll() <= now;
         let Some(polls) = self.polls.as_mut().filter(|_| is_due) else { return };
         let within = polls.lease.as_duration() / 2;
@@ -140,8 +153,8 @@ impl Leases {
         let refuse: Vec<_> = polls.refused.iter().filter_map(key_hash).take(MAX_POLLED).collect();
         let terms = executors.iter().flat_map(|(id, _)| state.witness_terms(*id));
         for witness in BTreeSet::from_iter(terms.flat_map(|terms| terms.managers.addresses())) {
-            let (witness, refuse_for) = (witness.clone(), polls.lease);
-            let poll = Poll { witness, executors: asked.clone(), refuse: refuse.clone(), refuse_for };
+            let (executors, refuse) = (asked.clone(), refuse.clone());
+            let poll = Poll { executors, refuse, timeline, ..Poll::empty(witness.clone(), polls.lease) };
             out.push(Effect::Poll { id: PollId(now), poll, within });
         }
         polls.open.insert(PollId(now), OpenPoll { executors, silences: BTreeMap::new() });
@@ -160,8 +173,7 @@ impl Leases {
             return false;
         };
         polls.standby_at = polls.standby_at.max(answer.is_standby.then_some(now));
-        // An eighth more covers the greatest allowance between this clock and the witness's.
-        let elapsed = now.since(id.0) + now.since(id.0) / 8;
+        let elapsed = id.elapsed(now);
         poll.silences.insert(witness, answer.silences.iter().map(|it| it.span.saturating_sub(elapsed)).collect());
         let mut any_ended = false;
         for (index, ((executor, deadline), silence)) in poll.executors.iter().zip(&answer.silences).enumerate() {

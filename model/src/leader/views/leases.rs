@@ -2,6 +2,7 @@
 
 use super::{View, millis};
 use crate::ids::{ExecutorId, ShardId};
+use crate::leader::reconciliation::obstacle;
 use crate::report::span;
 
 impl View {
@@ -25,7 +26,12 @@ impl View {
 
     /// Why nothing moves, after a failover of PostgreSQL.
     pub(super) fn reconciling(&self) -> Option<String> {
-        self.reconciliation.as_ref().map(|reconciliation| reconciliation.describe(self.now))
+        self.obstacle().or_else(|| Some(self.reconciliation.as_ref()?.describe(self.now)))
+    }
+
+    /// Why nothing is granted, if the timeline is the reason. The leader hears no renewal meanwhile.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        obstacle(&self.guard, self.reconciliation.as_ref(), self.now)
     }
 
     /// The shards that are not served meanwhile, although they have an owner.

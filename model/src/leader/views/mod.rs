@@ -12,9 +12,11 @@ mod reachability;
 mod reports;
 mod routing;
 mod status;
+mod unconfirmed;
 
 pub use overview::ClusterOverview;
 pub use placement::Previewer;
+pub(crate) use reports::ranges;
 pub use routing::{Published, routing_table};
 
 use super::fleet::Fleet;
@@ -23,6 +25,7 @@ use super::leases::{GatewayLeases, Lease, Table};
 use super::missing::Missing;
 use super::reconciliation::Reconciliation;
 use super::records::Records;
+use super::timelines::TimelineGuard;
 use super::{Failures, Leader, Settings};
 use crate::ids::{ExecutorId, ManagerId, ShardId};
 use crate::message::ShardExplanation;
@@ -51,6 +54,7 @@ pub struct View {
     records: Records,
     leases: Table,
     gateway_leases: GatewayLeases,
+    guard: TimelineGuard,
     reconciliation: Option<Reconciliation>,
     gateways: Gateways,
     missing: Missing,
@@ -106,6 +110,7 @@ impl Leader {
             records: self.records.clone(),
             leases: self.leases.executors().clone(),
             gateway_leases: self.leases.gateways().clone(),
+            guard: self.guard.clone(),
             reconciliation: self.reconciliation.clone(),
             gateways: self.gateways.clone(),
             missing: self.missing.clone(),

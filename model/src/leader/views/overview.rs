@@ -39,7 +39,7 @@ impl View {
     pub fn overview(&self, wall_ms: i64, history: &History) -> ClusterOverview {
         let (status, asking) = (self.status_by_id(), &self.asking);
         let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
-        let doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
+        let mut doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
         let mut status = sorted(status);
         let absent = self.add_absences(&mut status, wall_ms, history);
         self.add_details(&mut status);
@@ -53,8 +53,14 @@ impl View {
             parts.extend(self.long_outage(wall_ms, history).map(|text| (Level::NotServed, text)));
         }
         parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
+        let unconfirmed = self.unconfirmed(&status, |id| doubts.contains_key(&id));
+        parts.extend(unconfirmed.iter().map(|text| (Level::InDoubt, format!("{text}."))));
+        status.notes.extend(unconfirmed.clone());
         parts.extend(self.moving(&status, history).map(|text| (Level::Moving, text)));
         parts.extend(loading);
+        if let Some(why) = self.obstacle() {
+            parts = vec![(Level::InDoubt, format!("The leader cannot tell which shards are served: {why}."))];
+        }
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
             (Level::Served, 1) => "The only shard is served.".to_owned(),
@@ -62,8 +68,12 @@ impl View {
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
         let restart_blocker = absent.or_else(|| unsettled(&status, &self.set_aside_troubles(), &doubts));
+        let restart_blocker = self.obstacle().or(restart_blocker).or(unconfirmed);
         status.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut status);
+        for it in status.executors.iter().filter(|it| !self.has_reported(it.id)) {
+            doubts.entry(it.id).or_insert_with(|| "has not reported to this leader yet".to_owned());
+        }
         self.add_gateways(&mut status);
         let reports = self.records.reports().map(|(id, report)| match &report.unfit {
             Some(why) => (id, format!("unfit: {why}")),
@@ -80,7 +90,8 @@ impl View {
 
     /// Why an executor may not be serving its shards. The text follows its name.
     fn doubt(&self, executor: &ExecutorStatus, asking: bool) -> Option<String> {
-        let (record, missed) = (self.records.get(executor.id)?, self.missed_renewal(executor));
+        let record = self.records.get(executor.id).filter(|_| self.guard.is_open())?;
+        let missed = self.missed_renewal(executor);
         Some(if executor.superseded {
             "was superseded by a newer process".to_owned()
         } else if missed && asking {
@@ -91,6 +102,8 @@ impl View {
             extension
         } else if missed || self.placement.health.missed_roll_call(executor.id) {
             format!("has been silent for {}", span(millis(self.now.since(record.heard_at.unwrap_or(self.began)))))
+        } else if let Some(overdue) = self.overdue_report(executor.id) {
+            overdue
         } else if executor.condition.oplog_failing_ms > 0 {
             format!("has been unable to write for {}", span(executor.condition.oplog_failing_ms))
         } else if self.state.lacks_tunnel(executor.id) {

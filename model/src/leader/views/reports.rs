@@ -66,7 +66,7 @@ impl View {
     }
 }
 
-pub(super) fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
+pub(crate) fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
     let shards: Vec<ShardId> = ascending.collect();
     let range = |run: &[ShardId]| match run {
         [first, .., last] => format!("{first}-{last}"),

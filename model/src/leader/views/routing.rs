@@ -1,7 +1,8 @@
 //! The routing table of a committed state.
 
+use crate::error::Refusal;
 use crate::ids::{ExecutorId, ManagerId};
-use crate::leader::Failures;
+use crate::leader::{Failures, Leader};
 use crate::message::{Owner, Route, RoutingTable};
 use crate::state::{ClusterState, ShardState};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -16,6 +17,8 @@ pub struct Published {
     pub state: Arc<ClusterState>,
     /// The latest failures up to that state.
     pub failures: Failures,
+    /// Why gateways must not route by this state: it may be older than the tables that they have.
+    pub refusal: Option<Refusal>,
     table: Mutex<Weak<RoutingTable>>,
 }
 
@@ -23,7 +26,13 @@ impl Published {
     /// Publishes `state` in the name of `manager`.
     #[must_use]
     pub const fn new(manager: ManagerId, state: Arc<ClusterState>, failures: Failures) -> Self {
-        Self { manager, state, failures, table: Mutex::new(Weak::new()) }
+        Self { manager, state, failures, refusal: None, table: Mutex::new(Weak::new()) }
+    }
+
+    /// What `leader` publishes of `state`.
+    #[must_use]
+    pub fn by(leader: &Leader, state: Arc<ClusterState>) -> Self {
+        Self { refusal: leader.timeline_refusal(), ..Self::new(leader.manager(), state, leader.failures().clone()) }
     }
 
     /// The routing table of this state.

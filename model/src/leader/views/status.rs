@@ -82,7 +82,7 @@ impl View {
     /// Adds the oplog store, the programs, placement and notes.
     pub(super) fn add_details(&self, status: &mut ClusterStatus) {
         status.oplog_store = self.state.oplog_store().cloned();
-        status.notes.extend(self.cut_off_note());
+        status.notes.extend(self.guard.warning().into_iter().chain(self.cut_off_note()));
         self.add_programs(status);
         self.add_placement(status);
     }
@@ -160,7 +160,7 @@ impl View {
         }
         troubles.extend(self.unreachable_trouble(executor).map(|told| (Severity::Unreachable, told)));
         troubles.extend(self.stuck_loading(*id).map(|told| (Severity::Loading, told)));
-        troubles.extend(self.lease_trouble(executor));
+        troubles.extend(self.lease_trouble(executor).filter(|_| self.guard.is_open()));
         if condition.oplog_failing_ms > 0 {
             troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, *condition)));
         }
@@ -191,7 +191,7 @@ impl View {
         Some(if let Some(ms) = self.fleet().deaf_for(executor.id).map(millis) {
             (Severity::Silent, format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms"))
         } else if left >= millis(self.fleet().lease_length(executor.id) / 2) {
-            return None;
+            (Severity::Silent, format!("{name} {}", self.overdue_report(executor.id)?))
         } else if self.asking.contains(&executor.id) {
             (Severity::Store, format!("{name}: {UNCONFIRMED}"))
         } else if let Some(extension) = self.extension(executor.id) {

@@ -1,18 +1,23 @@
 //! A leader with real witnesses, and executors that renew, ride through or are gone.
 
+mod going_back;
 mod polls;
+mod reports;
 mod terms;
 mod timelines;
 
 use super::world::{World, executor, key_hash, settings};
-use leasehold_model::leader::{Effect, Event, PollId, RequestId, Settings};
+use leasehold_model::leader::{Effect, Event, PollId, Reply, RequestId, Settings};
 use leasehold_model::message::LeaseKey;
 use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Registration, Renewal};
+use leasehold_model::timeline::ServerTimeline;
 use leasehold_model::witness::{self, ExtensionRequest, Poll, PollAnswer, Terms, Witness};
 use leasehold_model::{Address, ManagerId, Tick, Ttl};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+const BASE: u64 = 1 << 32;
 
 fn address(name: char) -> Address {
     format!("{name}:1").parse().unwrap()
@@ -34,8 +39,14 @@ fn witnessed(list: &str) -> Settings {
 }
 
 fn request(witness: char) -> ExtensionRequest {
-    let ride_through_left = Duration::from_secs(200);
-    ExtensionRequest { witness: address(witness), lease_key: LeaseKey([0; 32]), lease: seconds(6), ride_through_left }
+    ExtensionRequest {
+        witness: address(witness),
+        lease_key: LeaseKey([0; 32]),
+        lease: seconds(6),
+        ride_through_left: Duration::from_secs(200),
+        timeline: None,
+        serving: None,
+    }
 }
 
 struct Cluster {
@@ -46,13 +57,15 @@ struct Cluster {
     /// Who asks which witnesses each second.
     riding: Vec<(u128, &'static str)>,
     has_standby: bool,
+    /// The witnesses that answer as 0.1.2 does.
+    older: Vec<char>,
 }
 
 impl Cluster {
     fn new(settings: Settings, executors: u128) -> Self {
         let witnesses = "abcde".chars().map(|it| (address(it), Witness::start(address(it), Tick::ZERO))).collect();
         let (w, renewing) = (World::with(20, settings), (1..=executors).collect());
-        let mut cluster = Self { w, witnesses, renewing, riding: Vec::new(), has_standby: true };
+        let mut cluster = Self { w, witnesses, renewing, riding: Vec::new(), has_standby: true, older: Vec::new() };
         for n in 1..=executors {
             cluster.register(n);
         }
@@ -85,6 +98,26 @@ impl Cluster {
         }
     }
 
+    /// A new leader finds the stored state on this timeline of system 1.
+    fn promote(&mut self, number: u32) {
+        self.start_on(ServerTimeline { system: 1, number }, witnessed("abc"));
+    }
+
+    fn start_on(&mut self, server: ServerTimeline, settings: Settings) {
+        self.w.stored = (*self.w.stored).clone().read_on_timeline(Some(server)).into();
+        self.fail_over(settings);
+    }
+
+    /// Why the leader refuses a renewal of `n`. Empty if it grants.
+    fn objection(&mut self, n: u128) -> String {
+        let request = self.renew(n);
+        if let Reply::Granted(_) = self.w.replies[&request] {
+            String::new()
+        } else {
+            self.w.refusal(request).to_string()
+        }
+    }
+
     fn extend(&mut self, n: u128, witnesses: &str) {
         for name in witnesses.chars() {
             self.witnesses.get_mut(&address(name)).unwrap().extend(self.w.now, &request(name), key_hash(n)).unwrap();
@@ -101,7 +134,11 @@ impl Cluster {
     fn answer(&mut self, polls: &[(PollId, Poll)]) {
         for (id, poll) in polls {
             let Some(witness) = self.witnesses.get_mut(&poll.witness) else { continue };
-            let answer = PollAnswer { silences: witness.poll(self.w.now, poll).unwrap(), is_standby: self.has_standby };
+            let mut answer = PollAnswer { is_standby: self.has_standby, ..witness.poll(self.w.now, poll).unwrap() };
+            if self.older.iter().any(|name| address(*name) == poll.witness) {
+                answer =
+                    PollAnswer { timelines: Vec::new(), remembers_for: None, silence_towards_unknown: None, ..answer };
+            }
             self.w.step(Event::Polled(*id, poll.witness.clone(), answer));
         }
     }

@@ -91,7 +91,7 @@ fn w4_a_witness_that_starts_counts_everybody_as_just_answered() {
 #[test]
 fn w4_a_witness_answers_only_under_its_own_address() {
     let mut witness = Witness::start(address('a'), Tick::ZERO);
-    let poll = Poll { witness: address('b'), executors: vec![key_hash(1)], refuse: Vec::new(), refuse_for: seconds(6) };
+    let poll = Poll::empty(address('b'), seconds(6));
     assert!(witness.extend(Tick(1), &request('b'), key_hash(1)).unwrap_err().to_string().contains("a:1"));
     assert!(witness.poll(Tick(1), &poll).is_err());
 }
@@ -104,8 +104,8 @@ fn w4_a_witness_that_forgets_reports_no_longer_silence_than_there_was() {
         witness.extend(minute(n), &request('a'), key_hash(n.into())).unwrap();
     }
     let executors = vec![key_hash(15), key_hash(35)];
-    let poll = Poll { witness: address('a'), executors, refuse: Vec::new(), refuse_for: seconds(6) };
-    let silences = witness.poll(minute(40), &poll).unwrap();
+    let poll = Poll { executors, ..Poll::empty(address('a'), seconds(6)) };
+    let silences = witness.poll(minute(40), &poll).unwrap().silences;
     assert_eq!(Vec::from_iter(silences.iter().map(|it| it.span.as_secs() / 60)), [20, 5]);
 }
 

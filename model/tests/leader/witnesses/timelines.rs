@@ -2,22 +2,16 @@
 
 use super::*;
 use leasehold_model::error::Refusal;
+use leasehold_model::leader::Note;
 use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId};
-
-const BASE: u64 = 1 << 32;
-
-fn promote(c: &mut Cluster, timeline: u32) {
-    c.w.stored = (*c.w.stored).clone().read_on_timeline(Some(timeline)).into();
-    c.fail_over(witnessed("abc"));
-}
 
 /// Two executors, just after a failover from timeline 1 to 2.
 fn failed_over() -> Cluster {
     let mut c = Cluster::new(witnessed("abc"), 2);
-    promote(&mut c, 1);
+    c.promote(1);
     c.run(1);
-    promote(&mut c, 2);
+    c.promote(2);
     c
 }
 
@@ -68,8 +62,10 @@ fn w9_only_shards_that_were_admitted_all_along_are_confirmed_and_the_others_get_
 
 #[test]
 fn w9_nothing_is_given_out_while_a_stored_executor_may_hold_a_lost_set() {
-    let mut c = Cluster { renewing: vec![1], witnesses: BTreeMap::new(), ..failed_over() };
-    c.run(200);
+    let mut c = Cluster { renewing: vec![1], ..failed_over() };
+    c.run(30);
+    c.witnesses.clear();
+    c.run(170);
     let request = c.renew(1);
     assert!(c.w.grant(request).keep_only);
 }
@@ -79,7 +75,7 @@ fn w9_a_second_leader_begins_anew_until_the_timeline_is_stored() {
     for (led_for, waits) in [(80, true), (100, false)] {
         let mut c = failed_over();
         c.run(led_for);
-        promote(&mut c, 2);
+        c.promote(2);
         assert_eq!(c.w.full_status().troubles.iter().any(|it| it.contains("no lease is granted for 30.0 s")), waits);
     }
 }
@@ -87,11 +83,66 @@ fn w9_a_second_leader_begins_anew_until_the_timeline_is_stored() {
 #[test]
 fn w9_the_base_goes_on_rising_after_an_upgrade_has_restarted_the_timelines() {
     let mut c = failed_over();
-    for timeline in [1, 2] {
+    for number in [1, 2] {
         c.run(100);
-        promote(&mut c, timeline);
+        c.start_on(ServerTimeline { system: 2, number }, witnessed("abc"));
     }
     c.renewing.pop();
     c.run(100);
     assert_eq!(c.w.epochs().into_iter().max().unwrap().get(), 2 * BASE + 1);
+}
+
+/// Executor 9 is not stored. Returns whether these witnesses extend it now.
+fn extends_lost_host(c: &mut Cluster, witnesses: &str) -> bool {
+    let mut extends = |it| c.witnesses.get_mut(&address(it)).unwrap().extend(c.w.now, &request(it), key_hash(9));
+    witnesses.chars().filter(|it| extends(*it).unwrap()).count() == witnesses.len()
+}
+
+/// After how many seconds shards move again.
+fn reconciled_after(c: &mut Cluster) -> u32 {
+    let is_over = |_: &u32| {
+        c.run(1);
+        c.w.noted(&Note::Reconciled) > 0
+    };
+    (1..1000).find(is_over).unwrap()
+}
+
+#[test]
+fn w9_witnesses_refuse_an_executor_that_the_store_does_not_know_for_a_lease_at_a_time() {
+    let mut c = failed_over();
+    c.run(29);
+    assert!(extends_lost_host(&mut c, "abc"), "the promotion may still be given up");
+    c.run(1);
+    assert!(["a", "b", "c"].iter().all(|witness| !extends_lost_host(&mut c, witness)));
+    assert_eq!(reconciled_after(&mut c), 60);
+    c.run(6);
+    assert!(extends_lost_host(&mut c, "abc"));
+}
+
+#[test]
+fn w9_an_executor_that_joined_on_the_new_timeline_is_not_refused() {
+    let mut c = failed_over();
+    c.run(31);
+    let registration = c.register(9);
+    let request = ExtensionRequest { timeline: c.w.grant(registration).timeline, ..request('a') };
+    assert_eq!(c.witnesses.get_mut(&address('a')).unwrap().extend(c.w.now, &request, key_hash(9)), Ok(true));
+}
+
+#[test]
+fn w9_nothing_is_given_out_until_a_majority_has_been_silent_towards_unknown_executors() {
+    let mut c = failed_over();
+    c.run(88);
+    for name in "ab".chars() {
+        c.witnesses.insert(address(name), Witness::start(address(name), c.w.now));
+    }
+    assert!(extends_lost_host(&mut c, "ab"));
+    assert_eq!(reconciled_after(&mut c), 6);
+}
+
+#[test]
+fn w9_with_a_majority_of_older_witnesses_nothing_is_given_out_until_no_executor_can_ride_through() {
+    let mut c = Cluster { older: vec!['a', 'b'], ..failed_over() };
+    c.run(100);
+    assert!(c.w.full_status().troubles[0].contains("of version 0.1.3 or later"));
+    assert_eq!(reconciled_after(&mut c), 230);
 }

@@ -32,6 +32,8 @@ pub(crate) struct Title {
     pub owner: [u8; 16],
     /// The timeline of the server that has the lock, unless it refuses to say.
     pub timeline: Option<u32>,
+    /// The system that this timeline belongs to.
+    pub system: u64,
 }
 
 /// What an elected owner commits to show that its server is still the primary.
@@ -123,7 +125,7 @@ pub(crate) async fn take_over(
              grant EXECUTE on pg_walfile_name(pg_lsn)"
         );
     }
-    Ok(Title { id, owner, timeline })
+    Ok(Title { id, owner, timeline, system: server.system(connection).await? })
 }
 
 /// A question to the lock's task, with a heartbeat to commit if the lock is held.

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, LEASE};
 use crate::state::{UNIT, instant, key_hash};
 use leasehold_model::holder::{self, WitnessCall};
 use leasehold_model::leader::{self, PollId};
-use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, Settings, Terms, Witness};
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, Settings, Terms, Witness};
 use leasehold_model::{Address, Ttl};
 
 fn address() -> Address {
@@ -31,7 +31,6 @@ impl Cluster {
 
     pub fn poll_witness(&mut self, id: PollId, poll: &Poll) -> leader::Event {
         let (now, witness) = (self.now(), self.witness.as_mut().expect("a grant has named it"));
-        let silences = witness.poll(now, poll).expect("it is listed");
-        leader::Event::Polled(id, address(), PollAnswer { silences, is_standby: false })
+        leader::Event::Polled(id, address(), witness.poll(now, poll).expect("it is listed"))
     }
 }

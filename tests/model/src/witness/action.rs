@@ -16,8 +16,10 @@ pub enum Action {
     Mend,
     /// This node's clock runs slow by the whole allowance, or right again.
     Drift(Node),
-    /// Restarts this witness.
+    /// Restarts this witness. The others tell it their timelines.
     RestartWitness(usize),
+    /// Restarts the leader and all witnesses at once, so that only executors remember a timeline.
+    RestartManagers,
     /// Kills this executor.
     Kill(usize),
     /// Starts an executor. One that is not `witnessed` gets plain leases.
@@ -34,6 +36,10 @@ pub enum Action {
     Lag,
     /// The replica becomes the primary, and gets a leader. The former leader goes on for the demotion time.
     Promote,
+    /// The primary stops, and the one that was stopped last is started and gets a leader.
+    SwapPrimaries,
+    /// An operator accepts the primary's timeline, and a new leader takes over.
+    AcceptTimeline,
     /// This executor calls the other of the two leaders from now on.
     Redial(usize),
     /// Every fault ends, and the cluster must work.
@@ -46,7 +52,7 @@ pub enum Extra {
     None,
     /// Successors have other settings.
     Settings,
-    /// The store fails over and loses commits.
+    /// The store fails over and loses commits, and former primaries come back.
     Timelines,
 }
 
@@ -83,6 +89,7 @@ pub fn weighted(extra: Extra) -> Vec<(Action, usize)> {
     }
     if extra == Extra::Timelines {
         actions.extend([(Action::Lag, 40), (Action::Promote, 40)]);
+        actions.extend([(Action::SwapPrimaries, 40), (Action::AcceptTimeline, 20)]);
     }
     actions
 }

@@ -5,12 +5,12 @@ use super::executor::Process;
 use super::manager::{Manager, Store};
 use super::network::{Message, Network, Node};
 use super::observer::Observer;
-use super::settings::{Config, WITNESSES, address, seconds};
+use super::settings::{Config, LONGEST_RIDE, WITNESSES, address, seconds};
 use crate::mark::{Mark, Marks};
 use crate::search::Explorable;
 use crate::state::{instant, key_hash};
 use crate::truth::Breach;
-use leasehold_model::witness::{ExtensionAnswer, PollAnswer, Witness};
+use leasehold_model::witness::{ExtensionAnswer, Poll, PollAnswer, Witness};
 use leasehold_model::{holder, leader};
 
 /// More messages than this in one instant are a loop.
@@ -43,6 +43,8 @@ impl Cluster {
             ids: 0,
             observer: Observer::default(),
         };
+        // A leader does not count witnesses that have only just started.
+        cluster.network.time = seconds(LONGEST_RIDE);
         cluster.take_over(Config::Usual, &Store::empty());
         (0..2).for_each(|at| cluster.take(Action::Start { at, witnessed: true }));
         cluster.wait(8);
@@ -57,6 +59,18 @@ impl Cluster {
             self.fire_leaders_timers();
             (0..self.processes.len()).for_each(|at| self.fire_holders_timers(at));
             self.deliver_all();
+        }
+    }
+
+    fn restart_witness(&mut self, at: usize) {
+        self.witnesses[at] = Witness::start(address(at), self.network.clock(Node::Witness(at)));
+    }
+
+    fn recover_witness(&mut self, at: usize) {
+        for other in 0..WITNESSES {
+            let poll = Poll::empty(address(other), Config::Usual.settings().lease);
+            let answer = self.witnesses[other].poll(self.network.clock(Node::Witness(other)), &poll);
+            answer.expect("it is listed").timelines.into_iter().for_each(|it| self.witnesses[at].note(it));
         }
     }
 
@@ -79,8 +93,6 @@ impl Cluster {
             Message::Claim(_, to, executor, claim) => {
                 self.tell_leader(to, leader::Event::PushAnswered { executor, claim })
             }
-            // W9 does not cover a host of the lost history that reaches witnesses but not the leader.
-            Message::Extend(_, _, call, _) if self.store.forgotten.contains(&call.executor) => {}
             Message::Extend(from, to, call, request) => {
                 let now = self.network.clock(Node::Witness(to));
                 let extended = self.witnesses[to].extend(now, &request, key_hash(call.executor)).expect("it is listed");
@@ -92,8 +104,8 @@ impl Cluster {
             }
             Message::Extended(_, to, call, answer) => self.tell_holder(to, holder::Event::Witnessed(call, answer)),
             Message::Poll(from, to, id, poll) => {
-                let silences = self.witnesses[to].poll(self.network.clock(Node::Witness(to)), &poll);
-                let answer = PollAnswer { silences: silences.expect("it is listed"), is_standby: true };
+                let answer = self.witnesses[to].poll(self.network.clock(Node::Witness(to)), &poll);
+                let answer = PollAnswer { is_standby: true, ..answer.expect("it is listed") };
                 self.network.send(Message::Polled(to, from, id, answer));
             }
             Message::Polled(from, to, id, answer) => {
@@ -123,7 +135,9 @@ impl Explorable for Cluster {
             Action::ResumeStore { .. } => leader.stalled,
             Action::Failover { stored, .. } => !stored || leader.is_writing(),
             Action::Lag => self.store.replica.is_none(),
-            Action::Promote => !is_forked,
+            Action::Promote | Action::RestartManagers => !is_forked,
+            Action::SwapPrimaries => !is_forked && self.store.stopped.is_some(),
+            Action::AcceptTimeline => self.store.has_swapped && !leader.stalled,
             Action::Redial(at) => is_forked && self.processes[at].is_some(),
             Action::Wait(_)
             | Action::LinkToWitnesses(..)
@@ -144,7 +158,12 @@ impl Explorable for Cluster {
             Action::Mend => self.network.mend(),
             Action::Drift(node) => self.network.toggle_drift(node),
             Action::RestartWitness(at) => {
-                self.witnesses[at] = Witness::start(address(at), self.network.clock(Node::Witness(at)));
+                self.restart_witness(at);
+                self.recover_witness(at);
+            }
+            Action::RestartManagers => {
+                (0..WITNESSES).for_each(|at| self.restart_witness(at));
+                self.fail_over(self.managers[0].config, false);
             }
             Action::Kill(at) => self.processes[at] = None,
             Action::Start { at, witnessed } => self.start_process(at, witnessed),
@@ -154,6 +173,8 @@ impl Explorable for Cluster {
             Action::Failover { config, stored } => self.fail_over(config, stored),
             Action::Lag => self.store.replica = Some(self.managers[0].stored().clone()),
             Action::Promote => self.promote(),
+            Action::SwapPrimaries => self.swap_primaries(),
+            Action::AcceptTimeline => self.accept_timeline(),
             Action::Redial(at) => self.store.calls_former[at] ^= true,
             Action::Heal => self.heal(),
         }

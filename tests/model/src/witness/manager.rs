@@ -11,9 +11,11 @@ use leasehold_model::error::CallError;
 use leasehold_model::holder::{Attempt, Request};
 use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Note, Reply, RequestId};
 use leasehold_model::state::ClusterState;
+use leasehold_model::steering::Steer;
+use leasehold_model::timeline::ServerTimeline;
 use leasehold_model::witness::Witnessing;
-use leasehold_model::{ClusterName, ExecutorId, ManagerId, ShardCount, Tick};
-use std::collections::{BTreeMap, BTreeSet};
+use leasehold_model::{ClusterName, ManagerId, ShardCount, Tick};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,13 +29,17 @@ const MAX_ROUNDS: usize = 100;
 #[derive(Debug, Clone, Hash, Default)]
 pub struct Store {
     pub failovers: u32,
+    /// How many of them lie before the primary's timeline.
+    promotions: u32,
     /// What the replica has, if it lags.
     pub replica: Option<Arc<ClusterState>>,
     demoted_at: Duration,
     /// For each executor, whether it calls the leader on the former primary.
     pub calls_former: [bool; 2],
-    /// The lives that only a demoted primary knew.
-    pub forgotten: BTreeSet<ExecutorId>,
+    /// The server that was stopped last, with its `promotions`.
+    pub stopped: Option<(u32, Arc<ClusterState>)>,
+    /// Whether a stopped server was ever started again.
+    pub has_swapped: bool,
 }
 
 impl Store {
@@ -48,7 +54,7 @@ impl Store {
         let (from, to) = if config == Config::Older { (known, unknown) } else { (unknown, known) };
         let records = state.stored_records().into_iter().map(|(key, value)| (key.replace(from, to), value));
         let state = state.clone().with_records(records).expect("the stored records are sound");
-        Arc::new(state.read_on_timeline(Some(self.failovers + 1)))
+        Arc::new(state.read_on_timeline(Some(ServerTimeline { system: 1, number: self.promotions + 1 })))
     }
 }
 
@@ -99,16 +105,31 @@ impl Cluster {
     pub fn promote(&mut self) {
         let replica = self.store.replica.take().unwrap_or_else(|| Arc::clone(self.managers[0].stored()));
         self.store.failovers += 1;
+        let former = std::mem::replace(&mut self.store.promotions, self.store.failovers);
+        self.store.stopped = Some((former, Arc::clone(self.managers[0].stored())));
         (self.store.demoted_at, self.store.calls_former) = (self.network.time + seconds(DEMOTION), [true; 2]);
         self.take_over(self.managers[0].config, &replica);
     }
 
     pub fn demote_if_due(&mut self) {
         if self.managers.len() > 1 && self.network.time >= self.store.demoted_at {
-            let (former, stored) = (self.managers.remove(1), self.managers[0].stored());
-            let lives = former.stored().executors().map(|(id, _)| id);
-            self.store.forgotten.extend(lives.filter(|id| stored.executor(*id).is_none()));
+            let former = self.managers.remove(1);
+            self.store.stopped.iter_mut().for_each(|(_, state)| *state = Arc::clone(former.stored()));
         }
+    }
+
+    pub fn swap_primaries(&mut self) {
+        let dead = self.managers.remove(0);
+        let stopped = (self.store.promotions, Arc::clone(dead.stored()));
+        let (promotions, state) = self.store.stopped.replace(stopped).expect("a server was stopped");
+        (self.store.promotions, self.store.replica, self.store.has_swapped) = (promotions, None, true);
+        self.take_over(dead.config, &state);
+    }
+
+    pub fn accept_timeline(&mut self) {
+        let steer = Steer::AcceptTimeline(self.store.promotions + 1);
+        self.tell_leader(self.managers[0].id(), Event::Steer { request: OPERATOR, steer, by: None });
+        self.fail_over(self.managers[0].config, false);
     }
 
     pub fn resume_store(&mut self, stored: bool) {
@@ -225,6 +246,8 @@ impl Cluster {
             // It leads on until an action replaces it, as if the election were slow.
             Effect::Yield(_) => self.observer.marks.add(Mark::Yielded),
             Effect::Note(Note::Reconciled) => self.observer.marks.add(Mark::Reconciled),
+            Effect::Note(Note::Outranked(_)) => self.observer.marks.add(Mark::Outranked),
+            Effect::EndLeadership(_) => self.observer.marks.add(Mark::EraBegun),
             _ => {}
         }
     }
@@ -234,8 +257,6 @@ impl Cluster {
         let result = match reply {
             Reply::Granted(mut grant) => {
                 self.check_told(attempt.executor, &grant.set);
-                // A life that never heard the former primary's answer can register again.
-                self.store.forgotten.remove(&attempt.executor);
                 if self.managers[side].config == Config::Older {
                     grant.witnessing = Witnessing::Unsupported;
                 }

@@ -106,6 +106,10 @@ impl Cluster {
                 self.take(Action::Start { at, witnessed: true });
             }
         }
+        if self.store.has_swapped {
+            self.wait(DEMOTION + PLAIN);
+            self.take(Action::AcceptTimeline);
+        }
         self.wait(DEMOTION + PLAIN);
         (0..self.processes.len()).for_each(|at| self.set_draining(at, |_| false));
         // A new leader may have taken a whole ride as granted.

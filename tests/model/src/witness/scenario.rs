@@ -7,8 +7,8 @@ use super::network::Link::{Cut, Open, Slow};
 use super::network::Node::{Executor, Leader, Witness};
 use super::settings::Config;
 use crate::mark::Mark::{
-    self, Extended, ExtendedInChange, ExtendedInHandOver, Healed, Lapsed, LetGo, MoveLost, Reaped, Reconciled,
-    WitnessRefused, Yielded,
+    self, EraBegun, Extended, ExtendedInChange, ExtendedInHandOver, Healed, Lapsed, LetGo, MoveLost, Outranked, Reaped,
+    Reconciled, WitnessRefused, Yielded,
 };
 use crate::search::{Explorable, Search};
 
@@ -68,9 +68,9 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "witness timeline walks",
-        text: "the same while the store fails over, loses commits and has two leaders",
+        text: "the same while the store fails over, loses commits, has two leaders and goes back",
         extra: Extra::Timelines,
-        reach: &[Extended, MoveLost, Reconciled, Healed],
+        reach: &[Extended, MoveLost, Reconciled, Outranked, Healed],
         ..WALKS
     },
     Scenario {
@@ -122,6 +122,47 @@ pub const ALL: &[Scenario] = &[
         opening: &[Promote],
         orders: &[Wait(7), Wait(16), Drain(0), Redial(0), Redial(1), Link(Executor(1), Leader, Cut)],
         reach: &[MoveLost, Reconciled],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness lost registration",
+        text: "a failover loses the registration of an executor, which reaches the witnesses but not the leader",
+        opening: &[
+            Action::Kill(1),
+            Wait(10),
+            Action::Lag,
+            Action::Start { at: 1, witnessed: true },
+            Wait(8),
+            Promote,
+            Wait(14),
+            Link(Executor(1), Leader, Cut),
+        ],
+        orders: &[Wait(2), Wait(15), Link(Leader, Witness(0), Cut), Link(Leader, Witness(2), Cut), RestartWitness(2)],
+        reach: &[WitnessRefused, Reconciled],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness earlier timeline",
+        text: "the former primary comes back, and with it an executor whose shard has moved on the later timeline",
+        opening: &[
+            Promote,
+            Wait(14),
+            STAYS_AWAY,
+            LinkToWitnesses(Executor(0), Cut),
+            Wait(20),
+            Link(Executor(1), Leader, Cut),
+            Action::SwapPrimaries,
+        ],
+        orders: &[Wait(4), Wait(8), Action::RestartManagers, Link(Executor(0), Leader, Open), Action::AcceptTimeline],
+        reach: &[Outranked, EraBegun],
+        ..WALKS
+    },
+    Scenario {
+        name: "witness eras",
+        text: "an operator accepts the former primary, and shards move on both timelines",
+        opening: &[Promote, Wait(30), Drain(0), Wait(6), Action::SwapPrimaries, Wait(2), Action::AcceptTimeline],
+        orders: &[Wait(16), Wait(20), Drain(1), Link(Executor(1), Leader, Cut), Action::SwapPrimaries],
+        reach: &[Reconciled, Outranked],
         ..WALKS
     },
 ];

@@ -8,8 +8,8 @@ use crate::storage::{Connection, SimElections};
 use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS, lock};
 use actix::{Actor, Addr};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Settings,
-    Stage, StopElection, Witness,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Peers,
+    Settings, Stage, StopElection, Witness,
 };
 use leasehold_model::lease::Allowance;
 use leasehold_model::{ShardCount, Ttl, election, leader};
@@ -77,6 +77,8 @@ fn start(site: &Site, machine: &Machine) -> Started {
         store_patience: ELECTION_TTL,
     };
     let links = HeardLinks { dialer: dialer(), host: machine.host.clone(), world: Arc::clone(&site.world) };
+    let witnesses = Arc::new(WitnessClient::new(dialer()));
+    let peers = Peers::new(&manager, witnesses.clone());
     let parts = ElectionParts {
         elections: Arc::new(SimElections::new(Connection::new(&site.storage, &machine.host))),
         election: election::Settings {
@@ -89,7 +91,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         clock: Arc::clone(&holder) as _,
         manager,
         with: ManagerContext {
-            witnesses: Some(Arc::new(WitnessClient::new(dialer()))),
+            witnesses: Some(witnesses),
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),
             metrics: ManagerMetrics::register(&mut registry),
@@ -99,6 +101,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
     };
     let (election, standing, ended) = Election::new(parts);
     let clock = Arc::new(machine.clock.sleepless());
-    let witness = Witness::start(address(&machine.host), clock, standing.clone(), &mut registry);
+    let witness = Witness::start(address(&machine.host), clock, standing.clone(), peers, &mut registry);
+    tokio::task::spawn_local(witness.clone().recover());
     (election.start(), ManagerFront::new(standing).with_witness(witness), ended)
 }

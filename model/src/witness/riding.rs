@@ -1,0 +1,52 @@
+//! What a witness can tell `status` while no leader grants.
+
+use crate::ids::{ShardCount, ShardId};
+use crate::leader::{millis, ranges};
+use crate::report::span;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+/// The executors whose leases rest on witnesses (W8).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RidingThrough {
+    /// How many.
+    pub executors: usize,
+    /// How many of them say that they serve no shard.
+    pub idle: usize,
+    /// When the first of the others stops serving, unless a leader grants.
+    pub left: Duration,
+    /// The shards that they have said they serve, within a lease. `None` if one of them is too old to say.
+    pub served: Option<BTreeSet<ShardId>>,
+}
+
+impl RidingThrough {
+    /// Names the shards that none of them serves, if there are any.
+    #[must_use]
+    pub fn unserved(&self, count: ShardCount) -> Option<String> {
+        let served = self.served.as_ref()?;
+        let shards = Vec::from_iter((0..count.get()).map(ShardId).filter(|shard| !served.contains(shard)));
+        let (unserved, verb) = (shards.len(), if shards.len() == 1 { "is" } else { "are" });
+        let listed = ranges(shards.into_iter());
+        (unserved > 0).then(|| format!("{unserved} of {count} shards {verb} not known to be served ({listed})"))
+    }
+}
+
+impl fmt::Display for RidingThrough {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (serving, left) = (self.executors - self.idle, span(millis(self.left)));
+        if serving > 0 {
+            let subject = if serving == 1 { "executor is" } else { "executors are" };
+            write!(
+                f,
+                "{serving} {subject} riding through on witnesses, and can serve for another {left} without a leader"
+            )?;
+        }
+        let separator = if serving > 0 { "; " } else { "" };
+        match self.idle {
+            0 => Ok(()),
+            1 => write!(f, "{separator}1 executor keeps its lease, but serves no shard"),
+            idle => write!(f, "{separator}{idle} executors keep their leases, but serve no shard"),
+        }
+    }
+}
