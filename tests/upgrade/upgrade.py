@@ -185,7 +185,7 @@ class EtcdCluster(Upgradable, HaCluster):
     def try_witnesses(self, step: Step, upgrade_rest: Callable[[], None]) -> None:
         """Switches with old and new hosts, and ends the upgrade under witnesses. No `step` may move a shard."""
         if self.old_has_witnesses:
-            step("frozen, mixed hosts", self.freeze_store)
+            step("frozen, mixed", self.freeze_store)
         else:
             step("witnesses on", lambda: self.switch_witnesses(on=True))
         step("witnesses off", lambda: self.switch_witnesses(on=False))
