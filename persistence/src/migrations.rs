@@ -14,6 +14,7 @@ pub(crate) fn migrator(migrations: &[(i64, &'static str, &'static str)]) -> Migr
 }
 
 /// The newest version that this build knows.
+#[cfg(feature = "sqlite")]
 pub(crate) fn newest_known(migrations: &Migrator) -> i64 {
     migrations.iter().map(|migration| migration.version).max().unwrap_or(0)
 }

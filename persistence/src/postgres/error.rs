@@ -106,7 +106,7 @@ pub(crate) fn hit_read_only(failed: &Failed) -> bool {
     code(failed) == Some(READ_ONLY)
 }
 
-/// Whether a session may be used again after `answer`. W11: a read-only one may not, because a new one may reach the primary.
+/// Whether a session may be used again after `answer`. A read-only one may not, because a new one may reach the primary.
 pub(crate) fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
     answer.as_ref().err().is_none_or(|failed| refused(failed) && !hit_read_only(failed))
 }

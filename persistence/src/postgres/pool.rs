@@ -167,7 +167,7 @@ impl Pool {
         self.check(&mut member).await.map(|()| member)
     }
 
-    /// W11: a read-only session is closed. Its writes would fail for good, and its reads may be stale.
+    /// A read-only session is closed. Its writes would fail for good, and its reads may be stale.
     async fn check(&self, member: &mut Member) -> Result<(), Failed> {
         member.checked_after = self.server.read_only_sessions();
         match self.server.check_writable(&mut member.session, self.server.timeouts().silence).await {
