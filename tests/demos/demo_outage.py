@@ -20,7 +20,7 @@ from multiprocessing.connection import Connection, wait
 
 from demo_cluster import BEGAN, Failed, allow, say
 from demo_outage_cluster import STORES, OutageCluster
-from demo_outage_rows import GROUPS, asynchronous_failover
+from demo_outage_rows import GROUPS, asynchronous_failover, demoted_primary
 from demo_outage_timelines import ROWS as TIMELINE_ROWS
 from demo_outage_timelines import AsynchronousPair
 from demo_outage_trial import Finding, Trial
@@ -97,7 +97,7 @@ def report(results: dict[str, list[Finding]]) -> None:
 
 
 def chosen(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[str]:
-    impossible = (asynchronous_failover, *TIMELINE_ROWS) if options.store == "etcd" else ()
+    impossible = (asynchronous_failover, demoted_primary, *TIMELINE_ROWS) if options.store == "etcd" else ()
     possible = {name: row for name, row in ROWS.items() if row not in impossible}
     words = " ".join(options.rows).replace(",", " ").split() or ["outages"]
     if unknown := [word for word in words if word not in possible | GROUPS]:

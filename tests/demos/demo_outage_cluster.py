@@ -36,6 +36,7 @@ class OutageCluster(NetworkCluster):
         super().__init__(options, folder, store or STORES[options.store], HOSTS)
         self.witnesses = options.witnesses
         self.ownership = Ownership(self.folder / "journal")
+        self.host_program: tuple[object, ...] = (sys.executable, HERE / "demo_outage_host.py")
 
     def manager(self, name: str) -> None:
         settings = [*self.store.settings(), f"cluster.shard_count={self.shards}", "leadership.standby_grpc=redirect"]
@@ -59,7 +60,7 @@ class OutageCluster(NetworkCluster):
             f"LEASEHOLD_EXECUTOR={self.bin / 'shard-executor'}",
             f"PYTHONPYCACHEPREFIX={sys.prefix}/cache",  # Compiling the imports would slow down each restart.
         )
-        program = (sys.executable, HERE / "demo_outage_host.py", name, self.host(name), self.manager_grpc)
+        program = (*self.host_program, name, self.host(name), self.manager_grpc)
         self.start_program(name, "env", *variables, *program, f"--load={LOAD_S}", *flags)
 
     def has_settled(self, name: str) -> bool:

@@ -8,6 +8,7 @@ from demo_cluster import Failed, wait_for
 from demo_ha_cluster import MANAGERS
 from demo_network import CONTROL
 from demo_outage_cluster import HOSTS, LOAD_S, PLAIN_LEASE_S, WITNESS_LEASE_S
+from demo_outage_read_only import demoted_primary
 from demo_outage_stall import stalled_application
 from demo_outage_timelines import former_primary_returns, lost_registration
 from demo_outage_trial import CALLERS, RECOVERY_S, Finding, Trial
@@ -307,6 +308,7 @@ GROUPS = {
         lost_registration,
         database_away,
         asynchronous_failover,
+        demoted_primary,
         poison_shard,
         refused_shard,
         deaf_leader,

@@ -95,6 +95,13 @@ class Patroni:
         query = f"SELECT sync_state, flush_lsn = sent_lsn FROM pg_stat_replication WHERE application_name = '{REPLICA}'"
         wait_for("the replica to stream", lambda: self.sql(PRIMARY, query) == "async|t", 2 * PATIENCE, 0.5)
 
+    def switch_over(self) -> None:
+        """Has Patroni demote the primary and promote the replica, which loses no commit."""
+        url = f"http://{self.cluster.host(PRIMARY)}:{API_PORT}/switchover"
+        roles = json.dumps({"leader": PRIMARY, "candidate": REPLICA}).encode()
+        urllib.request.urlopen(url, roles, timeout=2 * PATIENCE).close()
+        wait_for("the replica to be promoted", lambda: self.is_primary(REPLICA), 2 * PATIENCE, 0.2)
+
     def deny_access(self) -> None:
         """Answers every manager with an error, until `allow_access`."""
         self.sql(PRIMARY, f"ALTER ROLE {ROLE} NOLOGIN")
