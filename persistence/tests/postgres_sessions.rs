@@ -2,7 +2,7 @@
 
 use crate::election_conformance::{Candidate, LONG};
 use crate::election_postgres::eventually;
-use crate::oplogs::{agent, fill, one, writer};
+use crate::oplogs::{PATIENCE, SHARD, agent, fill, writer};
 use crate::writes::{SHARDS, cluster, count};
 use leasehold_harness::{Postgres, Proxy, Relay};
 use leasehold_model::election::Kept;
@@ -62,7 +62,7 @@ async fn w11_objects_and_oplogs_go_on_after_their_name_led_to_a_replica() {
     name.redirect(replica.port());
     end_sessions(&primary);
     until_read_only(async || create(&*objects, "a").await).await;
-    until_read_only(async || oplogs.claim(&agent("a"), crate::oplogs::SHARD, writer(1)).await).await;
+    until_read_only(async || oplogs.claim(&agent("a"), SHARD, writer(1)).await).await;
     // A replica's rows may be stale.
     until_read_only(async || version(&*objects, "a", 100).await).await;
     until_read_only(async || oplogs.recorded(&agent("a")).await).await;
@@ -122,26 +122,6 @@ async fn a_login_that_sets_its_role_works_in_every_store() {
     let second = manager(&url).await.unwrap_err().to_string();
     assert!(second.contains("from 127.0.0.1 since 2"), "{second}");
     assert_eq!(server.sql("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname LIKE 'leasehold%'"), "owner");
-}
-
-#[tokio::test]
-async fn a_login_that_sets_its_role_ends_its_lost_session() {
-    let (server, url) = with_set_role();
-    let network = Proxy::before(server.port());
-    let store = oplogs(&url.replace(&server.port().to_string(), &network.port().to_string())).await.unwrap();
-    fill(&store, &agent("a"), writer(1), 1).await;
-    let writer_pid =
-        server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' ORDER BY query_start DESC LIMIT 1");
-    // The proxy keeps the server's side of the connection open.
-    network.set(Relay::LoseAnswers);
-    match store.append(one(&agent("a"), writer(1), 2, "b")).await {
-        Err(oplog::Error::Unknown(_)) => {
-            let there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {writer_pid}");
-            eventually(async || (server.sql(&there) == "0").then_some(())).await;
-        }
-        // On a busy machine the session is checked first, and replaced.
-        other => assert!(other.is_ok(), "{other:?}"),
-    }
 }
 
 /// Opens the store that has `schema`, and writes to a table.
@@ -204,11 +184,16 @@ async fn a_large_state_on_a_slow_link_and_a_slow_statement_get_the_store_timeout
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_given_up_long_before_a_long_store_timeout() {
-    let server = Postgres::start();
+async fn a_lost_statement_is_given_up_long_before_a_long_store_timeout_and_its_session_ended_also_after_set_role() {
+    let (server, url) = with_set_role();
     let network = Proxy::before(server.port());
-    let store = objects_at(&server.url_at(network.port()), HOUR).await;
+    let store = objects_at(&url.replace(&server.port().to_string(), &network.port().to_string()), HOUR).await;
+    let last_used =
+        server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' ORDER BY query_start DESC LIMIT 1");
+    // The proxy keeps the server's side of the connection open.
     network.set(Relay::HoldRequestsWith("marked"));
-    let lost = tokio::time::timeout(crate::oplogs::PATIENCE, create(&*store, "marked")).await;
+    let lost = tokio::time::timeout(PATIENCE, create(&*store, "marked")).await;
     assert!(matches!(lost, Ok(Err(objects::Error::Unknown(_)))), "{lost:?}");
+    let there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {last_used}");
+    eventually(async || (server.sql(&there) == "0").then_some(())).await;
 }
