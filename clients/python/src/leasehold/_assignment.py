@@ -15,6 +15,7 @@ from ._handler import call, callback
 from ._lease import Lease
 from ._request import outside_request
 from ._scope import Scope, discard
+from ._tasks import start_task
 
 if TYPE_CHECKING:
     from ._member import Member
@@ -272,7 +273,7 @@ class Assignment(Scope):
         for timer in (self._grace_timer, self._tasks_timer):
             if timer is not None:
                 timer.cancel()
-        self._winding_down = asyncio.create_task(self._wind_down(over), context=outside_request())
+        self._winding_down = start_task(self._wind_down(over), context=outside_request())
         self._tell_watchers()
 
     def _tell_watchers(self) -> None:

@@ -12,6 +12,7 @@ from ._errors import LeaseholdError
 from ._hypercorn import delaying_shutdown
 from ._shards import Shards
 from ._signals import Stop, catching_stop, uvicorn_of
+from ._tasks import start_task
 
 log = logging.getLogger("leasehold")
 
@@ -96,12 +97,12 @@ class Lifespan:
         else:
             self._membership.push_async_callback(self._shards.leave)
         self._serving = True
-        self._membership.callback(asyncio.create_task(self._drain_then_stop(stop)).cancel)
+        self._membership.callback(start_task(self._drain_then_stop(stop)).cancel)
 
     async def _join(self, stop: Stop) -> bool:
         """Joining may take a minute, so a signal breaks it off. Returns whether it has joined."""
-        joining = asyncio.create_task(self._membership.enter_async_context(self._shards))
-        asked = asyncio.create_task(stop.asked.wait())
+        joining = start_task(self._membership.enter_async_context(self._shards))
+        asked = start_task(stop.asked.wait())
         asked.add_done_callback(lambda _: joining.cancel())
         try:
             await joining

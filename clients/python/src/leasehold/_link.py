@@ -18,6 +18,7 @@ from ._options import PACKAGE_OPTIONS, in_our_names
 from ._process import HolderProcess
 from ._store import Store
 from ._store_link import keep_connected
+from ._tasks import start_task
 
 log = logging.getLogger("leasehold")
 
@@ -62,7 +63,7 @@ class Link:
         _links.add(self)
         member = self._member
         if self._process is not None:
-            self._watching = asyncio.create_task(self._process.kill_when_frozen(self._may_replace_holder))
+            self._watching = start_task(self._process.kill_when_frozen(self._may_replace_holder))
         while not member.ended and not member.forked:
             try:
                 await self._connect()
@@ -132,7 +133,7 @@ class Link:
     def _start_store_link(self, hello: Message) -> None:
         """The second connection begins when the holder has joined, and ends with the first."""
         if self._store_link is None and "store" in self._options:
-            self._store_link = asyncio.create_task(keep_connected(self._store, self._path, hello, self._new_socket))
+            self._store_link = start_task(keep_connected(self._store, self._path, hello, self._new_socket))
 
     async def _stop_store_link(self) -> None:
         task, self._store_link = self._store_link, None

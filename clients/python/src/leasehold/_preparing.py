@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ._errors import reason_text
 from ._handler import call, callback
 from ._request import outside_request
+from ._tasks import start_task
 
 if TYPE_CHECKING:
     from ._member import Member
@@ -28,7 +29,7 @@ class Preparing:
 
     def begin(self, shard: int) -> None:
         if shard not in self.jobs:
-            self.jobs[shard] = asyncio.create_task(self._prepare(shard), context=outside_request())
+            self.jobs[shard] = start_task(self._prepare(shard), context=outside_request())
 
     def take(self, shard: int) -> tuple[Any, ...]:
         """Ends the preparation of `shard`. The result holds its state, or nothing if that is not ready."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar
 
+from ._tasks import start_task
+
 T = TypeVar("T")
 
 
@@ -75,7 +77,7 @@ class Scope(ABC):
             self.tasks.remove(task)
             self.changes.notify()
 
-        task = asyncio.create_task(run(), context=context)
+        task = start_task(run(), context=context)
         self.tasks.add(task)
         task.add_done_callback(forget)
         return task

@@ -29,6 +29,7 @@ from ._quotas import Quotas
 from ._request import current, noted
 from ._signals import catching_stop
 from ._store import Store
+from ._tasks import start_task
 
 log = logging.getLogger("leasehold")
 
@@ -275,7 +276,7 @@ class Shards(Generic[S]):
         self._connector = self._connect(member, self._store)
         self._in_use = True
         member.start()
-        self._running = asyncio.create_task(self._run())
+        self._running = start_task(self._run())
         try:
             limit = self._options.get("join_timeout_ms", 60_000) / 1000 + JOIN_MARGIN_S
             if not await member.changes.until(lambda: member.joined or member.ended, limit):
