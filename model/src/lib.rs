@@ -70,6 +70,7 @@ pub mod message;
 pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
+pub mod problem;
 pub mod program;
 pub mod progress;
 pub mod protocol;

@@ -7,6 +7,7 @@ use crate::ids::{Address, ClusterName, ExecutorId, ExecutorName, GrantSeq, Shard
 use crate::membership::SecretHash;
 use crate::message::{Condition, LeaseKey, Weight};
 use crate::oplog_store::OplogStoreRef;
+use crate::problem::Problems;
 use crate::program::Program;
 use crate::progress::{Advice, Progress};
 use crate::quota::{QuotaGrant, QuotaReport};
@@ -102,6 +103,8 @@ pub struct Renewal {
     pub condition: Condition,
     /// What its host cannot serve.
     pub report: HostReport,
+    /// What its host needs an operator for.
+    pub problems: Problems,
     /// Its service and version.
     pub program: Program,
     /// What it uses and wants of quotas. `None` from an executor without quota support.
@@ -118,7 +121,7 @@ impl Renewal {
     /// A renewal that reports nothing but its claim.
     #[must_use]
     pub fn new(executor: ExecutorId, lease_key: LeaseKey, claim: Claim, heard: GrantSeq) -> Self {
-        let (epoch_floors, condition, report, program) = Default::default();
+        let (epoch_floors, condition, report, problems, program) = Default::default();
         Self {
             executor,
             lease_key,
@@ -127,6 +130,7 @@ impl Renewal {
             epoch_floors,
             condition,
             report,
+            problems,
             program,
             quotas: None,
             timeline: None,
@@ -174,6 +178,8 @@ pub struct Grant {
     pub quotas: Option<QuotaGrant>,
     /// `None` if the host reports no progress, or the manager is of an earlier release.
     pub advice: Option<Advice>,
+    /// The numbers of the host's problems that an operator has retried.
+    pub retries: Vec<u64>,
     /// Who may extend the lease.
     pub witnessing: Witnessing,
     /// The executor may keep the shards of the set that are open, and must open none until another grant allows it (W9).
@@ -192,6 +198,7 @@ impl Grant {
             seq,
             quotas: None,
             advice: None,
+            retries: Vec::new(),
             witnessing: Witnessing::Unsupported,
             keep_only: false,
             timeline: None,

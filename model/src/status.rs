@@ -6,6 +6,7 @@ use crate::membership::{GatewayStatus, PresenceReport};
 use crate::message::{Condition, ShardTotals, Weight};
 use crate::oplog_store::OplogStoreRef;
 use crate::plan::By;
+use crate::problem::ProblemStatus;
 use crate::report::{ManagerRole, ManagerStatus, MissingExecutor, ProgramStatus, StoreMember, Summary};
 use serde::Serialize;
 
@@ -121,6 +122,8 @@ pub struct ClusterStatus {
     pub unassigned_because: Option<String>,
     /// What is wrong at the moment, one sentence each, worst first.
     pub troubles: Vec<String>,
+    /// What hosts need an operator for. Each is among the troubles too, and blocks no restart.
+    pub problems: Vec<ProblemStatus>,
     /// Every executor, by name.
     pub executors: Vec<ExecutorStatus>,
     /// How long this process has led, in milliseconds.
@@ -165,6 +168,7 @@ impl ClusterStatus {
             set_aside: 0,
             unassigned_because: None,
             troubles: Vec::new(),
+            problems: Vec::new(),
             executors: Vec::new(),
             leading_ms: 0,
             summary: None,

@@ -1,54 +1,69 @@
 //! Runs one due alarm, and clears it (K7).
 
 use crate::Error;
-use crate::cache::Cache;
-use crate::storage::{Change, Due};
+use crate::cache::{Cache, InUse};
+use crate::storage::{Change, Due, Ending};
 use futures::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::sync::oneshot;
 
 /// `callback` is polled only if the alarm is still set.
-pub(crate) async fn run(cache: Arc<Cache>, due: Due, callback: impl Future<Output = Result<(), String>>) {
-    let run = async {
-        // While it is in memory, it remembers whether its alarm is set again.
-        let _object = cache.object(&due.lease, &due.id);
-        if is_still_set(&cache, &due).await.map_err(|error| error.to_string())? {
-            AssertUnwindSafe(callback).catch_unwind().await.map_err(|_| "it panicked".to_owned())??;
-            clear(&cache, &due).await.map_err(|error| error.to_string())?;
-        }
-        Ok::<_, String>(())
-    };
+pub(crate) async fn run(
+    cache: Arc<Cache>,
+    due: Due,
+    callback: impl Future<Output = Result<(), String>> + Send + 'static,
+) {
+    let (lease, id, at) = (due.lease.clone(), due.id.clone(), due.at);
+    let ((finished, has_finished), (done, outcome)) = (oneshot::channel(), oneshot::channel());
+    // The end of the assignment drops that task. This one outlives it, to store how the alarm has ended.
+    due.lease.spawn(async move {
+        let run = async {
+            // While it is in memory, it remembers whether its alarm is set again.
+            let object = cache.object(&lease, &id);
+            if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
+                let called = AssertUnwindSafe(callback).catch_unwind().await;
+                let called = called.unwrap_or_else(|_| Err("it panicked".to_owned()));
+                // A hand-over may be what made it fail.
+                if called.is_ok() || lease.ending().now_or_never().is_none() {
+                    finished.send(()).ok();
+                }
+                called?;
+                clear(&cache, &object, at).await.map_err(|error| error.to_string())?;
+            }
+            Ok::<_, String>(())
+        };
+        done.send(run.await).ok();
+    });
     // The next owner runs the alarm of a shard that is leaving, without a pause.
-    if let Err(error) = run.await
-        && due.lease.ending().now_or_never().is_none()
-    {
+    let failure = outcome.await.ok().and_then(Result::err).filter(|_| due.lease.ending().now_or_never().is_none());
+    if let Some(error) = &failure {
         tracing::warn!(
             kind = &*due.id.kind,
             key = &*due.id.key,
             error,
             "an alarm failed, and runs again after a pause"
         );
-        due.failed().await;
     }
+    let ending = if has_finished.await.is_ok() { Ending::Finished } else { Ending::Unfinished };
+    due.end(ending, failure.is_some()).await;
 }
 
-async fn is_still_set(cache: &Arc<Cache>, due: &Due) -> Result<bool, Error> {
-    let object = cache.object(&due.lease, &due.id);
+async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {
     let turn = object.take_turn(&cache.metrics.waiting).await?;
-    if object.row().await?.alarm != Some(due.at) {
+    if object.row().await?.alarm != Some(at) {
         // Either a turn has just changed it, or somebody has repaired the row.
         object.unload(&turn);
     }
     object.is_alarm_set_again.store(false, Ordering::Relaxed);
-    Ok(object.row().await?.alarm == Some(due.at))
+    Ok(object.row().await?.alarm == Some(at))
 }
 
-async fn clear(cache: &Arc<Cache>, due: &Due) -> Result<(), Error> {
-    let object = cache.object(&due.lease, &due.id);
+async fn clear(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<(), Error> {
     let turn = object.take_turn(&cache.metrics.waiting).await?;
     let row = object.row().await?;
-    if row.alarm != Some(due.at) || object.is_alarm_set_again.load(Ordering::Relaxed) {
+    if row.alarm != Some(at) || object.is_alarm_set_again.load(Ordering::Relaxed) {
         return Ok(());
     }
     // Only the end of the assignment drops this future, and no turn begins after that.

@@ -17,6 +17,9 @@ pub(crate) struct StorageMetrics {
     pub alarm_lateness: Histogram,
     pub alarm_backlog: Labelled<Gauge, 1>,
     pub alarm_failures: Labelled<Counter, 1>,
+    pub alarms_stopped: Labelled<Gauge, 1>,
+    pub alarms_slow: Labelled<Gauge, 1>,
+    pub alarm_running: Labelled<Gauge, 2>,
 }
 
 impl StorageMetrics {
@@ -29,6 +32,9 @@ impl StorageMetrics {
             alarm_lateness: Histogram::new(exponential_buckets(0.005, 2.5, 14)),
             alarm_backlog: Family::default(),
             alarm_failures: Family::default(),
+            alarms_stopped: Family::default(),
+            alarms_slow: Family::default(),
+            alarm_running: Family::default(),
         };
         registry.register("leasehold_objects_loads", "Objects that were loaded", it.loads.clone());
         registry.register("leasehold_objects_commits", "Commits by outcome", it.commits.clone());
@@ -40,6 +46,11 @@ impl StorageMetrics {
         registry.register_with_unit("leasehold_objects_alarm_late", help, Unit::Seconds, it.alarm_lateness.clone());
         let help = "How long due alarms have been waiting";
         registry.register_with_unit("leasehold_objects_alarm_backlog", help, Unit::Seconds, it.alarm_backlog.clone());
+        let help = "Alarms that are stopped because they ended processes";
+        registry.register("leasehold_objects_alarms_stopped", help, it.alarms_stopped.clone());
+        registry.register("leasehold_objects_alarms_slow", "Slow callbacks that still run", it.alarms_slow.clone());
+        let help = "How long each slow callback has been running";
+        registry.register_with_unit("leasehold_objects_alarm_running", help, Unit::Seconds, it.alarm_running.clone());
         it
     }
 }

@@ -170,6 +170,8 @@ impl<T: State> Objects<T> {
     /// After `Ok`, the alarm is cleared, unless a turn has set it meanwhile. After an error or a panic, it is called again after
     /// 1 s, and then after twice as long each time, up to 5 minutes.
     ///
+    /// A callback that keeps ending its process is stopped, until `shard-manager objects retry`.
+    ///
     /// # Errors
     /// `max_alarms` is out of range, or this kind has a callback already.
     pub fn on_alarm<F, E>(
@@ -185,7 +187,7 @@ impl<T: State> Objects<T> {
         let alarms = self.kind.cache.storage.alarms(&self.kind.name, max_alarms, move |due: Due| {
             let (own, callback, key) = (objects.clone(), Arc::clone(&callback), due.id.key.to_string());
             let call = async move { callback(own, key).await.map_err(|error| format!("{error:#}")) };
-            due.lease.clone().spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call));
+            tokio::spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call));
         })?;
         if self.kind.has_callback.swap(true, Ordering::Relaxed) {
             return Err(Error::InvalidField(format!("on_alarm: {} has a callback already", self.kind.name)));

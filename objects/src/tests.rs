@@ -1,5 +1,7 @@
 //! What only Rust's API and its testkit have. `tests/objects` has the rules that all languages share.
 
+mod crashes;
+
 use crate::testkit::TestStore;
 use crate::{Error, Objects, State};
 use axum::body::Body;

@@ -76,3 +76,12 @@ async fn a_store_that_cannot_be_used_is_refused_with_the_reason_and_without_its_
         assert!(told.contains(why) && !told.contains("secret"), "{told}");
     }
 }
+
+#[tokio::test]
+async fn k7_expired_marks_are_removed_unless_they_stop_their_key() {
+    let (store, server) = on_postgres().await;
+    assert_eq!(store.remove_expired_marks(4, 9).await, Ok(0));
+    server.sql("INSERT INTO leasehold_objects.crash_marks SELECT 'n', 'alarm', 'k', 0, m, m, now() FROM generate_series(0, 4) m");
+    assert_eq!(store.remove_expired_marks(4, 3).await, Ok(3));
+    assert_eq!(store.remove_expired_marks(4, 3).await, Ok(1));
+}

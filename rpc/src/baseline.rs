@@ -184,6 +184,13 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn retry_object(
+        &self,
+        _: Request<wire::RetryObjectRequest>,
+    ) -> Result<Response<wire::RetryObjectResponse>, Status> {
+        absent()
+    }
+
     async fn forget_executor(
         &self,
         _: Request<wire::ForgetExecutorRequest>,

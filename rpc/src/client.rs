@@ -25,6 +25,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer, ShardExplanation};
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
@@ -86,6 +87,11 @@ fn no_departures(status: Status) -> Status {
 /// A manager without `SteerPlacement` and `PreviewPlacement` has refused the call.
 fn no_steering(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_steering()) } else { status }
+}
+
+/// The same for a manager without commands for objects.
+fn no_objects(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_objects()) } else { status }
 }
 
 /// An executor without `InvokeBatch` has run none of the calls.
@@ -242,6 +248,13 @@ impl Manager for ManagerClient {
         let (mut client, message) = (self.client.clone(), encode::placement::question(question));
         let call = move |request| async move { client.preview_placement(request).await.map_err(no_steering) };
         decode::placement::preview(send(message, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
+        let mut client = self.client.clone();
+        let message = wire::RetryObjectRequest { object: Some(encode::problem::object(object)) };
+        let call = move |request| async move { client.retry_object(request).await.map_err(no_objects) };
+        send(message, self.deadline, call).await.map(drop)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

@@ -10,6 +10,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::{Push, ShardExplanation};
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
@@ -133,6 +134,11 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_steering())
     }
 
+    /// `RetryObject`: asks the host that reports a problem of this object to retry it. Refused if none does.
+    async fn retry_object(&self, _object: ObjectName) -> Result<(), CallError> {
+        Err(no_objects())
+    }
+
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark. Refused while an executor is registered.
     async fn set_oplog_store(&self, _mark: StoreMark) -> Result<(), CallError> {
         Err(unknown_method("setting the oplog store"))
@@ -161,6 +167,10 @@ pub(crate) fn unknown_method(what: &str) -> CallError {
 
 pub(crate) fn no_departures() -> CallError {
     unknown_method("forget and drain --until-exit; upgrade the managers")
+}
+
+pub(crate) fn no_objects() -> CallError {
+    unknown_method("commands for objects; upgrade the managers")
 }
 
 pub(crate) fn no_steering() -> CallError {

@@ -29,6 +29,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
@@ -496,6 +497,11 @@ impl Manager for Managers {
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         let question = &question;
         self.of_all(|manager| async move { manager.preview(question.clone()).await }).await
+    }
+
+    async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
+        let object = &object;
+        self.of_all(|manager| async move { manager.retry_object(object.clone()).await }).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

@@ -121,6 +121,7 @@ fn a_lease_travels_as_a_signed_number_of_milliseconds_only() {
         "keep_only bool",
         "timeline leasehold.v1.Timeline",
         "quotas leasehold.v1.QuotaGrant",
+        "retries repeated uint64",
     ];
     assert_eq!(fields, [&["set leasehold.v1.ShardSet", "ttl_ms int64", "seq uint64"], others.as_slice()].concat());
 }

@@ -15,6 +15,8 @@ use tracing::Instrument;
 
 /// The least time that `on_lost` gets before the shard is released, even when the grace is used up.
 const LOST_NOTICE: Duration = Duration::from_millis(100);
+/// The longest wait for [`delay_release`](crate::extension::delay_release).
+const LAST_WRITES: Duration = Duration::from_millis(500);
 
 pub(crate) struct Assignment {
     pub(crate) lease: Lease,
@@ -70,6 +72,9 @@ impl Assignment {
         if over == Over::Lost(Lost::GraceOver) {
             tracing::warn!("a call or a callback outlasted the grace; the shard is released anyway");
             abort.abort();
+        }
+        if over == Over::HandedOver {
+            timeout_at(Instant::now() + LAST_WRITES, lease.0.last_writes.join()).await.ok();
         }
         let now = Instant::now();
         let until = lease.0.revoked.get().map_or(now + host.grace, |until| *until).max(now + LOST_NOTICE);

@@ -3,6 +3,7 @@
 use crate::scope::Scope;
 use crate::{Handler, Lease, NotMine, Shards, lock, member::Member};
 use futures::{Stream, StreamExt};
+use leasehold_model::problem::Problem;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use prometheus_client::registry::Registry;
@@ -12,7 +13,20 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 pub use crate::problem::{response as problem_response, unknown as unknown_response};
+pub use crate::reporting::Reported;
 pub use crate::tasks::half_the_grace;
+
+/// Has `status` show `problem`, as one of the process that holds `lease`.
+#[must_use]
+pub fn report(lease: &Lease, problem: Problem) -> Reported {
+    Reported::new(&lease.0.member, problem)
+}
+
+/// After an orderly hand-over, the release of the shard waits for the result to be dropped, for half a second at most.
+#[must_use]
+pub fn delay_release(lease: &Lease) -> impl Send + use<> {
+    lease.0.last_writes.token()
+}
 
 /// What is known of the failure of the process that shards are delegated to.
 #[derive(Debug, Clone)]

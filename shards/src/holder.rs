@@ -19,6 +19,7 @@ use leasehold_model::error::CallError;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{HostEvent, Loss, Settings};
 use leasehold_model::message::Condition;
+use leasehold_model::problem::Problems;
 use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::protocol::Deregistration;
 use leasehold_model::refusal::Class;
@@ -261,6 +262,14 @@ impl<H: Handler> ShardHost for Link<H> {
 
     fn leader_missing(&self) {
         self.host.member.has_leader.store(false, Ordering::Relaxed);
+    }
+
+    fn problems(&self) -> Problems {
+        lock(&self.host.member.problems).report()
+    }
+
+    fn retry(&self, numbers: &[u64]) {
+        lock(&self.host.member.problems).retry(numbers);
     }
 
     fn is_alive(&self) -> bool {

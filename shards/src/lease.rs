@@ -37,6 +37,8 @@ pub(crate) struct Terms {
     pub(crate) grace: Duration,
     pub(crate) tasks: Tasks,
     pub(crate) delegations: Tasks,
+    /// What storage still has to note after an orderly hand-over.
+    pub(crate) last_writes: Tasks,
     /// When the grace ends. Set when a hand-over begins.
     pub(crate) revoked: SetOnce<Instant>,
     pub(crate) over: SetOnce<Over>,
@@ -80,6 +82,7 @@ impl Lease {
             grace: host.grace,
             tasks: Tasks::new(),
             delegations: Tasks::new(),
+            last_writes: Tasks::new(),
             revoked: SetOnce::new(),
             over: SetOnce::new(),
         }))

@@ -74,6 +74,7 @@ mod port;
 mod preparing;
 mod presence;
 mod problem;
+mod reporting;
 mod request_body;
 mod routing;
 mod scope;

@@ -1,6 +1,7 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
 use crate::extension::Failure;
+use crate::reporting::OpenProblems;
 use crate::strays::Strays;
 use crate::table_copy::TableCopy;
 use crate::{Error, Lease, Quotas, Refusal, lock};
@@ -45,6 +46,7 @@ pub(crate) struct Member {
     pub(crate) failed: AtomicBool,
     /// The details of that failure, if they are known.
     pub(crate) failure: Mutex<Option<Failure>>,
+    pub(crate) problems: Mutex<OpenProblems>,
     /// Whether a leader has granted since the last failed call or extension by witnesses.
     pub(crate) has_leader: AtomicBool,
     /// Who hears of each shard that has loaded.
@@ -109,6 +111,7 @@ impl Member {
             unfit: watch::Sender::new(None),
             failed: AtomicBool::new(false),
             failure: Mutex::default(),
+            problems: Mutex::default(),
             has_leader: AtomicBool::new(false),
             observers: Mutex::default(),
             joined: SetOnce::new(),

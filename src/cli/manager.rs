@@ -1,6 +1,7 @@
 //! The command line of `shard-manager`.
 
 mod drain;
+mod objects;
 mod placement;
 mod quota;
 
@@ -114,6 +115,9 @@ enum Command {
     /// Limits that all executors share
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    /// The objects of a service
+    #[command(subcommand)]
+    Objects(objects::ObjectsCommand),
     /// Make certificates for TLS
     #[command(subcommand)]
     Tls(TlsCommand),
@@ -229,6 +233,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
         Command::Placement(command) => placement::run(command, &cli.config).await,
         Command::Quota(command) => quota::run(command, &cli.config).await,
+        Command::Objects(command) => objects::run(command, &cli.config).await,
         Command::Tls(command) => credentials::tls(command),
         Command::Token(args) => credentials::token(&args),
         Command::Config(command) => {

@@ -28,6 +28,12 @@ async function onAlarm(key) {
   log("alarm", key);
   await released(key);
   if (existsSync(`fail-${key}`)) throw new PlannedFailure();
+  if (existsSync(`crash-${key}`)) {
+    await counters.open(key, (counter) => {
+      counter.alarm = counters.now();
+    });
+    process.exit(3);
+  }
   await counters.open(key, (counter) => counter.state.n++);
 }
 

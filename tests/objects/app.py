@@ -14,6 +14,7 @@ It prints each event as one line, such as `event begun a`:
 
 Kind `counter` is `{"n": 0, "text": ""}` at first. A row whose `n` is no integer cannot be decoded. Its `on_alarm`
 prints its event, waits while the file `hold-KEY` exists, fails if `fail-KEY` exists, and then adds 1 to `n` in a turn.
+If `crash-KEY` exists, that turn sets the alarm to now instead, and the process ends. `exit-KEY` calls Python's `sys.exit`.
 Files are in the working folder, and a wait looks every 10 ms. Kind `blob` is bytes, empty at first, and has no alarms.
 
 Each POST has a JSON body with `key`. `NotMine` and the errors of objects get the responses that the package gives them.
@@ -85,6 +86,12 @@ async def on_alarm(key: str) -> None:
     await released(key)
     if os.access(f"fail-{key}", os.F_OK):
         raise PlannedFailure
+    if os.access(f"exit-{key}", os.F_OK):
+        sys.exit(3)
+    if os.access(f"crash-{key}", os.F_OK):
+        async with counters.open(key) as counter:
+            counter.alarm = counters.now()
+        os._exit(3)
     async with counters.open(key) as counter:
         counter.state["n"] += 1
 

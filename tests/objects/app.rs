@@ -87,6 +87,14 @@ async fn on_alarm(counters: Counters, key: String) -> Result<(), CodecError> {
     if Path::new(&format!("fail-{key}")).exists() {
         return Err("a planned failure".into());
     }
+    if Path::new(&format!("crash-{key}")).exists() {
+        let set_again = counters.open(&key, async |counter| {
+            counter.set_alarm(std::time::SystemTime::now());
+            Ok::<_, leasehold_objects::Error>(())
+        });
+        set_again.await?;
+        std::process::exit(3);
+    }
     Ok(counters.open(&key, increment).await?)
 }
 

@@ -1,5 +1,6 @@
 """Alarms (K7)."""
 
+import re
 import time
 
 import pytest
@@ -98,3 +99,28 @@ def test_k7_case_91_after_a_kill_an_unfinished_alarm_runs_elsewhere_and_a_cleare
     assert fresh.alarm_ends(unfinished) == 1
     assert app.events("alarm") == [unfinished]
     assert fresh.row(cleared).n == 1
+
+
+@pytest.mark.only("rust")  # The holder runs the same code.
+def test_k7_an_alarm_that_falls_due_now_does_not_wait_for_a_backlog(fresh: Cluster) -> None:
+    app, old, new = fresh.boot(max_alarms=1), [fresh.key(number % 2) for number in range(20)], fresh.key(1)
+    with fresh.holding(*old):
+        for key in old:
+            app.change(key, alarm=now_ms() - HOUR_MS)
+        wait_for("a backlog", lambda: app.metric("alarm_backlog_seconds") >= 1, 0.05)
+        app.change(new, alarm=now_ms())
+    assert {fresh.alarm_ends(key) for key in (*old, new)} == {1}
+    assert app.events("alarm").index(new) < 10
+
+
+@pytest.mark.only("sqlite")
+def test_k7_a_slow_callback_is_named_and_not_cancelled(shared: Cluster) -> None:
+    app, key = shared.owner, shared.key()
+    with shared.holding(key):
+        app.change(key, alarm=now_ms())
+        wait_for("its name", lambda: app.metric("alarm_running_seconds", kind="counter", key=key) >= 10, 0.25)
+        assert app.metric("alarms_slow", kind="counter") == 1
+        wait_for("a warning", lambda: re.search(f"is slow.*{key}", app.log.read_text()))
+    assert shared.alarm_ends(key) == 1
+    app.reports("alarms_slow", 0)
+    assert app.events("alarm").count(key) == 1

@@ -4,6 +4,7 @@ use super::message::{Recover, Sweep};
 use futures::future::LocalBoxFuture;
 use leasehold_model::holder::Loss;
 use leasehold_model::message::Condition;
+use leasehold_model::problem::Problems;
 use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId, Tick};
@@ -51,6 +52,14 @@ pub trait ShardHost: Send + 'static {
 
     /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) ends this.
     fn leader_missing(&self) {}
+
+    /// What the host needs an operator for. Each renewal reports it.
+    fn problems(&self) -> Problems {
+        Problems::default()
+    }
+
+    /// An operator has retried the problems with these numbers. Each grant repeats them until the host withdraws them.
+    fn retry(&self, _numbers: &[u64]) {}
 
     /// The process is on its way out: every shard that is left is being closed.
     fn leaving(&self) {}

@@ -284,6 +284,7 @@ impl LeaseHolder {
     ) {
         self.follow(&result, within, ctx);
         let granted = result.is_ok();
+        result.iter().for_each(|grant| self.host.retry(&grant.retries));
         self.step(Event::Answered { attempt, result }, ctx);
         if granted {
             self.extending.close_if_idle(attempt.noted, self.manager.as_ref());
@@ -427,6 +428,7 @@ impl LeaseHolder {
                 renewal.asks_witnesses = self.extending.is_possible();
                 renewal.quotas = Some(self.quotas.report());
                 renewal.condition = self.host.condition(attempt.noted);
+                renewal.problems = self.host.problems();
                 let answer = timed(within, async move { manager.renew(*renewal).await });
                 ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
                     count(&holder.metrics.renewals, "granted", &result);

@@ -15,6 +15,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{
     QuotaChange, ReservationAction, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
@@ -193,6 +194,10 @@ impl Manager for ManagerFront {
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         self.leadership()?.handle.preview(question).await
+    }
+
+    async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
+        self.leadership()?.handle.retry_object(object).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

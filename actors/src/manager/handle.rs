@@ -3,6 +3,7 @@
 use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, ReportReachability};
+use super::leader::objects::RetryObject;
 use super::leader::placement::{AskPreviewer, SteerPlacement};
 use super::leader::polling::AwaitYield;
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
@@ -23,6 +24,7 @@ use leasehold_model::leader::{ClusterOverview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
@@ -272,6 +274,11 @@ impl Manager for ManagerHandle {
         let _room = self.room()?;
         let previewer = self.leader.send(AskPreviewer).await.map_err(closed)?;
         Ok(blocking::if_large(self.executors(), move || previewer.answer(&question)).await?)
+    }
+
+    async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
+        let _room = self.room()?;
+        self.ask(|reply| RetryObject { object, reply }).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {

@@ -8,6 +8,7 @@
 pub(super) mod departures;
 pub(super) mod membership;
 mod notes;
+pub(super) mod objects;
 pub(super) mod placement;
 pub(super) mod polling;
 pub(super) mod quotas;

@@ -140,3 +140,24 @@ async def k7_a_kind_that_is_declared_after_joining_gets_at_most_max_alarms_at_a_
         bell.gate.set()
         await test.advance()
         assert bell.calls == ["a", "b", "c"]
+
+
+async def k7_the_holder_hears_whether_the_callback_ran_to_its_end():
+    async def callback(key):
+        if key == "fails":
+            raise ValueError("a planned failure")
+        if key == "cancelled":
+            await bell.ring(key)
+
+    bell = Bell()
+    async with opened(on_alarm=callback) as shop:
+        for key in ("returns", "fails"):
+            await shop.assign(key, alarm=shop.carts.now())
+            await shop.test.advance(0)
+        await shop.assign("cancelled", alarm=shop.carts.now())
+        await until(lambda: bell.calls)
+        moving = await shop.begin_move()
+        shop.near_half_grace()
+        await moving
+        await until(lambda: len(shop.sent("alarm_done")) == 3)
+        assert [line["finished"] for line in shop.sent("alarm_done")] == [True, True, False]

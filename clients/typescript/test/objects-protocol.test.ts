@@ -139,13 +139,12 @@ test("K7: an alarm that differs from the cache is loaded again, and a new connec
   await expect("alarms");
   send(due);
   send({ ...due, epoch: 5 });
-  assert.equal((await expect("alarm_done")).epoch, 5);
+  const stale = await expect("alarm_done");
+  assert.deepEqual([stale.epoch, stale.finished], [5, false]);
   open();
   const { alarm, json } = await expect("commit", failure("STORE_UNAVAILABLE"));
-  assert.deepEqual(
-    [alarm, json, (await expect("alarm_done")).failed, onAlarm.mock.callCount()],
-    [null, undefined, true, 1],
-  );
+  const { failed, finished } = await expect("alarm_done");
+  assert.deepEqual([alarm, json, failed, finished, onAlarm.mock.callCount()], [null, undefined, true, true, 1]);
 });
 
 test("K10: a row with too long an integer, or bytes without a codec, is refused until it is repaired", async (t) => {

@@ -23,6 +23,8 @@ pub(super) enum Request {
         id: ObjectId,
         epoch: u64,
         failed: bool,
+        /// Whether the callback ran to its end. A client of 0.1.2 does not say.
+        finished: Option<bool>,
     },
     /// Confirms the `drop_cache` with this number.
     CacheDropped(u64),
@@ -72,6 +74,7 @@ struct Fields {
     drop: Option<u64>,
     #[serde(default)]
     failed: bool,
+    finished: Option<bool>,
 }
 
 /// Tells `null` from a field that is left out.
@@ -97,7 +100,9 @@ impl Fields {
         let (line, epoch) = (required("line", self.line), required("epoch", self.epoch));
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
-            Type::AlarmDone => return Ok(Request::AlarmDone { id: id?, epoch: epoch?, failed: self.failed }),
+            Type::AlarmDone => {
+                return Ok(Request::AlarmDone { id: id?, epoch: epoch?, failed: self.failed, finished: self.finished });
+            }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
             Type::Load => Call::Load,

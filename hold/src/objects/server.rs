@@ -5,9 +5,10 @@ use super::order::Order;
 use super::protocol::{self, Call, MAX_LINE, Request};
 use crate::connection::Connection;
 use crate::protocol::Reply;
+use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_objects::Error;
-use leasehold_objects::storage::{Due, ObjectId, Row, Storage};
+use leasehold_objects::storage::{Due, Ending, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
 use leasehold_shards::extension::AnyShards;
 use std::collections::{HashMap, HashSet};
@@ -34,7 +35,7 @@ struct Alarms {
     schedules: JoinSet<()>,
     /// It needs no bound of its own: each kind has its `max`.
     due: (mpsc::UnboundedSender<Due>, mpsc::UnboundedReceiver<Due>),
-    /// By object and epoch.
+    /// By object and epoch. Those that end with the connection count as running in a crash.
     unanswered: HashMap<(ObjectId, u64), Due>,
 }
 
@@ -147,8 +148,11 @@ impl Server {
                 Ok(())
             }
             Request::Unknown => Ok(()),
-            Request::AlarmDone { id, epoch, failed } => {
-                self.alarms.unanswered.remove(&(id, epoch)).filter(|_| failed).map(|due| tokio::spawn(due.failed()));
+            Request::AlarmDone { id, epoch, failed, finished } => {
+                if let Some(due) = self.alarms.unanswered.remove(&(id, epoch)) {
+                    let is_finished = finished.unwrap_or_else(|| due.lease.ending().now_or_never().is_none());
+                    tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, failed));
+                }
                 Ok(())
             }
         });

@@ -6,6 +6,7 @@ use crate::error::Refusal;
 use crate::ids::{Address, ExecutorId, ExecutorName, LeaseKeyHash, Revision, ShardId, StoreMark};
 use crate::membership::{BeatAnswer, Joined, SecretHash};
 use crate::message::Push;
+use crate::problem::ObjectName;
 use crate::protocol::{Ending, Grant, Registration, Renewal};
 use crate::quota::{Definitions, QuotaChange, QuotaReport, ReservationRequest, ReservationState, ResourceName};
 use crate::reachability::{Report, ReportAnswer};
@@ -146,6 +147,8 @@ pub enum Event {
         /// Whether the history says that it left.
         in_history: bool,
     },
+    /// An operator retries what a host has stopped of this object.
+    RetryObject(RequestId, ObjectName),
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].

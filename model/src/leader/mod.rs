@@ -16,6 +16,7 @@ mod missing;
 mod moves;
 mod note;
 mod pass;
+mod problems;
 mod quotas;
 mod reachability;
 mod reconciliation;
@@ -273,6 +274,7 @@ impl Leader {
             Event::DrainLife(request, id) => self.commit(Purpose::Answer(request), vec![Command::DrainLife(id)], out),
             Event::Steer { request, steer, by } => self.steer(now, request, (steer, by), out),
             Event::Forget { request, name, in_history } => self.forget(request, name, in_history, out),
+            Event::RetryObject(request, object) => self.retry_object(request, &object, out),
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
@@ -303,6 +305,7 @@ impl Leader {
             | Event::Deregister { request, .. }
             | Event::DrainLife(request, _)
             | Event::Forget { request, .. }
+            | Event::RetryObject(request, _)
             | Event::Steer { request, .. }
             | Event::SetOplogStore(request, _)
             | Event::SetDraining { request, .. } => {

@@ -1,5 +1,6 @@
 //! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
 
+use super::problems::ReportedProblems;
 use crate::follow::ExecutorKind;
 use crate::health::Reachability;
 use crate::host_report::HostReport;
@@ -95,6 +96,8 @@ pub(super) struct Records {
     pub gone: OrdSet<ExecutorId>,
     /// What the gateways say of them. It only chooses among safe moves, so it is not hashed.
     pub reachability: Reachability,
+    /// Of those that have any. No decision depends on them, so they are not hashed.
+    pub problems: OrdMap<ExecutorId, ReportedProblems>,
 }
 
 /// The indexes follow from the records.
@@ -147,6 +150,7 @@ impl Records {
         let record = Arc::unwrap_or_clone(self.by_id.remove(&id)?);
         self.by_oplog_store.remove(&(record.condition.oplog_store, id));
         self.restricted.remove(&id);
+        self.problems.remove(&id);
         self.dialled -= usize::from(record.kind == ExecutorKind::Dialled);
         self.unreported -= usize::from(record.is_unreported());
         Some(record)

@@ -31,6 +31,7 @@ impl Leader {
         }
         let unstored = self.hear_lease(now, &renewal);
         let catalog = self.hear_quotas(now, &renewal);
+        self.hear_problems(&renewal);
         self.note_mismatch(now, id, &renewal.claim, out);
         let progressed = self.hear_progress(now, (id, Some(&renewal.claim)), renewal.progress, out);
         let released = self.hear_claim(now, id, &renewal.claim, out);
@@ -155,7 +156,8 @@ impl Leader {
         }
         let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
         let (advice, keep_only, timeline) = (self.advice_for(id), self.reconciliation.is_some(), self.guard.own());
-        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, witnessing, keep_only, timeline };
+        let retries = self.retries_for(id);
+        let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, retries, witnessing, keep_only, timeline };
         out.push(Effect::Reply(request, Reply::Granted(grant)));
         self.arm(deadline, out);
     }

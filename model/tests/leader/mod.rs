@@ -8,6 +8,7 @@ mod hosts;
 mod moving;
 mod oplog_store;
 mod passes;
+mod problems;
 mod quotas;
 mod reachability;
 mod registering;

@@ -1,20 +1,24 @@
 //! Finds the alarms that are due (K7).
 //!
 //! Only the owner writes a shard, so it knows when the shard's next alarm is due. Memory holds that one time for each shard
-//! and kind, and the store's index is read when it comes.
+//! and kind, and the store's index is read when it comes. The oldest alarms run first. During a backlog, every other read
+//! takes the latest instead, so that an alarm which falls due now does not wait for all the others.
 
+use super::due::{self, Due};
+use super::marks::Marks;
 use super::{Storage, shard};
 use crate::{Error, limits, lock};
 use futures::FutureExt;
-use leasehold_model::backoff::doubled;
-use leasehold_persistence::objects::{Alarm, Change, Commit, Error as StoreError, ObjectId};
+use leasehold_persistence::objects::marks::Work;
+use leasehold_persistence::objects::{Alarm, Error as StoreError};
 use leasehold_shards::Lease;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const MAX_RUNNING: u32 = 4096;
 /// The most alarms that one read begins in a shard.
@@ -25,8 +29,8 @@ const READ_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_SLEEP_MS: i64 = 1000;
 /// Every shard is read at least this often, for rows that somebody has repaired.
 const REREAD_MS: i64 = 60_000;
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(300);
+/// Alarms that have waited this long are a backlog.
+const BACKLOG_MS: i64 = 1000;
 
 /// The alarms of one kind.
 pub(super) struct Schedule {
@@ -48,53 +52,44 @@ struct Times {
 
 /// One shard in a read of the index.
 struct Reading {
-    lease: Lease,
-    /// Since when it was to be read.
-    since: i64,
+    marks: Marks,
     /// What ran before the read. Such a row may be outdated when the answer comes.
     running: BTreeSet<Arc<str>>,
 }
 
-/// An alarm that runs. Dropping it frees its slot, and it comes again unless it was cleared.
-pub struct Due {
-    /// The lease of its shard.
-    pub lease: Lease,
-    /// Its object.
-    pub id: ObjectId,
-    /// The time that it is set to, in Unix milliseconds.
-    pub at: i64,
-    failures: u32,
-    storage: Arc<Storage>,
-    schedule: Arc<Schedule>,
-    slot: Option<OwnedSemaphorePermit>,
-}
+impl Reading {
+    /// Its shard, and how many rows to read so that `wanted` of them may run.
+    fn limit(&self, wanted: usize) -> (u32, u32) {
+        let rows = self.running.len() + self.marks.count_marked() + wanted;
+        (self.marks.lease().shard(), u32::try_from(rows).unwrap_or(u32::MAX))
+    }
 
-impl Due {
-    /// Holds the alarm back. The pause is stored in its row, so any number of failing alarms cost no memory and no slot.
-    pub async fn failed(self) {
-        let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
-        storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
-        let until = storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000);
-        let change = Change::Postpone { until, failures: (self.failures + 1).min(i32::MAX.cast_unsigned()) };
-        let commit = Commit { id: self.id.clone(), version: 0, change, result: None };
-        match storage.write(&self.lease, &commit, storage.deadline()).await {
-            Ok(()) | Err(Error::TurnCancelled(_)) => {}
-            Err(error) => {
-                tracing::warn!(%error, "the pause of a failed alarm was not stored");
-                sleep(FIRST_RETRY).await;
-            }
-        }
+    /// Takes this shard's rows from the front of an answer. Returns those that were not running.
+    fn waiting<'a>(&'a self, rest: &mut &'a [Alarm]) -> impl Iterator<Item = &'a Alarm> + use<'a> {
+        let own;
+        (own, *rest) = rest.split_at(rest.partition_point(|alarm| alarm.shard == self.marks.lease().shard()));
+        own.iter().filter(|alarm| !self.running.contains(&alarm.key))
     }
 }
 
-impl Drop for Due {
+/// One of `max_alarms`. When it is dropped, its alarm comes again unless it was cleared.
+pub(super) struct Slot {
+    storage: Arc<Storage>,
+    schedule: Arc<Schedule>,
+    /// The shard and the epoch.
+    place: (u32, u64),
+    key: Arc<str>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for Slot {
     fn drop(&mut self) {
-        let (mut times, place) = (lock(&self.schedule.times), (self.lease.shard(), self.lease.epoch()));
-        if times.running.get_mut(&place).is_some_and(|keys| keys.remove(&self.id.key) && keys.is_empty()) {
-            times.running.remove(&place);
+        let mut times = lock(&self.schedule.times);
+        if times.running.get_mut(&self.place).is_some_and(|keys| keys.remove(&self.key) && keys.is_empty()) {
+            times.running.remove(&self.place);
         }
-        times.note(place.0, self.storage.now_ms());
-        self.slot = None;
+        times.note(self.place.0, self.storage.now_ms());
+        self.permit = None;
         self.schedule.changed.notify_one();
     }
 }
@@ -124,7 +119,7 @@ impl Schedule {
 
     async fn run(self: Arc<Self>, storage: Arc<Storage>, mut begin: impl FnMut(Due)) {
         let backlog = storage.metrics.alarm_backlog.get_or_create(&[("kind", self.kind.clone())]).clone();
-        let mut failures = 0_u32;
+        let (mut failures, mut latest_next, mut latest_from) = (0_u32, false, Instant::now());
         loop {
             let wait_ms = lock(&self.times).first().saturating_sub(storage.now_ms());
             backlog.set(-(wait_ms.min(0) / 1000));
@@ -133,12 +128,19 @@ impl Schedule {
                 drop(timeout(Duration::from_millis(wait_ms.cast_unsigned()), self.changed.notified()).await);
                 continue;
             }
-            let read = self.read(&storage).await;
+            let began = Instant::now();
+            let takes_latest = latest_next && wait_ms <= -BACKLOG_MS && began >= latest_from;
+            lock(&self.times).is_reading = true;
+            let read = if takes_latest { self.read_latest(&storage).await } else { self.read_oldest(&storage).await };
             lock(&self.times).is_reading = false;
-            match read {
-                Ok(due) => {
+            latest_next = !takes_latest;
+            if takes_latest {
+                // It reads every shard that is behind, so it gets half of the time at most.
+                latest_from = Instant::now() + began.elapsed();
+            }
+            match async { due::start(read?, &mut begin).await }.await {
+                Ok(()) => {
                     failures = 0;
-                    due.into_iter().for_each(&mut begin);
                     sleep(READ_PAUSE).await;
                 }
                 Err(error) => {
@@ -152,58 +154,79 @@ impl Schedule {
         }
     }
 
-    /// Takes up to `most` shards whose time has come. One that is not served is noted again when it is.
-    fn take_due_shards(&self, storage: &Storage, most: usize) -> Vec<Reading> {
-        let (mut times, mut readings, now) = (lock(&self.times), Vec::new(), storage.now_ms());
-        times.is_reading = true;
-        while readings.len() < most
+    /// Takes up to `most` shards whose time has come, each with that time. One that is not served is noted again when it is.
+    fn take_due_shards(&self, storage: &Storage, most: usize) -> (Vec<Lease>, Vec<i64>) {
+        let (mut times, mut taken, now) = (lock(&self.times), Vec::new(), storage.now_ms());
+        while taken.len() < most
             && times.first() <= now
             && let Some((since, shard)) = times.by_time.pop_first()
         {
             times.by_shard.remove(&shard);
-            readings.extend(storage.served(shard).map(|lease| {
-                let running = times.running.get(&(shard, lease.epoch())).cloned().unwrap_or_default();
-                Reading { lease, since, running }
-            }));
+            taken.extend(storage.served(shard).map(|lease| (lease, since)));
         }
-        readings
+        taken.into_iter().unzip()
     }
 
-    /// Reads the shards whose time has come. They share the free slots.
-    async fn read(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
+    async fn readings(&self, storage: &Arc<Storage>, leases: &[Lease]) -> Result<Vec<Reading>, StoreError> {
+        let marks = Marks::of(storage, Work::Alarm, &self.kind, leases).await?;
+        let times = lock(&self.times);
+        let running = |lease: &Lease| times.running.get(&(lease.shard(), lease.epoch())).cloned().unwrap_or_default();
+        Ok(marks.into_iter().map(|marks| Reading { running: running(marks.lease()), marks }).collect())
+    }
+
+    /// Reads the shards whose time came first. They share the free slots.
+    async fn read_oldest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
         let free = self.slots.available_permits();
-        let readings = self.take_due_shards(storage, free);
-        let Some(share) = free.checked_div(readings.len()).map(|it| it.min(MAX_SHARE)) else { return Ok(Vec::new()) };
+        let (leases, since) = self.take_due_shards(storage, free);
+        let Some(share) = free.checked_div(leases.len()).map(|it| it.min(MAX_SHARE)) else { return Ok(Vec::new()) };
+        let put_back = |_: &_| leases.iter().zip(&since).for_each(|(lease, since)| self.note(lease.shard(), *since));
+        let readings = self.readings(storage, &leases).await.inspect_err(put_back)?;
         // One more row says when to read the shard next.
-        let limit = |it: &Reading| u32::try_from(it.running.len() + share + 1).unwrap_or(u32::MAX);
-        let limits = Vec::from_iter(readings.iter().map(|it| (it.lease.shard(), limit(it))));
-        let alarms = storage.store.alarms(&storage.namespace, &self.kind, &limits).await;
-        let alarms = alarms.inspect_err(|_| readings.iter().for_each(|it| self.note(it.lease.shard(), it.since)))?;
+        let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share + 1)));
+        let alarms = storage.store.alarms(&storage.namespace, &self.kind, &limits).await.inspect_err(put_back)?;
         let (mut rest, mut due, now) = (&alarms[..], Vec::new(), storage.now_ms());
-        for Reading { lease, running, .. } in readings {
-            let own;
-            (own, rest) = rest.split_at(rest.partition_point(|alarm| alarm.shard == lease.shard()));
-            let mut waiting = own.iter().filter(|alarm| !running.contains(&alarm.key)).peekable();
-            let begun = std::iter::from_fn(|| waiting.next_if(|alarm| alarm.due <= now)).take(share);
-            due.extend(begun.map(|alarm| self.begin(storage, &lease, alarm)));
-            let next = waiting.next().map_or(i64::MAX, |alarm| alarm.due);
-            self.note(lease.shard(), next.min(now.saturating_add(REREAD_MS)));
+        for reading in &readings {
+            let (mut next, full) = (now.saturating_add(REREAD_MS), due.len() + share);
+            for alarm in reading.waiting(&mut rest) {
+                if alarm.due > now || due.len() == full {
+                    next = next.min(alarm.due);
+                    break;
+                }
+                self.admit(storage, &reading.marks, alarm).map_or_else(|at| next = next.min(at), |it| due.push(it));
+            }
+            self.note(reading.marks.lease().shard(), next);
         }
         Ok(due)
     }
 
-    fn begin(self: &Arc<Self>, storage: &Arc<Storage>, lease: &Lease, alarm: &Alarm) -> Due {
-        lock(&self.times).running.entry((lease.shard(), lease.epoch())).or_default().insert(alarm.key.clone());
-        storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(alarm.due) as f64 / 1000.0);
-        Due {
-            lease: lease.clone(),
-            id: ObjectId { kind: self.kind.clone(), key: alarm.key.clone() },
-            at: alarm.at,
-            failures: alarm.failures,
-            storage: Arc::clone(storage),
-            schedule: Arc::clone(self),
-            slot: Some(Arc::clone(&self.slots).try_acquire_owned().expect("the shards have shared the free slots")),
+    /// Gives the free slots to the alarms that fell due last, in any shard. The shards keep their times.
+    async fn read_latest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
+        let (free, now) = (self.slots.available_permits(), storage.now_ms());
+        let behind = Vec::from_iter(lock(&self.times).by_time.range(..=(now, u32::MAX)).map(|(_, shard)| *shard));
+        let leases = Vec::from_iter(behind.into_iter().filter_map(|shard| storage.served(shard)));
+        let Some(share) = free.checked_div(leases.len()).map(|it| it.clamp(1, MAX_SHARE)) else {
+            return Ok(Vec::new());
+        };
+        let readings = self.readings(storage, &leases).await?;
+        let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share)));
+        let alarms = storage.store.latest_alarms(&storage.namespace, &self.kind, &limits, now).await?;
+        let (mut rest, mut waiting) = (&alarms[..], Vec::new());
+        for reading in &readings {
+            waiting.extend(reading.waiting(&mut rest).map(|alarm| (&reading.marks, alarm)));
         }
+        waiting.sort_by_key(|(_, alarm)| Reverse(alarm.due));
+        Ok(waiting.into_iter().filter_map(|(marks, alarm)| self.admit(storage, marks, alarm).ok()).take(free).collect())
+    }
+
+    /// Gives `alarm` a slot, or says when its marks may let it run.
+    fn admit(self: &Arc<Self>, storage: &Arc<Storage>, marks: &Marks, alarm: &Alarm) -> Result<Due, i64> {
+        let (run, place) = (marks.admit(&alarm.key)?, (marks.lease().shard(), marks.lease().epoch()));
+        lock(&self.times).running.entry(place).or_default().insert(alarm.key.clone());
+        let permit =
+            Some(Arc::clone(&self.slots).try_acquire_owned().expect("a read begins no more than the free slots"));
+        let slot =
+            Slot { storage: Arc::clone(storage), schedule: Arc::clone(self), place, key: alarm.key.clone(), permit };
+        Ok(Due::new(storage, &self.kind, alarm, run, slot))
     }
 }
 

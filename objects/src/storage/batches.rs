@@ -13,11 +13,13 @@ const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
 const PAUSE: Duration = Duration::from_millis(50);
 
-type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
+pub(super) type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
 
 /// What the store takes in batches.
 pub(super) trait Call: Send + Sync + 'static {
     type Answer: Send;
+    /// Whether it is dropped once its lease is over.
+    const NEEDS_LEASE: bool = true;
 
     /// A batch has one call of each key at most.
     fn key(&self) -> KeyHash;
@@ -122,7 +124,8 @@ impl<C: Call> Batches<C> {
 async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queue: Queue<Job<C>>) {
     let mut is_failing = false;
     while let Some(mut batch) = queue.next_batch().await {
-        batch.retain(|job| *job.is_sent.get_or_init(|| !job.reply.is_closed() && !job.lease.valid_for().is_zero()));
+        let is_wanted = |job: &Job<C>| !(job.reply.is_closed() || C::NEEDS_LEASE && job.lease.valid_for().is_zero());
+        batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
         let mut parts = vec![batch];
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));

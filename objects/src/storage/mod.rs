@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
-//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind)
+//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind) ──▶ marks
 //! ```
 //!
 //! | The store says | Then |
@@ -14,19 +14,23 @@
 
 mod alarms;
 mod batches;
+mod due;
+mod marks;
 mod request;
 mod restores;
 mod shard;
+mod slow;
 
-pub use alarms::Due;
+pub use due::Due;
 pub use leasehold_persistence::objects::{Change, Commit, ObjectId, Row};
+pub use marks::Ending;
 
 use crate::metrics::StorageMetrics;
 use crate::{Encoded, Error, error, limits, lock};
 use alarms::Schedule;
 use batches::Batches;
 use futures::{FutureExt, StreamExt};
-use leasehold_persistence::objects::{Fence, ObjectStore, Read, Write};
+use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Write};
 use leasehold_shards::Lease;
 use leasehold_shards::extension::AnyShards;
 use request::Request;
@@ -39,8 +43,8 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-const REMOVE_RESULTS_EVERY: Duration = Duration::from_secs(60);
-const RESULTS_REMOVED_AT_ONCE: u32 = 1000;
+const REMOVE_EVERY: Duration = Duration::from_secs(60);
+const REMOVED_AT_ONCE: u32 = 1000;
 
 /// See the module.
 pub struct Storage {
@@ -55,6 +59,9 @@ pub struct Storage {
     /// What is left of [`request::MAX_BYTES`].
     room: Semaphore,
     schedules: Mutex<Vec<Weak<Schedule>>>,
+    marks: marks::Shared,
+    /// What is left of [`slow::MAX_NAMED`].
+    slow_names: Semaphore,
     restores: Restores,
     /// How far the testkit has moved the clock.
     pub(crate) clock_offset_ms: AtomicI64,
@@ -72,6 +79,8 @@ impl Storage {
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),
             writes: Batches::start(&store, &namespace),
+            marks: marks::Shared::start(&store, &namespace),
+            slow_names: Semaphore::new(slow::MAX_NAMED),
             store,
             namespace,
             timeout,
@@ -92,7 +101,8 @@ impl Storage {
             };
             tokio::select! {
                 () = loaded.for_each(serve) => {}
-                () = own.remove_expired_results() => {}
+                () = remove_expired("results of objects", |limit| own.store.remove_expired_results(limit)) => {}
+                () = remove_expired("crash marks", |limit| own.remove_expired_marks(limit)) => {}
             }
         });
         storage
@@ -181,22 +191,22 @@ impl Storage {
         };
         Arc::clone(lock(&self.shards).entry(place).or_insert_with(start))
     }
+}
 
-    /// K6. It does not return.
-    async fn remove_expired_results(&self) {
-        loop {
-            let began = Instant::now();
-            let pause = match self.store.remove_expired_results(RESULTS_REMOVED_AT_ONCE).await {
-                // There are more. The pause leaves the database to commits for half of the time.
-                Ok(removed) if removed == u64::from(RESULTS_REMOVED_AT_ONCE) => began.elapsed(),
-                Ok(_) => REMOVE_RESULTS_EVERY,
-                Err(error) => {
-                    tracing::warn!(%error, "expired results of objects stay for now");
-                    REMOVE_RESULTS_EVERY
-                }
-            };
-            sleep(pause).await;
-        }
+/// Keeps removing rows of one sort that have expired (K6). It does not return.
+async fn remove_expired<F: Future<Output = Result<u64, StoreError>>>(rows: &str, remove: impl Fn(u32) -> F) {
+    loop {
+        let began = Instant::now();
+        let pause = match remove(REMOVED_AT_ONCE).await {
+            // There are more. The pause leaves the database to commits for half of the time.
+            Ok(removed) if removed == u64::from(REMOVED_AT_ONCE) => began.elapsed(),
+            Ok(_) => REMOVE_EVERY,
+            Err(error) => {
+                tracing::warn!(%error, "expired {rows} stay for now");
+                REMOVE_EVERY
+            }
+        };
+        sleep(pause).await;
     }
 }
 

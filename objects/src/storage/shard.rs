@@ -1,6 +1,7 @@
 //! The fence of one assignment in the store (K2, K5, K12).
 
 use super::Storage;
+use super::marks::Histories;
 use crate::lock;
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{Acquired, Fence};
@@ -27,6 +28,7 @@ pub(super) struct Shard {
     pub lease: Lease,
     /// Whether the service has loaded the shard, so that its alarms can run.
     pub is_loaded: AtomicBool,
+    pub histories: Histories,
     /// It has generation 0 until the shard is acquired.
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
@@ -40,6 +42,7 @@ impl Shard {
         Self {
             lease: lease.clone(),
             is_loaded: false.into(),
+            histories: Histories::default(),
             last: watch::Sender::new(last),
             failure: Mutex::default(),
         }

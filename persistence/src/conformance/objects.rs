@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use crate::objects::Written::{Applied, Conflict, OtherFence};
+use crate::objects::marks::{Entry, Marked, Scope, Survey, Work};
 use crate::objects::{
     Acquired, Change, Commit, Encoded, Fence, Found, ObjectId, ObjectStore, Read, Row, Write, Written,
 };
@@ -17,6 +18,9 @@ macro_rules! object_store_conformance {
             k5_a_new_generation_rules_out_a_late_write_even_after_a_delete,
             k6_a_result_is_stored_once_and_outlives_its_object,
             k7_alarms_come_in_order_and_one_that_is_postponed_comes_later,
+            k7_the_latest_due_alarms_come_first_on_request,
+            k7_marks_need_the_fence_and_a_watched_key,
+            k7_watching_pages_through_equal_times_and_keeps_marks,
             k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more,
         }
     };
@@ -176,6 +180,71 @@ pub async fn k7_alarms_come_in_order_and_one_that_is_postponed_comes_later(store
     assert_eq!(first("cart", 9).await, ["a 30 30 0", "b 10 40 3"]);
     write(store, [commit("b", 2, set(Some(11))), commit("a", 1, Change::Delete)]).await;
     assert_eq!(first("cart", 9).await, ["b 11 11 0"]);
+}
+
+/// Sets alarms in shard 0. Returns their scope.
+async fn set_alarms<const N: usize>(store: &dyn ObjectStore, alarms: [(&str, i64); N]) -> Scope {
+    let set = |at| Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(at)) };
+    acquire(store, fence(0, 5)).await;
+    assert_eq!(write(store, alarms.map(|(key, at)| commit(key, 0, set(at)))).await, [Applied; N]);
+    Scope { fence: fence(0, 5), work: Work::Alarm, kind: "cart".into() }
+}
+
+async fn enter(store: &dyn ObjectStore, scope: &Scope, entry: Entry) -> Marked {
+    store.write_marks(NAMESPACE, &[&(scope.clone(), entry)]).await.unwrap()[0]
+}
+
+pub async fn k7_the_latest_due_alarms_come_first_on_request(store: &dyn ObjectStore) {
+    set_alarms(store, [("a", 10), ("b", 30), ("c", 20), ("d", 31)]).await;
+    let latest = store.latest_alarms(NAMESPACE, "cart", &[(1, 9), (0, 2)], 30).await.unwrap();
+    assert_eq!(Vec::from_iter(latest.iter().map(|it| &*it.key)), ["b", "c"]);
+}
+
+pub async fn k7_marks_need_the_fence_and_a_watched_key(store: &dyn ObjectStore) {
+    let scope = set_alarms(store, [("a", 10)]).await;
+    let (stale, other) =
+        (Scope { fence: fence(0, 4), ..scope.clone() }, Scope { kind: "room".into(), ..scope.clone() });
+    let survey = async || store.survey(NAMESPACE, &[&other, &scope]).await.unwrap();
+    assert_eq!(enter(store, &stale, Entry::Begin).await, Marked::OtherFence);
+    assert_eq!(enter(store, &scope, Entry::Mark("a".into(), 1)).await, Marked::NotWatched);
+    assert_eq!(survey().await, [Survey::default(), Survey::default()]);
+
+    assert_eq!(store.watch_alarms(NAMESPACE, &scope, None, 9).await, Ok(None));
+    for entry in [Entry::Begin, Entry::Begin, Entry::Mark("a".into(), 2)] {
+        assert_eq!(enter(store, &scope, entry).await, Marked::Applied);
+    }
+    for entry in [Entry::End, Entry::Mark("a".into(), 3), Entry::Forget("a".into())] {
+        assert_eq!(enter(store, &stale, entry).await, Marked::OtherFence);
+    }
+    assert_eq!(store.remove_expired_marks(9, 9).await, Ok(0));
+    let marked = Survey { is_begun: true, is_watched: true, marks: vec![("a".into(), 2)] };
+    assert_eq!(survey().await, [Survey::default(), marked]);
+
+    for entry in [Entry::End, Entry::Forget("a".into())] {
+        assert_eq!(enter(store, &scope, entry).await, Marked::Applied);
+    }
+    assert_eq!(survey().await, [Survey::default(), Survey::default()]);
+}
+
+pub async fn k7_watching_pages_through_equal_times_and_keeps_marks(store: &dyn ObjectStore) {
+    let alarms = [("e", 0), ("d", 20), ("c", 20), ("b", 20), ("a", 253_402_300_799_999)];
+    let scope = set_alarms(store, alarms).await;
+    let watch_all = async || {
+        let mut after = store.watch_alarms(NAMESPACE, &scope, None, 2).await.unwrap();
+        while after.is_some() {
+            after = store.watch_alarms(NAMESPACE, &scope, after.as_ref(), 2).await.unwrap();
+        }
+    };
+    watch_all().await;
+    for (marks, (key, _)) in (1..).zip(alarms) {
+        assert_eq!(enter(store, &scope, Entry::Mark(key.into(), marks)).await, Marked::Applied);
+    }
+    watch_all().await;
+    let marks = store.survey(NAMESPACE, &[&scope]).await.unwrap().remove(0).marks;
+    assert_eq!(
+        Vec::from_iter(marks.iter().map(|(key, marks)| format!("{key}{marks}"))),
+        ["a5", "b4", "c3", "d2", "e1"]
+    );
 }
 
 pub async fn k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more(

@@ -1,5 +1,7 @@
 //! Objects in memory, for tests. It can lose answers and deliver writes late.
 
+mod marks;
+
 use super::{
     Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row, Write,
     Written,
@@ -31,6 +33,7 @@ struct Namespace {
     objects: BTreeMap<ObjectId, Stored>,
     /// Each with the milliseconds that it is still kept.
     results: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
+    marks: marks::Scopes,
 }
 
 #[derive(Default)]
@@ -173,6 +176,19 @@ impl ObjectStore for MemoryObjectStore {
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
         self.within(namespace, |it| shards.iter().flat_map(|shard| it.alarms(kind, *shard)).collect())
+    }
+
+    async fn latest_alarms(
+        &self,
+        namespace: &str,
+        kind: &str,
+        shards: &[(u32, u32)],
+        now: i64,
+    ) -> Result<Vec<Alarm>, Error> {
+        let latest = |it: &Namespace, &(shard, limit): &(u32, u32)| {
+            it.alarms(kind, (shard, u32::MAX)).into_iter().rev().filter(|alarm| alarm.due <= now).take(limit as usize)
+        };
+        self.within(namespace, |it| shards.iter().flat_map(|shard| latest(it, shard)).collect())
     }
 
     /// [`Self::age_results`] has removed them.

@@ -5,6 +5,7 @@
 
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod columns;
+pub mod marks;
 mod memory;
 #[cfg(feature = "postgres")]
 mod postgres;
@@ -267,7 +268,7 @@ pub enum Error {
 
 /// See the module. Every call has a deadline.
 #[async_trait]
-pub trait ObjectStore: Send + Sync + 'static {
+pub trait ObjectStore: marks::MarkStore + Send + Sync + 'static {
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
 
@@ -282,6 +283,15 @@ pub trait ObjectStore: Send + Sync + 'static {
 
     /// For each shard, so many of its alarms of `kind` that are due first, in that order.
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error>;
+
+    /// For each shard, so many of its alarms of `kind` that fell due last by `now`, the latest first.
+    async fn latest_alarms(
+        &self,
+        namespace: &str,
+        kind: &str,
+        shards: &[(u32, u32)],
+        now: i64,
+    ) -> Result<Vec<Alarm>, Error>;
 
     /// Removes up to `limit` results of any namespace that have expired by the store's clock. Returns how many.
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error>;

@@ -1,5 +1,7 @@
 //! Objects in one SQLite file, which the processes of one machine share. One transaction writes at a time.
 
+mod marks;
+
 use super::{
     Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, Write, Written, columns,
 };
@@ -8,7 +10,7 @@ use futures::future::BoxFuture;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, query, query_as, query_scalar, raw_sql};
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::timeout;
 
 /// Marks the file as a store of objects: "LHOB".
@@ -65,6 +67,8 @@ impl Session {
 pub(super) struct SqliteObjectStore {
     writer: Session,
     reader: Session,
+    /// Set when the tables of crash marks are first used.
+    marks_version: OnceCell<i64>,
 }
 
 impl SqliteObjectStore {
@@ -84,7 +88,11 @@ impl SqliteObjectStore {
             _ => return Err(invalid(&"it has other tables; give objects a file of their own")),
         }
         let options = options.journal_mode(SqliteJournalMode::Wal);
-        Ok(Self { writer: session(options.clone(), "BEGIN IMMEDIATE"), reader: session(options, "BEGIN") })
+        Ok(Self {
+            writer: session(options.clone(), "BEGIN IMMEDIATE"),
+            reader: session(options, "BEGIN"),
+            marks_version: OnceCell::new(),
+        })
     }
 }
 
@@ -192,17 +200,27 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
     Ok(())
 }
 
+/// The alarms that are due first, or with `by`, those that fell due last by that time.
 async fn alarms(
     db: &mut SqliteConnection,
-    namespace: &str,
-    kind: &str,
-    shards: &[(u32, u32)],
+    &(namespace, kind, shards, by): &(&str, &str, &[(u32, u32)], Option<i64>),
 ) -> sqlx::Result<Vec<Alarm>> {
-    const ALARMS: &str = "SELECT shard, key, alarm_at, max(alarm_at, coalesce(alarm_retry_at, 0)) AS due, alarm_failures \
-         FROM objects INDEXED BY alarms WHERE namespace = ? AND kind = ? AND shard = ? AND alarm_at IS NOT NULL ORDER BY due LIMIT ?";
+    macro_rules! alarms {
+        ($order:literal) => {
+            concat!(
+                "SELECT shard, key, alarm_at, max(alarm_at, coalesce(alarm_retry_at, 0)) AS due, alarm_failures \
+                 FROM objects INDEXED BY alarms WHERE namespace = ? AND kind = ? AND shard = ? AND alarm_at IS NOT NULL \
+                 AND due <= ? ORDER BY due ",
+                $order,
+                " LIMIT ?"
+            )
+        };
+    }
+    let (sql, by) = by.map_or((alarms!("ASC"), i64::MAX), |by| (alarms!("DESC"), by));
     let mut alarms = Vec::new();
     for (shard, limit) in shards {
-        let rows = query_as(ALARMS).bind(namespace).bind(kind).bind(shard).bind(limit).fetch_all(&mut *db).await?;
+        let rows =
+            query_as(sql).bind(namespace).bind(kind).bind(shard).bind(by).bind(limit).fetch_all(&mut *db).await?;
         alarms.extend(rows.into_iter().map(columns::alarm));
     }
     Ok(alarms)
@@ -229,7 +247,17 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
-        self.reader.transaction((namespace, kind, shards), |db, it| Box::pin(alarms(db, it.0, it.1, it.2))).await
+        self.reader.transaction((namespace, kind, shards, None), |db, it| Box::pin(alarms(db, it))).await
+    }
+
+    async fn latest_alarms(
+        &self,
+        namespace: &str,
+        kind: &str,
+        shards: &[(u32, u32)],
+        now: i64,
+    ) -> Result<Vec<Alarm>, Error> {
+        self.reader.transaction((namespace, kind, shards, Some(now)), |db, it| Box::pin(alarms(db, it))).await
     }
 
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error> {

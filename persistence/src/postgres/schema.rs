@@ -82,6 +82,26 @@ impl TableGroup {
         }
     }
 
+    /// The SQL by which an administrator does what [`Self::prepare`] does, followed by `more`. It may be run again if the
+    /// migrations may.
+    pub fn script(&self, schema: &Schema, more: &str) -> String {
+        let (Schema { name, .. }, versions) = (schema, self.versions);
+        let mut parts = vec![format!(
+            "BEGIN;\nSET LOCAL search_path TO {name};\n\nCREATE TABLE IF NOT EXISTS {versions} (\n    \
+             version BIGINT PRIMARY KEY, description TEXT NOT NULL, installed_on TIMESTAMPTZ NOT NULL DEFAULT now(),\n    \
+             success BOOLEAN NOT NULL, checksum BYTEA NOT NULL, execution_time BIGINT NOT NULL\n);\n"
+        )];
+        for ((version, description, sql), made) in self.migrations.iter().zip(migrator(self.migrations).iter()) {
+            let checksum: String = made.checksum.iter().map(|byte| format!("{byte:02x}")).collect();
+            parts.push(format!(
+                "{sql}\nINSERT INTO {versions} VALUES ({version}, '{description}', now(), true, decode('{checksum}', 'hex'), 0)\n\
+                 ON CONFLICT DO NOTHING;\n"
+            ));
+        }
+        parts.push(format!("{more}\nCOMMIT;"));
+        parts.join("\n")
+    }
+
     fn place(&self, server: &Server) -> String {
         if self.versions == FIRST_VERSIONS {
             server.place.clone()

@@ -56,7 +56,8 @@ pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
         let ttl = ttl(wire.ttl_ms)?;
         let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
         let (keep_only, timeline) = (wire.keep_only, witness::optional_timeline(wire.timeline)?);
-        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, witnessing, keep_only, timeline })
+        let retries = wire.retries;
+        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, retries, witnessing, keep_only, timeline })
     };
     decoded().within("grant")
 }
@@ -117,6 +118,7 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
         asks_witnesses: wire.asks_witnesses,
         timeline: witness::optional_timeline(wire.timeline)?,
         condition: condition(wire.condition)?,
+        problems: super::problem::problems(wire.problems).within("problems")?,
         report: host_report(wire.report)?,
         program: program(wire.program)?,
         quotas: wire.quotas.map(quota::report).transpose()?,

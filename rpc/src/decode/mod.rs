@@ -8,6 +8,7 @@ mod history;
 mod lease;
 pub(crate) mod membership;
 pub(crate) mod placement;
+pub(crate) mod problem;
 pub(crate) mod quota;
 pub(crate) mod reachability;
 pub(crate) mod routing;

@@ -15,6 +15,7 @@ use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ManagerI
 pub(crate) fn status(wire: wire::GetClusterStatusResponse) -> Decoded<ClusterStatus> {
     Ok(ClusterStatus {
         troubles: list("troubles", wire.troubles, Ok)?,
+        problems: list("problems", wire.problems, super::problem::status)?,
         executors: list("executors", wire.executors, executor)?,
         cluster: ClusterName::new(wire.cluster)?,
         manager: ManagerId::from_slice("manager_id", &wire.manager_id)?,

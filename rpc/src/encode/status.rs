@@ -21,6 +21,7 @@ pub(crate) fn status(status: ClusterStatus) -> wire::GetClusterStatusResponse {
         set_aside: status.set_aside,
         unassigned_because: status.unassigned_because,
         troubles: status.troubles,
+        problems: status.problems.into_iter().map(super::problem::status).collect(),
         executors: status.executors.into_iter().map(executor).collect(),
         leading_ms: status.leading_ms,
         oplog_store: status.oplog_store.as_ref().map(oplog_store),

@@ -83,6 +83,7 @@ impl Rule {
             "/leasehold.v1.ManagerService/SetDraining"
             | "/leasehold.v1.ManagerService/DrainLife"
             | "/leasehold.v1.ManagerService/ForgetExecutor"
+            | "/leasehold.v1.ManagerService/RetryObject"
             | "/leasehold.v1.ManagerService/SteerPlacement"
             | "/leasehold.v1.ManagerService/SetOplogStore"
             | "/leasehold.v1.QuotaService/ChangeQuota"

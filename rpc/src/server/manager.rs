@@ -234,6 +234,17 @@ impl ManagerService for Handlers {
         answered(self.api.preview(question).await, encode::placement::preview)
     }
 
+    async fn retry_object(
+        &self,
+        request: Request<wire::RetryObjectRequest>,
+    ) -> Result<Response<wire::RetryObjectResponse>, Status> {
+        let _slot = self.call()?;
+        let object = decode::problem::object(request.get_ref().object.clone()).map_err(invalid)?;
+        let outcome =
+            Requester::of(&request).audit("objects retry", object.clone(), self.api.retry_object(object)).await;
+        answered(outcome, |()| wire::RetryObjectResponse {})
+    }
+
     async fn forget_executor(
         &self,
         request: Request<wire::ForgetExecutorRequest>,

@@ -159,6 +159,7 @@ impl Make for Grant {
             seq: GrantSeq(signed(g).max(1)),
             quotas: None,
             advice: maybe(g, advice),
+            retries: some(g, u64::arbitrary),
         }
     }
 }
@@ -189,6 +190,11 @@ impl Make for Registration {
     }
 }
 
+fn numbered_problem(g: &mut Gen) -> (u64, problem::Problem) {
+    let object = maybe(g, |g| problem::ObjectName { kind: name_text(g, 64), key: name_text(g, 64) + "\n" });
+    (u64::arbitrary(g), problem::Problem::new(&name_text(g, 64), object, &String::arbitrary(g), bool::arbitrary(g)))
+}
+
 impl Make for Renewal {
     fn make(g: &mut Gen) -> Self {
         let claim = claim(g);
@@ -198,6 +204,7 @@ impl Make for Renewal {
             timeline: maybe(g, timeline),
             epoch_floors: some(g, |g| (ShardId(u32::arbitrary(g) % 65_536), epoch(g))),
             condition: condition(g),
+            problems: problem::Problems::new(some(g, numbered_problem).into_iter()),
             ..Self::new(executor(g), LeaseKey(bytes32(g)), claim, GrantSeq(signed(g)))
         }
     }

@@ -2017,6 +2017,63 @@ pub struct HotShard {
     #[prost(uint64, tag = "3")]
     pub load_per_min: u64,
 }
+/// One object of a service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectName {
+    /// 1 to 128 bytes without control characters.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// 1 to 1024 bytes.
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Problem {
+    /// The host's number for it, which that process never uses again. 0 in a status.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Its sort, such as "alarm stopped". Any sort is shown. Cut to 200 bytes.
+    #[prost(string, tag = "2")]
+    pub what: ::prost::alloc::string::String,
+    /// Absent if it concerns no single object.
+    #[prost(message, optional, tag = "3")]
+    pub object: ::core::option::Option<ObjectName>,
+    /// The cause and the remedy, for people. Cut to 200 bytes.
+    #[prost(string, tag = "4")]
+    pub advice: ::prost::alloc::string::String,
+    /// Whether RetryObject applies to it.
+    #[prost(bool, tag = "5")]
+    pub can_retry: bool,
+}
+/// All problems of one host.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Problems {
+    /// At most 32.
+    #[prost(message, repeated, tag = "1")]
+    pub listed: ::prost::alloc::vec::Vec<Problem>,
+    /// How many more it has.
+    #[prost(uint32, tag = "2")]
+    pub unlisted: u32,
+}
+/// A problem as the leader knows it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProblemStatus {
+    /// The name of the executor that reports it.
+    #[prost(string, tag = "1")]
+    pub executor: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub problem: ::core::option::Option<Problem>,
+    /// Whether a retry is on its way to that executor.
+    #[prost(bool, tag = "3")]
+    pub retrying: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetryObjectRequest {
+    #[prost(message, optional, tag = "1")]
+    pub object: ::core::option::Option<ObjectName>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetryObjectResponse {}
 /// What a grant says about witnesses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Witnessing {
@@ -2164,6 +2221,9 @@ pub struct Grant {
     /// Absent if no resource is defined, or the renewal had no quota report.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaGrant>,
+    /// The numbers of the host's problems that an operator has retried. Repeated until the host withdraws them.
+    #[prost(uint64, repeated, tag = "80")]
+    pub retries: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
@@ -2288,6 +2348,9 @@ pub struct RenewShardLeaseRequest {
     /// Absent if the executor does not support quotas.
     #[prost(message, optional, tag = "60")]
     pub quotas: ::core::option::Option<QuotaReport>,
+    /// What its host needs an operator for; absent if nothing.
+    #[prost(message, optional, tag = "80")]
+    pub problems: ::core::option::Option<Problems>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewShardLeaseResponse {
@@ -2552,6 +2615,9 @@ pub struct GetClusterStatusResponse {
     /// How many of the unassigned and loading shards are parked or bad.
     #[prost(uint32, tag = "12")]
     pub set_aside: u32,
+    /// What hosts need an operator for, at most 32. Each is among the troubles too.
+    #[prost(message, repeated, tag = "80")]
+    pub problems: ::prost::alloc::vec::Vec<ProblemStatus>,
 }
 /// The executors that run one service at one version.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3443,6 +3509,31 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Has the host that reports a problem of this object retry it. Answered before the host has heard of it. Safe to repeat.
+        pub async fn retry_object(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RetryObjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetryObjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/RetryObject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "RetryObject"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
         pub async fn set_oplog_store(
             &mut self,
@@ -3628,6 +3719,14 @@ pub mod manager_service_server {
             request: tonic::Request<super::PreviewPlacementRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PreviewPlacementResponse>,
+            tonic::Status,
+        >;
+        /// Has the host that reports a problem of this object retry it. Answered before the host has heard of it. Safe to repeat.
+        async fn retry_object(
+            &self,
+            request: tonic::Request<super::RetryObjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RetryObjectResponse>,
             tonic::Status,
         >;
         /// Moves the cluster to another oplog store. Copies nothing. Refused while an executor is registered.
@@ -4430,6 +4529,51 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreviewPlacementSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/RetryObject" => {
+                    #[allow(non_camel_case_types)]
+                    struct RetryObjectSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::RetryObjectRequest>
+                    for RetryObjectSvc<T> {
+                        type Response = super::RetryObjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RetryObjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::retry_object(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RetryObjectSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

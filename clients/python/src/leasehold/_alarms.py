@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import closing
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ._access import Access, Change, ShardLeft
@@ -14,6 +15,7 @@ from ._errors import LeaseholdError
 from ._handler import call
 from ._kind import Kind
 from ._request import outside_request
+from ._tasks import start_task
 from ._turn import last_turn
 
 if TYPE_CHECKING:
@@ -23,6 +25,14 @@ log = logging.getLogger("leasehold")
 
 # How long an alarm waits for its shard, which comes on the other connection and may have to load.
 SHARD_PATIENCE_S = 1.0
+
+
+@dataclass(slots=True)
+class _Outcome:
+    # Whether the callback ran to its end. One that fails during a hand-over may have been cut short by it.
+    finished: bool = False
+    # The holder then gets no answer, so the alarm keeps its crash mark.
+    ends_process: bool = False
 
 
 class Alarms:
@@ -41,17 +51,18 @@ class Alarms:
         if which not in self._running:
             context = outside_request()
             context.run(last_turn.set, None)
-            self._running[which] = asyncio.create_task(self._answer(*which, line["alarm"]), context=context)
+            self._running[which] = start_task(self._answer(*which, line["alarm"]), context=context)
 
     async def _answer(self, kind: Kind, key: str, epoch: int, due: int) -> None:
-        done: Message = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch}
+        outcome = _Outcome()
         try:
             assignment = await self._serving(key, epoch)
-            if assignment is not None and await self._fails(assignment, kind, key, due):
-                done["failed"] = True
+            failed = assignment is not None and await self._fails(assignment, (kind, key, due), outcome)
         finally:
             del self._running[kind, key, epoch]
-            self._store.channel.tell(done)
+        if not outcome.ends_process:
+            done = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch, "finished": outcome.finished}
+            self._store.channel.tell(done | {"failed": True} if failed else done)
 
     async def _serving(self, key: str, epoch: int) -> Assignment | None:
         member = self._store.member
@@ -66,12 +77,13 @@ class Alarms:
         assignment = loaded()
         return assignment if assignment and await assignment.confirm() and not assignment.ending else None
 
-    async def _fails(self, assignment: Assignment, kind: Kind, key: str, due: int) -> bool:
+    async def _fails(self, assignment: Assignment, alarm: tuple[Kind, str, int], outcome: _Outcome) -> bool:
         """Runs the alarm, while a hand-over waits. Returns whether the holder must pause before the next try."""
+        kind, key, due = alarm
         assignment.running.append(None)
         try:
             with closing(Access(self._store, assignment, kind, key, stays=False)) as access:
-                await assignment.guard(_run(access, due))
+                await assignment.guard(_run(access, due, outcome))
         except ShardLeft:
             return False
         except (Exception, asyncio.CancelledError) as error:
@@ -89,7 +101,7 @@ def _is_interruption(error: BaseException) -> bool:
     return isinstance(error, asyncio.CancelledError | LeaseholdError)
 
 
-async def _run(access: Access, due: int) -> None:
+async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     cached = access.cached
     await access.take_turn()
     if cached.alarm != due:
@@ -103,10 +115,17 @@ async def _run(access: Access, due: int) -> None:
     access.task = asyncio.current_task()
     try:
         await call(cached.kind.on_alarm, cached.key)
+    except Exception:
+        outcome.finished = not access.assignment.ending
+        raise
+    except (SystemExit, KeyboardInterrupt):
+        outcome.ends_process = True
+        raise
     finally:
         access.task = None
     if access.cancelled:
         return  # The callback swallowed its cancellation, so its work may be unfinished.
+    outcome.finished = True
     access.stays = True
     await access.take_turn()
     if cached.alarm == due and cached.alarm_sets == sets_before:

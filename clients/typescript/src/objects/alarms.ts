@@ -8,12 +8,18 @@ import { Access } from "./access.js";
 import type { KindOptions } from "./api.js";
 import { hasCode } from "./errors.js";
 import type { Runtime } from "./runtime.js";
-import type { DueAlarm } from "./wire.js";
+import type { AlarmOutcome, DueAlarm } from "./wire.js";
 
 /** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
 const SHARD_WITHIN_MS = 1000;
 
 type Callback = NonNullable<KindOptions<unknown>["onAlarm"]>;
+
+/** How far the callback has come. */
+interface Progress {
+  called: boolean;
+  returned: boolean;
+}
 
 export class Alarms {
   readonly #runtime: Runtime;
@@ -39,29 +45,29 @@ export class Alarms {
     const id = `${kind} ${epoch} ${key}`;
     if (this.#running.has(id)) return;
     this.#running.add(id);
-    void unscoped(() => this.#attempt(due)).then((failed) => {
+    void unscoped(() => this.#attempt(due)).then((outcome) => {
       this.#running.delete(id);
-      this.#runtime.store.tell({ type: "alarm_done", kind, key, epoch, failed: failed || undefined });
+      this.#runtime.store.tell({ type: "alarm_done", kind, key, epoch, ...outcome });
     });
   }
 
-  /** Returns whether the alarm failed, and must be repeated after a pause. */
-  async #attempt(due: DueAlarm): Promise<boolean> {
+  async #attempt(due: DueAlarm): Promise<AlarmOutcome> {
     const callback = this.#kinds.get(due.kind)?.callback;
     const assignment = await this.#assignment(due);
     while (assignment?.stall.mustWait()) await assignment.stall.decided;
-    if (!callback || !assignment?.admits) return false;
+    if (!callback || !assignment?.admits) return { finished: false };
     const access = new Access(this.#runtime.objectsOf(assignment).object(due.kind, due.key));
+    const progress: Progress = { called: false, returned: false };
     try {
-      await run(access, due, callback);
-      return false;
+      await run(access, due, callback, progress);
+      return { finished: progress.returned };
     } catch (error) {
       const stays = assignment.check() && assignment.admits;
       if (stays || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {
         const { logger } = this.#runtime.member.host;
         logger.error(`leasehold: the alarm of ${due.kind} ${JSON.stringify(due.key)} failed: ${inspect(error)}`);
       }
-      return stays;
+      return stays ? { finished: progress.called, failed: true } : { finished: progress.returned };
     } finally {
       access.end();
     }
@@ -79,7 +85,7 @@ export class Alarms {
   }
 }
 
-async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback): Promise<void> {
+async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback, progress: Progress): Promise<void> {
   const { object } = access;
   // The alarm may have been cleared since the holder read it, or the row repaired since it was cached.
   if ((await access.takeTurn()).alarm !== alarm && (await access.wait(object.load())).alarm !== alarm) return;
@@ -87,7 +93,9 @@ async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback)
   object.alarmAssigned = false;
   access.leaveTurn();
   access.until = "half the grace";
+  progress.called = true;
   await access.wait(Promise.resolve(callback(key, access.signal)));
+  progress.returned = true;
   access.until = "the lease's end";
   const row = await access.takeTurn();
   if (row.alarm === alarm && !object.alarmAssigned) await access.commit({ alarm: null }, { ...row, alarm: null });

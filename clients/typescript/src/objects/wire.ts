@@ -26,8 +26,14 @@ export type Question = Commit | (Address & ({ type: "load" } | { type: "result";
 /** A line that gets no answer. */
 export type Notice =
   | { type: "alarms"; kind: string; max: number }
-  | ({ type: "alarm_done"; failed?: true } & Address)
+  | ({ type: "alarm_done" } & AlarmOutcome & Address)
   | { type: "cache_dropped"; drop: number };
+export interface AlarmOutcome {
+  /** Whether the callback ran to its end. */
+  finished: boolean;
+  /** The alarm must be repeated after a pause. */
+  failed?: true;
+}
 export type Outgoing = (Question | Notice) & { line: number };
 
 export interface Answers {

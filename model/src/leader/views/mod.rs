@@ -7,6 +7,7 @@ mod leases;
 mod outage;
 mod overview;
 mod placement;
+mod problems;
 mod programs;
 mod reachability;
 mod reports;

@@ -67,7 +67,8 @@ impl View {
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
-        let restart_blocker = absent.or_else(|| unsettled(&status, &self.set_aside_troubles(), &doubts));
+        let set_aside = [self.set_aside_troubles(), self.problem_troubles(&status.problems)].concat();
+        let restart_blocker = absent.or_else(|| unsettled(&status, &set_aside, &doubts));
         let restart_blocker = self.obstacle().or(restart_blocker).or(unconfirmed);
         status.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut status);
@@ -177,7 +178,7 @@ fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> S
     since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
 }
 
-/// Why the present executors cannot spare one of them. The troubles about shards that are `set_aside` do not
+/// Why the present executors cannot spare one of them. The troubles about what is `set_aside` do not
 /// count: it may take a restart to mend those.
 fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
     let ClusterStatus { executors, troubles, .. } = status;

@@ -42,6 +42,7 @@ enum Severity {
     Lagging,
     Wedged,
     Superseded,
+    Problem,
 }
 
 /// `status` with its executors in the order of their names.
@@ -72,6 +73,7 @@ impl View {
                 .then(|| format!("{} (shards {})", self.why_unassigned(None), self.unassigned_shards())),
             executors,
             set_aside: self.count_set_aside(),
+            problems: self.problems(),
             leading_ms: millis(self.now.since(self.began)),
             ..ClusterStatus::new(self.state.cluster.clone(), self.manager, self.state.revision, self.state.shard_count)
         };
@@ -137,6 +139,7 @@ impl View {
         troubled.sort_by_key(|(it, _)| &it.name);
         troubles.extend(troubled.into_iter().flat_map(|(_, told)| told));
         troubles.extend(self.reported_troubles().into_iter().map(|told| (Severity::Reported, told)));
+        troubles.extend(self.problem_troubles(&status.problems).into_iter().map(|told| (Severity::Problem, told)));
         troubles.sort_by_key(|(severity, _)| *severity);
         troubles.into_iter().map(|(_, told)| told).collect()
     }

@@ -1,5 +1,7 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
 
+pub(super) mod marks;
+
 use super::{
     Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, Write, Written, columns,
 };
@@ -13,6 +15,7 @@ use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 const SCHEMA: Schema = Schema { name: "leasehold_objects", lock: "leasehold object schema" };
@@ -41,6 +44,8 @@ pub(super) struct PostgresObjectStore {
     readers: Pool,
     /// It needs no keys, because a new generation of the fence rules a lost write out.
     unsettled: Arc<Unsettled<()>>,
+    /// Whether the last statement on the tables of crash marks has worked.
+    has_marks: AtomicBool,
 }
 
 impl PostgresObjectStore {
@@ -55,7 +60,7 @@ impl PostgresObjectStore {
         let readers = Pool::open(&server, READERS, Purpose::Lookups, second).await?;
         writers.prepare(&TABLES).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(Self { writers, readers, unsettled: Unsettled::new() })
+        Ok(Self { writers, readers, has_marks: false.into(), unsettled: Unsettled::new() })
     }
 
     /// Runs a statement that carries no states.
@@ -120,6 +125,17 @@ fn fenced<'a, T: for<'r> FromRow<'r, PgRow>>(
         .bind(each(fences, |it| it.epoch.cast_signed()))
         .bind(each(fences, |it| &*it.writer))
         .bind(each(fences, columns::generation))
+}
+
+/// A statement whose first four parameters are the namespace, the kind, the shards and their limits.
+fn of_shards<'a, T: for<'r> FromRow<'r, PgRow>>(
+    sql: &'static str,
+    namespace: &'a str,
+    kind: &'a str,
+    shards: &[(u32, u32)],
+) -> Statement<'a, T> {
+    let (shards, limits): (Vec<_>, Vec<_>) = shards.iter().map(|it| (it.0.cast_signed(), it.1.cast_signed())).unzip();
+    query_as(sql).bind(namespace).bind(kind).bind(shards).bind(limits)
 }
 
 /// The action, time and failures of write.sql.
@@ -199,9 +215,18 @@ impl ObjectStore for PostgresObjectStore {
                  SELECT key, alarm_at, greatest(alarm_at, alarm_retry_at) AS due, alarm_failures FROM objects \
                  WHERE namespace = $1 AND kind = $2 AND shard = g.shard AND alarm_at IS NOT NULL ORDER BY due LIMIT g.most \
              ) a ORDER BY n, due";
-        let (shards, limits): (Vec<_>, Vec<_>) =
-            shards.iter().map(|it| (it.0.cast_signed(), it.1.cast_signed())).unzip();
-        let statement = query_as(ALARMS).bind(namespace).bind(kind).bind(shards).bind(limits);
+        let statement = of_shards(ALARMS, namespace, kind, shards);
+        Ok(self.run(&self.readers, statement).await?.into_iter().map(columns::alarm).collect())
+    }
+
+    async fn latest_alarms(
+        &self,
+        namespace: &str,
+        kind: &str,
+        shards: &[(u32, u32)],
+        now: i64,
+    ) -> Result<Vec<Alarm>, Error> {
+        let statement = of_shards(include_str!("latest_alarms.sql"), namespace, kind, shards).bind(now);
         Ok(self.run(&self.readers, statement).await?.into_iter().map(columns::alarm).collect())
     }
 

@@ -1,0 +1,24 @@
+//! The `Leader`'s messages for an operator's commands about objects.
+
+use super::{DoneReply, Leader, ReplyTo};
+use actix::prelude::*;
+use leasehold_model::leader::Event;
+use leasehold_model::problem::ObjectName;
+
+/// An operator retries what a host has stopped of an object.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct RetryObject {
+    /// Which.
+    pub object: ObjectName,
+    /// Where the answer goes.
+    pub reply: DoneReply,
+}
+
+impl Handler<RetryObject> for Leader {
+    type Result = ();
+    fn handle(&mut self, RetryObject { object, reply }: RetryObject, ctx: &mut Self::Context) {
+        let request = self.request(ReplyTo::Done(reply));
+        self.step(Event::RetryObject(request, object), ctx);
+    }
+}

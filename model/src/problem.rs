@@ -1,0 +1,148 @@
+//! What a host needs an operator for, such as a stopped alarm. It is shown by `status`, and steers nothing.
+//!
+//! Each renewal carries the host's problems in full, so the leader stores none of them.
+
+use crate::host_report::valid_reason;
+use crate::ids::ExecutorName;
+use serde::Serialize;
+use std::fmt::{self, Write};
+
+/// The most problems that a renewal or a status lists. The others are counted.
+pub const MAX_LISTED: usize = 32;
+
+/// Names one object of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+pub struct ObjectName {
+    /// Its kind: 1 to 128 bytes without control characters.
+    pub kind: String,
+    /// Its key: 1 to 1,024 bytes.
+    pub key: String,
+}
+
+impl ObjectName {
+    /// The command that retries this object, quoted for a shell.
+    #[must_use]
+    pub fn retry_command(&self) -> String {
+        let separator = if self.kind.starts_with('-') || self.key.starts_with('-') { "-- " } else { "" };
+        format!("shard-manager objects retry {separator}{} {}", shell_word(&self.kind), shell_word(&self.key))
+    }
+}
+
+impl fmt::Display for ObjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.kind, self.key)
+    }
+}
+
+/// Callers choose keys, and an operator pastes the result into a shell.
+fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
+    if text.bytes().all(is_plain) {
+        return text.to_owned();
+    }
+    if !text.contains(|letter: char| letter.is_control() || "'`\\".contains(letter)) {
+        return format!("'{text}'");
+    }
+    let mut word = "$'".to_owned();
+    for byte in text.bytes() {
+        if is_plain(byte) {
+            word.push(byte.into());
+        } else {
+            write!(word, "\\x{byte:02x}").expect("writing to a string cannot fail");
+        }
+    }
+    word + "'"
+}
+
+/// One problem. A leader shows it without knowing its sort, so hosts can add sorts.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
+#[non_exhaustive]
+pub struct Problem {
+    /// Its sort, such as `alarm stopped`.
+    pub what: String,
+    /// The object that has it, if it concerns one.
+    pub object: Option<ObjectName>,
+    /// The cause and the remedy, for people.
+    pub advice: String,
+    /// Whether an operator can retry it.
+    pub can_retry: bool,
+}
+
+impl Problem {
+    /// Cuts and cleans `what` and `advice` to fit a renewal.
+    #[must_use]
+    pub fn new(what: &str, object: Option<ObjectName>, advice: &str, can_retry: bool) -> Self {
+        Self { what: valid_reason(what), object, advice: valid_reason(advice), can_retry }
+    }
+}
+
+/// The problems of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[non_exhaustive]
+pub struct Problems {
+    /// At most [`MAX_LISTED`], each with a number that the process never uses again. A retry names that number.
+    pub listed: Vec<(u64, Problem)>,
+    /// How many more it has.
+    pub unlisted: u32,
+}
+
+impl Problems {
+    /// Lists the first of `all`, and counts the others.
+    #[must_use]
+    pub fn new(all: impl ExactSizeIterator<Item = (u64, Problem)>) -> Self {
+        let unlisted = u32::try_from(all.len().saturating_sub(MAX_LISTED)).unwrap_or(u32::MAX);
+        Self { listed: all.take(MAX_LISTED).collect(), unlisted }
+    }
+}
+
+/// A problem as `status` has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ProblemStatus {
+    /// Who reports it.
+    pub executor: ExecutorName,
+    /// What it reports.
+    #[serde(flatten)]
+    pub problem: Problem,
+    /// Whether a retry is on its way to the executor.
+    pub retrying: bool,
+}
+
+impl ProblemStatus {
+    /// Puts the three together.
+    #[must_use]
+    pub const fn new(executor: ExecutorName, problem: Problem, retrying: bool) -> Self {
+        Self { executor, problem, retrying }
+    }
+}
+
+impl fmt::Display for ProblemStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Problem { what, object, advice, can_retry } = &self.problem;
+        let Some(object) = object else { return write!(f, "{what} on {}: {advice}", self.executor) };
+        write!(f, "{what}: {object} on {}: {advice}", self.executor)?;
+        match (self.retrying, can_retry) {
+            (true, _) => write!(f, "; a retry is under way"),
+            (false, true) => write!(f, "; then run `{}`", object.retry_command()),
+            (false, false) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_command_quotes_any_key_for_a_shell() {
+        for (key, words) in [
+            ("alice@a.example", "cart alice@a.example"),
+            ("-1", "-- cart -1"),
+            ("a b;$c", "cart 'a b;$c'"),
+            ("it's\n`", r"cart $'it\x27s\x0a\x60'"),
+        ] {
+            let name = ObjectName { kind: "cart".to_owned(), key: key.to_owned() };
+            assert_eq!(name.retry_command(), format!("shard-manager objects retry {words}"));
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Work that is stopped until an operator retries it.
+
+use super::Marks;
+use super::rules::{History, LONE_CRASHES};
+use leasehold_model::problem::{ObjectName, Problem};
+use leasehold_shards::extension::report;
+use std::sync::Arc;
+
+impl Marks {
+    /// Names `key` in the log, the metrics and `status`, until it is retried or its shard has left.
+    pub(super) async fn await_retry(self, key: Arc<str>) {
+        let (object, work) = (ObjectName { kind: self.kind.to_string(), key: key.to_string() }, self.work.as_str());
+        let (kind, retry) = (&*self.kind, object.retry_command());
+        tracing::error!(work, kind, key = &*key, retry, "a callback keeps ending its process, and is stopped");
+        let advice =
+            format!("{LONE_CRASHES} processes ended while its callback ran as the only suspect. Fix the cause");
+        let problem = report(self.lease(), Problem::new(&format!("{work} stopped"), Some(object), &advice, true));
+        let stopped = self.storage.metrics.alarms_stopped.get_or_create(&[("kind", self.kind.clone())]).clone();
+        stopped.inc();
+        let is_retried = tokio::select! {
+            () = problem.retried() => self.insist(History::entry_to_retry(&key)).await,
+            _ = self.lease().over() => false,
+        };
+        stopped.dec();
+        if is_retried {
+            tracing::info!(work, kind, key = &*key, "an operator has retried a stopped callback");
+            self.history.send_modify(|history| history.retried(&key));
+            self.storage.look_for_alarms(self.lease().shard());
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Names a slow callback in the log and the metrics. It is never cancelled for being slow.
+
+use super::Storage;
+use leasehold_persistence::objects::ObjectId;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+const SLOW_AFTER: Duration = Duration::from_secs(10);
+const UPDATE_EVERY: Duration = Duration::from_secs(1);
+/// How many slow callbacks of a process have a series of their own. Callers choose keys, so they need a bound.
+pub(super) const MAX_NAMED: usize = 32;
+
+/// Times a callback until it is dropped.
+pub(super) struct Stopwatch {
+    _running: oneshot::Sender<()>,
+}
+
+impl Stopwatch {
+    pub fn start(storage: &Arc<Storage>, id: &ObjectId) -> Self {
+        let (storage, id, began) = (Arc::clone(storage), id.clone(), Instant::now());
+        let (running, mut ended) = oneshot::channel();
+        tokio::spawn(async move {
+            if timeout(SLOW_AFTER, &mut ended).await.is_err() {
+                report(&storage, &id, began, ended).await;
+            }
+        });
+        Self { _running: running }
+    }
+}
+
+async fn report(
+    storage: &Storage,
+    ObjectId { kind, key }: &ObjectId,
+    began: Instant,
+    mut ended: oneshot::Receiver<()>,
+) {
+    let (metrics, labels) = (&storage.metrics, [("kind", kind.clone()), ("key", key.clone())]);
+    let (count, mut name) = (metrics.alarms_slow.get_or_create(&[("kind", kind.clone())]).clone(), None);
+    let (kind, key) = (&**kind, &**key);
+    tracing::warn!(kind, key, after = ?SLOW_AFTER, "the callback of an alarm is slow; it counts towards max_alarms until it ends");
+    count.inc();
+    loop {
+        name = name.or_else(|| storage.slow_names.try_acquire().ok());
+        if name.is_some() {
+            metrics.alarm_running.get_or_create(&labels).set(began.elapsed().as_secs().cast_signed());
+        }
+        if timeout(UPDATE_EVERY, &mut ended).await.is_ok() {
+            break;
+        }
+    }
+    count.dec();
+    metrics.alarm_running.remove(&labels);
+    tracing::info!(kind, key, took = ?began.elapsed(), "a slow callback of an alarm has ended");
+}

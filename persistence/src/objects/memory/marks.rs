@@ -1,0 +1,80 @@
+//! Crash marks in memory.
+
+use super::{MemoryObjectStore, Namespace};
+use crate::objects::Error;
+use crate::objects::marks::{Cursor, Entry, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey, Work};
+use async_trait::async_trait;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// By sort of work, kind and shard.
+pub(super) type Scopes = BTreeMap<(Work, Arc<str>, u32), Stored>;
+
+#[derive(Default)]
+pub(super) struct Stored {
+    is_begun: bool,
+    marks: BTreeMap<Arc<str>, u32>,
+}
+
+impl Namespace {
+    fn scope(&mut self, Scope { fence, work, kind }: &Scope) -> &mut Stored {
+        self.marks.entry((*work, kind.clone(), fence.shard)).or_default()
+    }
+
+    fn survey(&mut self, scope: &Scope) -> Survey {
+        let Stored { is_begun, marks: all } = self.scope(scope);
+        let mut marks = Vec::from_iter(all.iter().filter(|(_, marks)| **marks > 0).map(|it| (it.0.clone(), *it.1)));
+        marks.sort_by_key(|(_, marks)| Reverse(*marks));
+        marks.truncate(MAX_SURVEYED as usize);
+        Survey { is_begun: *is_begun, is_watched: !all.is_empty(), marks }
+    }
+
+    fn write_mark(&mut self, (scope, entry): &MarkWrite) -> Marked {
+        if !scope.fence.is_confirmed_by(self.fences.get(&scope.fence.shard)) {
+            return Marked::OtherFence;
+        }
+        let stored = self.scope(scope);
+        match entry {
+            Entry::Begin | Entry::End => stored.is_begun = *entry == Entry::Begin,
+            Entry::Forget(key) => drop(stored.marks.remove(key)),
+            Entry::Mark(key, marks) => match stored.marks.get_mut(key) {
+                Some(stored) => *stored = *marks,
+                None => return Marked::NotWatched,
+            },
+        }
+        Marked::Applied
+    }
+}
+
+#[async_trait]
+impl MarkStore for MemoryObjectStore {
+    async fn survey(&self, namespace: &str, scopes: &[&Scope]) -> Result<Vec<Survey>, Error> {
+        self.within(namespace, |it| scopes.iter().map(|scope| it.survey(scope)).collect())
+    }
+
+    /// All are one page.
+    async fn watch_alarms(
+        &self,
+        namespace: &str,
+        scope: &Scope,
+        _: Option<&Cursor>,
+        _: u32,
+    ) -> Result<Option<Cursor>, Error> {
+        self.within(namespace, |it| {
+            for alarm in it.alarms(&scope.kind, (scope.fence.shard, u32::MAX)) {
+                it.scope(scope).marks.entry(alarm.key).or_default();
+            }
+            None
+        })
+    }
+
+    async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error> {
+        self.within(namespace, |it| writes.iter().map(|write| it.write_mark(write)).collect())
+    }
+
+    /// No time passes here.
+    async fn remove_expired_marks(&self, _: u32, _: u32) -> Result<u64, Error> {
+        Ok(0)
+    }
+}

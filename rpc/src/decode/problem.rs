@@ -1,0 +1,36 @@
+//! The problems that hosts report, and an operator's retry.
+
+use super::status::list;
+use super::{Decoded, Path, at_most, required, text};
+use crate::wire;
+use leasehold_model::problem::{MAX_LISTED, ObjectName, Problem, ProblemStatus, Problems};
+use leasehold_model::{ExecutorName, InvalidValue};
+
+const MAX_KIND: usize = 128;
+const MAX_KEY: usize = 1024;
+
+pub(crate) fn object(wire: Option<wire::ObjectName>) -> Decoded<ObjectName> {
+    let wire::ObjectName { kind, key } = required("object", wire)?;
+    if !(1..=MAX_KEY).contains(&key.len()) {
+        return Err(InvalidValue::new("key", format!("{} bytes", key.len()), format!("1 to {MAX_KEY} bytes")));
+    }
+    Ok(ObjectName { kind: text("kind", kind, MAX_KIND)?, key })
+}
+
+fn problem(wire: wire::Problem) -> Decoded<(u64, Problem)> {
+    let named = wire.object.is_some().then(|| object(wire.object)).transpose().within("object")?;
+    Ok((wire.number, Problem::new(&wire.what, named, &wire.advice, wire.can_retry)))
+}
+
+pub(super) fn problems(wire: Option<wire::Problems>) -> Decoded<Problems> {
+    let wire::Problems { listed, unlisted } = wire.unwrap_or_default();
+    at_most("listed", listed.len(), MAX_LISTED)?;
+    let mut problems = Problems::new(list("listed", listed, problem)?.into_iter());
+    problems.unlisted = unlisted;
+    Ok(problems)
+}
+
+pub(super) fn status(wire: wire::ProblemStatus) -> Decoded<ProblemStatus> {
+    let (_, problem) = problem(required("problem", wire.problem)?)?;
+    Ok(ProblemStatus::new(ExecutorName::new(wire.executor).called("executor")?, problem, wire.retrying))
+}

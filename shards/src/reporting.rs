@@ -1,0 +1,59 @@
+//! The problems that this process reports to the leader, for `status`.
+
+use crate::lock;
+use crate::member::Member;
+use leasehold_model::problem::{Problem, Problems};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::SetOnce;
+
+/// By number, so the oldest are listed.
+#[derive(Default)]
+pub(crate) struct OpenProblems {
+    last_number: u64,
+    open: BTreeMap<u64, (Problem, Arc<SetOnce<()>>)>,
+}
+
+impl OpenProblems {
+    /// What a renewal carries.
+    pub(crate) fn report(&self) -> Problems {
+        Problems::new(self.open.iter().map(|(number, (problem, _))| (*number, problem.clone())))
+    }
+
+    /// An operator has retried these. A number may come again, or after its problem was withdrawn.
+    pub(crate) fn retry(&self, numbers: &[u64]) {
+        for (_, retried) in numbers.iter().filter_map(|number| self.open.get(number)) {
+            retried.set(()).ok();
+        }
+    }
+}
+
+/// A problem that `status` shows until this is dropped.
+pub struct Reported {
+    member: Arc<Member>,
+    number: u64,
+    retried: Arc<SetOnce<()>>,
+}
+
+impl Reported {
+    pub(crate) fn new(member: &Arc<Member>, problem: Problem) -> Self {
+        let (mut problems, retried) = (lock(&member.problems), Arc::new(SetOnce::new()));
+        problems.last_number += 1;
+        let number = problems.last_number;
+        problems.open.insert(number, (problem, Arc::clone(&retried)));
+        member.progressed();
+        Self { member: Arc::clone(member), number, retried }
+    }
+
+    /// Waits until an operator asks for a retry.
+    pub async fn retried(&self) {
+        self.retried.wait().await;
+    }
+}
+
+impl Drop for Reported {
+    fn drop(&mut self) {
+        lock(&self.member.problems).open.remove(&self.number);
+        self.member.progressed();
+    }
+}
