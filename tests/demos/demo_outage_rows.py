@@ -7,6 +7,7 @@ import time
 from demo_cluster import Failed, wait_for
 from demo_ha_cluster import MANAGERS
 from demo_network import CONTROL
+from demo_outage_alarm import poison_alarm
 from demo_outage_cluster import HOSTS, LOAD_S, PLAIN_LEASE_S, WITNESS_LEASE_S
 from demo_outage_read_only import demoted_primary
 from demo_outage_stall import stalled_application
@@ -310,6 +311,7 @@ GROUPS = {
         asynchronous_failover,
         demoted_primary,
         poison_shard,
+        poison_alarm,
         refused_shard,
         deaf_leader,
         stalled_application,
