@@ -146,7 +146,7 @@ impl ManagerService for BareServer {
         &self,
         _: Request<wire::GetRoutingTableRequest>,
     ) -> Result<Response<wire::GetRoutingTableResponse>, Status> {
-        Ok(Response::new(wire::GetRoutingTableResponse { table: self.table.clone() }))
+        Ok(Response::new(wire::GetRoutingTableResponse { table: self.table.clone(), stale_ms: None }))
     }
 
     async fn watch_routing_table(

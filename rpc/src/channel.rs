@@ -1,6 +1,11 @@
 //! Dialling. A channel connects when it is first used and again whenever its connection is gone.
 
 mod connecting;
+mod network;
+mod resolver;
+
+pub(crate) use network::Peer;
+pub use resolver::KeptNames;
 
 use crate::guard::guarded;
 use crate::security::Security;
@@ -9,15 +14,16 @@ use crate::tunnel::{CONNECTION_WINDOW, Proxy, STREAM_WINDOW, Timing, Tunnel, Via
 use crate::{http1, status};
 use futures::future::{BoxFuture, Either, MapOk};
 use futures::{FutureExt, TryFutureExt};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use leasehold_model::Address;
 use leasehold_model::error::CallError;
+use network::{Connector, Lookups, Network};
+use resolver::Resolver;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -31,8 +37,8 @@ use tower::{Service, ServiceExt};
 /// How channels behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChannelSettings {
-    /// How long making a connection may take: 1 s by default. Keep it below `deadline`, so that a peer that does not
-    /// answer is told from one that does not finish.
+    /// How long making a connection may take: 1 s by default, after the look-up of a name. Keep it below `deadline`, so
+    /// that a peer that does not answer is told from one that does not finish.
     pub connect_timeout: Duration,
     /// How often a connection is checked by an HTTP/2 ping, also when it is idle: 2 s by default. Without it a
     /// connection whose packets are dropped looks alive for as long as TCP takes.
@@ -58,14 +64,11 @@ impl Default for ChannelSettings {
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-type Connected = BoxFuture<'static, io::Result<Box<dyn Io>>>;
-type Connector = Arc<dyn Fn(Address) -> Connected + Send + Sync>;
-
 /// Makes channels. Cheap to clone.
 #[derive(Clone)]
 pub struct Dialer {
     settings: ChannelSettings,
-    connector: Option<Connector>,
+    network: Network,
     identity: Identity,
     via: Option<Arc<Via>>,
     proxy: Option<Arc<Proxy>>,
@@ -79,12 +82,12 @@ impl std::fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Dials over TCP, with TCP_NODELAY.
+    /// Dials over TCP, with TCP_NODELAY. All such dialers of a process share one memory of names and their addresses.
     #[must_use]
     pub fn tcp() -> Self {
         Self {
             settings: ChannelSettings::default(),
-            connector: None,
+            network: Network::Tcp(Resolver::system()),
             identity: Identity::default(),
             via: None,
             proxy: None,
@@ -102,7 +105,7 @@ impl Dialer {
     {
         let connector: Connector =
             Arc::new(move |address| connect(address).map_ok(|io| Box::new(io) as Box<dyn Io>).boxed());
-        Self { connector: Some(connector), ..Self::tcp() }
+        Self { network: Network::Custom(connector), ..Self::tcp() }
     }
 
     /// The same dialer with other settings.
@@ -189,12 +192,27 @@ impl Dialer {
             .http2_keep_alive_interval(settings.keepalive_interval)
             .keep_alive_timeout(settings.keepalive_timeout)
             .keep_alive_while_idle(true);
+        let lookups = self.is_direct().then(|| self.network.lookups(address)).flatten();
         let (dialer, address, attempts) = (self.clone(), address.clone(), connecting::Attempts::default());
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let connect = dialer.clone().connect(address.clone()).map_ok(TokioIo::new).boxed();
-            attempts.clone().run(settings.connect_timeout, connect).boxed()
+            attempts.clone().run(connect).boxed()
         }));
-        Channel { inner: Tracked::Dialled(channel, Arc::new(self.identity.clone())), deadline: settings.deadline }
+        let inner = Tracked::Dialled(channel, Arc::new(self.identity.clone()), lookups);
+        Channel { inner, deadline: settings.deadline }
+    }
+
+    /// Looks up now what connections to `addresses` will need, so that the first one does not depend on DNS.
+    pub fn keep_names(&self, addresses: &[Address]) -> KeptNames {
+        match &self.via {
+            Some(via) => self.keep_gateway_names(via.gateways()),
+            None => self.network.keep(addresses.iter()),
+        }
+    }
+
+    /// The same for gateways, whose names a proxy may look up instead.
+    pub(crate) fn keep_gateway_names(&self, gateways: &[Address]) -> KeptNames {
+        self.network.keep(gateways.iter().map(|gateway| self.proxy_for(gateway).map_or(gateway, Proxy::address)))
     }
 
     /// Whether a connection leads to the address that was dialled, and not to a manager that a gateway chooses.
@@ -208,14 +226,16 @@ impl Dialer {
     }
 
     async fn connect(self, address: Address) -> io::Result<Box<dyn Io>> {
-        match &self.via {
-            Some(via) => via.connect(&self, &address).await,
-            None => {
-                let within = self.settings.connect_timeout;
-                // Waiting for the server's answer must not make a slow connection time out.
-                self.connect_for(Protocol::Http2(Instant::now() + within / 5 * 4), &address, within).await
-            }
+        let within = self.settings.connect_timeout;
+        if let Some(via) = &self.via {
+            return via.connect(&self, &address, within).await;
         }
+        let peer = self.look_up(&address).await?;
+        // Waiting for the server's answer must not make a slow connection time out.
+        let protocol = Protocol::Http2(Instant::now() + within / 5 * 4);
+        let connect = || peer.connect(within);
+        peer.within(within, async { self.security().secure(&address, protocol, connect().await?, connect()).await })
+            .await
     }
 
     /// Sends one HTTP/1 request on a connection of its own, which ends with the answer's body. It adds no token. Only
@@ -239,37 +259,28 @@ impl Dialer {
     pub async fn open_http1(&self, address: &Address) -> Result<http1::Connection, CallError> {
         let within = self.settings.connect_timeout;
         let connect = async { http1::Connection::start(self.connect_http1(address, within).await?).await };
-        tokio::time::timeout(within, connect)
-            .await
-            .map_err(|_| CallError::Unreachable(format!("no connection within {within:?}")))?
-            .map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))
+        connect.await.map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))
     }
 
-    /// A connection for HTTP/1, such as an upgrade request to a gateway.
+    /// A connection for HTTP/1, such as an upgrade request to a gateway. `within` counts from the end of the look-up.
     pub(crate) async fn connect_http1(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
-        self.connect_for(Protocol::Http1, address, within).await
-    }
-
-    async fn connect_for(&self, protocol: Protocol, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
-        let proxy =
-            self.proxy.as_deref().filter(|proxy| matches!(protocol, Protocol::Http1) && proxy.applies_to(address));
+        let proxy = self.proxy_for(address);
+        let peer = self.look_up(proxy.map_or(address, Proxy::address)).await?;
         let connect = || match proxy {
-            Some(proxy) => proxy.connect(self, address, within).boxed(),
-            None => self.connect_plain(address, within).boxed(),
+            Some(proxy) => proxy.connect(&peer, address, within).boxed(),
+            None => peer.connect(within).boxed(),
         };
-        self.security().secure(address, protocol, connect().await?, connect()).await
+        let secured = async { self.security().secure(address, Protocol::Http1, connect().await?, connect()).await };
+        peer.within(within, secured).await
     }
 
-    /// A direct connection without TLS. `within` is divided among the addresses of a name, and does not bound the look-up.
-    pub(crate) async fn connect_plain(&self, address: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
-        if let Some(connector) = &self.connector {
-            return connector(address.clone()).await;
-        }
-        let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(within));
-        Ok(Box::new(tcp.oneshot(uri).await.map_err(io::Error::other)?.into_inner()))
+    /// The first step of each connection, before its deadline begins.
+    pub(crate) async fn look_up<'a>(&'a self, address: &'a Address) -> io::Result<Peer<'a>> {
+        self.network.look_up(address).await
+    }
+
+    fn proxy_for(&self, address: &Address) -> Option<&Proxy> {
+        self.proxy.as_deref().filter(|proxy| proxy.applies_to(address))
     }
 }
 
@@ -292,7 +303,7 @@ impl Channel {
     /// `Unreachable` if the request provably did not leave this process. `INVALID_FIELD` if its headers are too large.
     pub async fn forward(&self, request: http::Request<Body>) -> Result<http::Response<Body>, CallError> {
         let channel = match &self.inner {
-            Tracked::Dialled(channel, _) => channel.clone(),
+            Tracked::Dialled(channel, ..) => channel.clone(),
             Tracked::Tunnel(tunnel) => return tunnel.send(request).await,
         };
         headers::check_request(&request, headers::MAX_RELAYED)?;
@@ -310,18 +321,30 @@ impl Channel {
 ///
 /// A server runs nothing before it has the message, so a message that nobody asked for was not acted upon.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sent(Arc<AtomicBool>);
+pub(crate) struct Sent(Arc<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    is_sent: AtomicBool,
+    lookups: OnceLock<Arc<Lookups>>,
+}
 
 impl Sent {
     pub(crate) fn get(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.0.is_sent.load(Ordering::Acquire)
+    }
+
+    /// The error of a request that was not sent in time.
+    pub(crate) fn too_late(&self, within: Duration) -> CallError {
+        let cause = self.0.lookups.get().and_then(|it| it.unresolved()).map(|why| format!(": {why}"));
+        CallError::Unreachable(format!("no connection within {within:?}{}", cause.unwrap_or_default()))
     }
 }
 
 /// A channel that presents tokens, notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
 #[derive(Debug, Clone)]
 pub(crate) enum Tracked {
-    Dialled(tonic::transport::Channel, Arc<Identity>),
+    Dialled(tonic::transport::Channel, Arc<Identity>, Option<Arc<Lookups>>),
     Tunnel(Tunnel),
 }
 
@@ -335,18 +358,23 @@ impl Service<http::Request<Body>> for Tracked {
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         match self {
-            Self::Dialled(channel, _) => channel.poll_ready(cx),
+            Self::Dialled(channel, ..) => channel.poll_ready(cx),
             Self::Tunnel(_) => Poll::Ready(Ok(())),
         }
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let mut request = match request.extensions_mut().remove::<Sent>() {
-            Some(sent) => request.map(|inner| Body::new(Message { inner, sent })),
+            Some(sent) => {
+                if let Self::Dialled(_, _, Some(lookups)) = self {
+                    sent.0.lookups.get_or_init(|| Arc::clone(lookups));
+                }
+                request.map(|inner| Body::new(Message { inner, sent }))
+            }
             None => request,
         };
         let response = match self {
-            Self::Dialled(channel, identity) => {
+            Self::Dialled(channel, identity, _) => {
                 identity.present(&mut request);
                 Either::Left(channel.call(request))
             }
@@ -373,7 +401,7 @@ impl http_body::Body for Message {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<http_body::Frame<Bytes>, tonic::Status>>> {
-        self.sent.0.store(true, Ordering::Release);
+        self.sent.0.is_sent.store(true, Ordering::Release);
         Pin::new(&mut self.inner).poll_frame(cx)
     }
 

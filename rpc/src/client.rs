@@ -6,7 +6,7 @@ use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::invoker::Invoker;
 use crate::manager::{self, Manager, Pushes};
-use crate::routing::Updates;
+use crate::routing::{LastRouting, Updates};
 use crate::security::client::Relayed;
 use crate::security::peer::PeerCredential;
 use crate::wire::agent_service_client::AgentServiceClient;
@@ -60,7 +60,7 @@ where
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(status::call_error(&status, sent.get())),
         Err(_) if sent.get() => Err(CallError::Unknown(format!("no answer within {within:?}"))),
-        Err(_) => Err(CallError::Unreachable(format!("no connection within {within:?}"))),
+        Err(_) => Err(sent.too_late(within)),
     }
 }
 
@@ -127,6 +127,14 @@ impl ManagerClient {
         self.deadline = deadline;
         self
     }
+
+    async fn ask_for_table(&self, allow_stale: bool) -> Result<LastRouting, CallError> {
+        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
+        let call = move |request| async move { client.get_routing_table(request).await };
+        let answer = send(wire::GetRoutingTableRequest { allow_stale, members: true }, self.deadline, call).await?;
+        let age = Duration::from_millis(answer.stale_ms.unwrap_or_default());
+        Ok(LastRouting { routing: decode::membership::routing(answer.table).map_err(unusable)?, age })
+    }
 }
 
 #[async_trait]
@@ -167,10 +175,11 @@ impl Manager for ManagerClient {
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
-        let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
-        let call = move |request| async move { client.get_routing_table(request).await };
-        let answer = send(wire::GetRoutingTableRequest { members: true }, self.deadline, call).await?;
-        decode::membership::routing(answer.table).map_err(unusable)
+        Ok(self.ask_for_table(false).await?.routing)
+    }
+
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        self.ask_for_table(true).await
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {

@@ -29,7 +29,7 @@ pub fn all() -> Vec<(&'static str, Again)> {
         again!(RenewShardLeaseRequest, w => decode::renewal(w), v => encode::renewal(v)),
         again!(RenewShardLeaseResponse, w => decode::grant(w.grant), v => wire::RenewShardLeaseResponse { grant: encode::grant(&v) }),
         again!(DeregisterRequest, w => decode::deregistration(w), v => encode::deregistration(&v)),
-        again!(GetRoutingTableResponse, w => decode::routing_table(w.table), v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) }),
+        again!(GetRoutingTableResponse, w => decode::routing_table(w.table), v => wire::GetRoutingTableResponse { table: encode::routing_table(&v), stale_ms: None }),
         again!(WatchRoutingTableResponse, w => decode::routing::update(w), v => encode::routing::update(&v, true)),
         again!(GetClusterStatusResponse, w => decode::status(w), v => encode::status(v)),
         again!(JoinGatewayRequest, w => decode::membership::join(w), v => encode::membership::join(v)),

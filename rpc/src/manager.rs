@@ -1,6 +1,6 @@
 //! The manager's services as one trait over plain values.
 
-use crate::routing::Updates;
+use crate::routing::{LastRouting, Updates};
 use crate::witness::Witnesses;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -59,6 +59,12 @@ pub trait Manager: Send + Sync + 'static {
     /// `GetRoutingTable`: the committed owners, gateways and tunnel records.
     async fn routing(&self) -> Result<Routing, CallError> {
         Err(unknown_method("routing"))
+    }
+
+    /// `GetRoutingTable` with `allow_stale`: the last table that this manager knows, whether it leads or not. `NOT_LEADER`
+    /// if it knows none.
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        Err(unknown_method("stale routing tables"))
     }
 
     /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies. Ends with the leadership.

@@ -20,9 +20,10 @@
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
 use crate::manager::{Manager, Pushes};
-use crate::routing::Updates;
+use crate::routing::{LastRouting, Updates};
 use crate::witness::{ManagerDialer, Witnesses};
 use async_trait::async_trait;
+use futures::future::join_all;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -129,7 +130,7 @@ impl Managers {
     /// When there are none: configuration refuses that.
     #[must_use]
     pub fn dial(dialer: Dialer, addresses: &[Address]) -> Self {
-        let dialer = Arc::new(ManagerDialer::new(dialer));
+        let dialer = Arc::new(ManagerDialer::new(dialer, addresses));
         Self {
             dialer: Some(Arc::clone(&dialer)),
             ..Self::new(addresses, Box::new(move |address| Link::Remote(ManagerClient::new(dialer.dial(address)))))
@@ -196,6 +197,12 @@ impl Managers {
         let preferred = state.hint.clone().unwrap_or_else(|| self.configured[state.at].clone());
         state.links.remove(&preferred);
         self.move_on(&mut state, &preferred);
+    }
+
+    fn note(&self, grant: &Grant) {
+        if let Some(dialer) = &self.dialer {
+            dialer.note(grant);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -411,12 +418,14 @@ impl Drop for Waiting<'_> {
 impl Manager for Managers {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
         let registration = &registration;
-        self.once(|manager| async move { manager.register(registration.clone()).await }).await
+        self.once(|manager| async move { manager.register(registration.clone()).await })
+            .await
+            .inspect(|it| self.note(it))
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
         let renewal = &renewal;
-        self.once(|manager| async move { manager.renew(renewal.clone()).await }).await
+        self.once(|manager| async move { manager.renew(renewal.clone()).await }).await.inspect(|it| self.note(it))
     }
 
     fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
@@ -438,6 +447,15 @@ impl Manager for Managers {
 
     async fn routing(&self) -> Result<Routing, CallError> {
         self.of_all(|manager| async move { manager.routing().await }).await
+    }
+
+    /// Asks all at once, and takes the highest revision. New connections are used, so that whom to ask next stays as it is.
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        let within = self.deadline / u32::try_from(self.configured.len()).unwrap_or(u32::MAX);
+        let ask = &|manager: Arc<dyn Manager>| async move { manager.last_routing().await };
+        let asked = self.configured.iter().map(|address| async move { (self.dial)(address).ask(within, ask).await });
+        let revision = |answer: &Result<LastRouting, _>| answer.as_ref().ok().map(|it| it.routing.table.revision);
+        join_all(asked).await.into_iter().max_by_key(revision).expect("at least one manager")
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {

@@ -9,6 +9,7 @@ use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::{Difference, Update};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// The most updates that are applied in one step. Only those that have arrived already are taken.
 const MAX_BATCH: usize = 1024;
@@ -18,6 +19,15 @@ pub type Updates = BoxStream<'static, Result<SharedUpdate, CallError>>;
 
 /// Whole tables, each with its members.
 pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
+
+/// The last table that a manager knows. It is stale: a leader may have changed it since.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LastRouting {
+    /// The table and its members.
+    pub routing: Routing,
+    /// How long ago a leader gave it out.
+    pub age: Duration,
+}
 
 /// An update whose clones share its encoding.
 #[derive(Debug, Clone)]

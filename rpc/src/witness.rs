@@ -1,6 +1,6 @@
 //! Calls to witnesses. Each goes to the one manager that it names, whether that leads or not.
 
-use crate::channel::{Channel, Dialer};
+use crate::channel::{Channel, Dialer, KeptNames};
 use crate::client::{send, unusable};
 use crate::manager::unknown_method;
 use crate::wire::manager_service_client::ManagerServiceClient;
@@ -8,7 +8,8 @@ use crate::{decode, encode, status};
 use async_trait::async_trait;
 use leasehold_model::Address;
 use leasehold_model::error::CallError;
-use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, MAX_LEASE, Poll, PollAnswer};
+use leasehold_model::protocol::Grant;
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, MAX_LEASE, Poll, PollAnswer, Witnessing};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tonic::{Code, Status};
@@ -69,11 +70,28 @@ impl Witnesses for WitnessClient {
 pub(crate) struct ManagerDialer {
     dialer: Dialer,
     witnesses: Mutex<Weak<WitnessClient>>,
+    _configured: KeptNames,
+    /// The witnesses of the last grant that named any.
+    granted: Mutex<(Vec<Address>, KeptNames)>,
 }
 
 impl ManagerDialer {
-    pub fn new(dialer: Dialer) -> Self {
-        Self { dialer, witnesses: Mutex::default() }
+    pub fn new(dialer: Dialer, configured: &[Address]) -> Self {
+        Self {
+            _configured: dialer.keep_names(configured),
+            dialer,
+            witnesses: Mutex::default(),
+            granted: Mutex::default(),
+        }
+    }
+
+    /// Looks up the witnesses of `grant` now: when they are needed, there is no time for that.
+    pub fn note(&self, grant: &Grant) {
+        let Witnessing::On(terms) = &grant.witnessing else { return };
+        let (witnesses, mut granted) = (terms.managers.addresses(), lock(&self.granted));
+        if witnesses != granted.0 {
+            *granted = (witnesses.to_vec(), self.dialer.keep_names(witnesses));
+        }
     }
 
     pub fn dial(&self, manager: &Address) -> Channel {

@@ -16,13 +16,13 @@ use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
-    Peers, Stage, StopElection, Witness, elect_on_own_thread,
+    Peers, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
 use leasehold_model::{Address, election};
 use leasehold_persistence::election::Roster;
-use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::channel::{Dialer, KeptNames};
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ManagerServer};
@@ -31,6 +31,7 @@ use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -44,12 +45,32 @@ pub struct ReplicaProcess {
     ended: watch::Receiver<Option<ElectionEnd>>,
     signs: Arc<Signs>,
     witness: Witness,
+    _witness_names: KeptNames,
     servers: Servers,
 }
 
 fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
     let alone = || format!("store.url = {}: a replica needs etcd, or PostgreSQL and leadership.standbys", config.store);
     config.leadership.as_ref().ok_or_else(|| Failure::new(Exit::BadConfiguration, alone()))
+}
+
+fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
+    loaded.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
+}
+
+fn manager_context(dialer: &Dialer, witnesses: Arc<WitnessClient>, registry: &mut Registry) -> ManagerContext {
+    ManagerContext {
+        witnesses: Some(witnesses),
+        links: Arc::new(Dialed(dialer.clone())),
+        clock: Arc::new(GranterClock),
+        metrics: ManagerMetrics::register(registry),
+    }
+}
+
+/// R45: what a leader asks of its store before it grants waits behind no other call that this process works on.
+fn store_thread(servers: &Servers) -> Result<Handle, Failure> {
+    on_own_thread("store", servers.shutdown())
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))
 }
 
 impl ReplicaProcess {
@@ -73,18 +94,16 @@ impl ReplicaProcess {
         let address = leadership.reached_at(grpc);
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let mut servers = Servers::default();
-        // R45: what a leader asks of its store before it grants waits behind no other call that this process works on.
-        let storing = on_own_thread("store", servers.shutdown());
-        let storing =
-            storing.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))?;
-        let (elections, roster) = store.elections(storing, loaded.witnesses.as_ref()).await?;
+        let (elections, roster) = store.elections(store_thread(&servers)?, loaded.witnesses.as_ref()).await?;
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.
         manager.store_patience = leadership.lease_ttl;
         let (ttl, allowance) = (store.ttl, config.lease.allowance);
-        let witnesses = Arc::new(WitnessClient::new(Dialer::tcp().secured(security)));
-        let peers = Peers::new(&manager, witnesses.clone());
+        let (dialer, witnesses) = (Dialer::tcp().secured(security), listed_witnesses(loaded));
+        let _witness_names = dialer.keep_names(&witnesses);
+        let client = Arc::new(WitnessClient::new(dialer.clone()));
+        let peers = Peers::new(&manager, client.clone());
         let parts = ElectionParts {
             elections,
             // As patient as a successor, who would wait for the lease of one that is dead.
@@ -93,12 +112,7 @@ impl ReplicaProcess {
             address: address.clone(),
             clock: Arc::new(HolderClock),
             manager,
-            with: ManagerContext {
-                witnesses: Some(witnesses),
-                links: Arc::new(Dialed(Dialer::tcp().secured(security))),
-                clock: Arc::new(GranterClock),
-                metrics: ManagerMetrics::register(&mut registry),
-            },
+            with: manager_context(&dialer, client, &mut registry),
             stage: Stage::on_this_thread(),
             metrics: ElectionMetrics::register(&mut registry, Arc::new(HolderClock)),
         };
@@ -117,10 +131,13 @@ impl ReplicaProcess {
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
-        let routes = routes.merge(http::leaderz(standing.clone(), address)).merge(lookup::at_manager(front.clone()));
-        let routes = Guarded::new(http::only(routes, PATHS), &access);
+        let routes = routes.merge(http::leaderz(standing.clone(), address.clone()));
+        let routes = Guarded::new(http::only(routes.merge(lookup::at_manager(front.clone())), PATHS), &access);
         match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
+                let keeper = TableKeeper::new(config.cluster.clone(), address, witnesses, dialer);
+                let front = front.with_table(keeper.table());
+                servers.spawn(keeper.run(standing, servers.shutdown()));
                 let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
                 servers.serve("gRPC", server.serve(grpc_listener, servers.shutdown()));
             }
@@ -134,7 +151,7 @@ impl ReplicaProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, election, ended, signs, witness, servers })
+        Ok(Self { grpc, http, election, ended, signs, witness, _witness_names, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.

@@ -20,6 +20,7 @@ from multiprocessing.connection import Connection, wait
 
 from demo_cluster import BEGAN, Failed, allow, say
 from demo_outage_cluster import STORES, OutageCluster
+from demo_outage_dns import NamedCluster
 from demo_outage_rows import GROUPS, asynchronous_failover, demoted_primary
 from demo_outage_timelines import ROWS as TIMELINE_ROWS
 from demo_outage_timelines import AsynchronousPair
@@ -27,6 +28,7 @@ from demo_outage_trial import Finding, Trial
 from demo_story import arguments
 
 ROWS = {row.__name__.replace("_", "-"): row for group in GROUPS.values() for row in group}
+CLUSTERS = {"slow-dns": NamedCluster}
 ROW_S = 900
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -50,7 +52,8 @@ def run_row(row: str, options: argparse.Namespace, results: Connection) -> None:
     say(f"{row}: {title(row)}")
     try:
         with contextlib.ExitStack() as cleanup:
-            cluster = OutageCluster(options, folder, AsynchronousPair if ROWS[row] in TIMELINE_ROWS else None)
+            store = AsynchronousPair if ROWS[row] in TIMELINE_ROWS else None
+            cluster = CLUSTERS.get(row, OutageCluster)(options, folder, store)
             cleanup.callback(cluster.end)
             cluster.start_control_plane()
             trial = Trial(row, cluster, findings)

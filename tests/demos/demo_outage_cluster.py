@@ -51,6 +51,9 @@ class OutageCluster(NetworkCluster):
         for name in MANAGERS:
             self.manager(name)
         self.await_leader()
+        self.start_gateway()
+
+    def start_gateway(self) -> None:
         settings = (f"route.managers={self.manager_grpc}", "route.forward=http", "route.check_hosts=true")
         self.serve(GATEWAY, "shard-executor", "route", *settings)
 

@@ -27,6 +27,7 @@ for required in ("name", "ip", "managers"):
 parser.add_argument("--load", type=float, required=True, help="how many seconds a shard takes to load")
 parser.add_argument("--serial", action="store_true", help="load one shard at a time")
 parser.add_argument("--listen", help="listen on another address than the advertised one")
+parser.add_argument("--advertise", help="advertise this name instead of the IP address")
 parser.add_argument("--stop-drain", type=float, default=10, help="for how many seconds a stop drains")
 options = parser.parse_args()
 journal = os.open("journal", os.O_WRONLY | os.O_APPEND)
@@ -66,9 +67,8 @@ class Handler(leasehold.Handler[None]):
         log("lost", lease, why=why)
 
 
-shards = leasehold.join(
-    options.managers, handler=Handler(), name=options.name, address=f"{options.ip}:{PORT}", stop_drain=options.stop_drain
-)
+address = f"{options.advertise or options.ip}:{PORT}"
+shards = leasehold.join(options.managers, handler=Handler(), name=options.name, address=address, stop_drain=options.stop_drain)
 
 
 async def watch() -> None:

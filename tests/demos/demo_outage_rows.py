@@ -9,6 +9,8 @@ from demo_ha_cluster import MANAGERS
 from demo_network import CONTROL
 from demo_outage_alarm import poison_alarm
 from demo_outage_cluster import HOSTS, LOAD_S, PLAIN_LEASE_S, WITNESS_LEASE_S
+from demo_outage_dns import slow_dns
+from demo_outage_gateway import restarted_gateway
 from demo_outage_read_only import demoted_primary
 from demo_outage_stall import stalled_application
 from demo_outage_timelines import former_primary_returns, lost_registration
@@ -316,6 +318,8 @@ GROUPS = {
         deaf_leader,
         stalled_application,
         late_hosts,
+        slow_dns,
+        restarted_gateway,
         unreachable_version,
         vanished_leader,
         kill_then_stop,

@@ -46,6 +46,7 @@ mod restore;
 mod routing;
 mod security;
 mod services;
+mod stale_tables;
 mod standbys;
 mod status;
 mod stopping;

@@ -6,6 +6,7 @@ mod reports;
 use super::gate::Gate;
 use super::handle::ManagerHandle;
 use super::older_managers::OlderManagers;
+use super::table_keeper::KeptTable;
 use super::witness::Witness;
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -27,7 +28,7 @@ use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
 use leasehold_rpc::manager::{Manager, Pushes};
-use leasehold_rpc::routing::Updates;
+use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -77,13 +78,14 @@ pub struct ManagerFront {
     roster: Option<Arc<dyn Roster>>,
     older: Arc<OlderManagers>,
     witness: Option<Arc<Witness>>,
+    table: KeptTable,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        Self { standing, roster: None, older: Arc::default(), witness: None }
+        Self { standing, roster: None, older: Arc::default(), witness: None, table: KeptTable::default() }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
@@ -96,6 +98,12 @@ impl ManagerFront {
     #[must_use]
     pub fn with_witness(self, witness: Witness) -> Self {
         Self { witness: Some(Arc::new(witness)), ..self }
+    }
+
+    /// Gives out `table` to those who accept a stale one, while this process does not lead.
+    #[must_use]
+    pub fn with_table(self, table: KeptTable) -> Self {
+        Self { table, ..self }
     }
 
     /// This process's leadership.
@@ -151,6 +159,13 @@ impl Manager for ManagerFront {
 
     async fn routing(&self) -> Result<Routing, CallError> {
         self.leadership()?.handle.routing().await
+    }
+
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        match self.leadership() {
+            Ok(leadership) => leadership.handle.last_routing().await,
+            Err(not_leader) => self.table.get().ok_or(not_leader),
+        }
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {

@@ -35,9 +35,10 @@ use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::blocking;
 use leasehold_rpc::manager::{Manager, Pushes};
-use leasehold_rpc::routing::Updates;
+use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 
 /// How executors are reached.
@@ -222,6 +223,10 @@ impl Manager for ManagerHandle {
 
     async fn routing(&self) -> Result<Routing, CallError> {
         Ok(self.members.routing(&*self.routable()?))
+    }
+
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        Ok(LastRouting { routing: self.routing().await?, age: Duration::ZERO })
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {

@@ -29,6 +29,7 @@ mod registration_queue;
 mod renewal_queue;
 mod routing_feed;
 mod stage;
+mod table_keeper;
 mod witness;
 
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
@@ -43,6 +44,7 @@ pub use metrics::ManagerMetrics;
 pub use peers::Peers;
 pub use persistence::Persistence;
 pub use stage::Stage;
+pub use table_keeper::{KeptTable, TableKeeper};
 pub use witness::Witness;
 
 /// Another name for [`LeaderStatus`], kept for compatibility.

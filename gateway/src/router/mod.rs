@@ -188,6 +188,11 @@ impl Router {
         self.0.tables.lacks_leader()
     }
 
+    /// Whether no leader has sent a table yet, and a stale one is in use.
+    pub(crate) fn has_stale_table(&self) -> bool {
+        self.0.tables.is_stale()
+    }
+
     pub(crate) fn cluster(&self) -> Option<ClusterName> {
         self.0.tables.cluster()
     }

@@ -1,8 +1,10 @@
-//! The router's copy of the routing table, and the two tasks that keep it fresh.
+//! The router's copy of the routing table, and the tasks that keep it fresh.
 //!
 //! The *refresher* asks for the table when somebody wants it: one request at a time however many calls ask, and no more often
 //! than its pace allows. The *follower* watches for changes and comes back with back-off when the watch ends. Both hand what
 //! they hear to [`Tables::accept`]. While no manager answers the last table stays: it is advisory anyway.
+//!
+//! Until a leader has answered, a third task asks all managers for the last table that they know.
 
 use super::RouterSettings;
 use super::hosts::Hosts;
@@ -18,7 +20,7 @@ use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{Address, AgentId, ClusterName, ExecutorId, ShardCount, ShardEpoch, ShardId};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
-use leasehold_rpc::routing::{Routings, Updates, tables};
+use leasehold_rpc::routing::{LastRouting, Routings, Updates, tables};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -83,6 +85,10 @@ pub(super) struct Tables {
     doubted: Mutex<Option<Instant>>,
     /// Whether no manager answered lately.
     away: AtomicBool,
+    /// Whether the table in use came from a manager that need not lead. It changes under the lock of `table`.
+    stale: AtomicBool,
+    /// Told each time that a watch could not be opened.
+    watch_failed: Notify,
     /// Whether a watch is open.
     watched: AtomicBool,
     /// When another cluster's table was last warned of.
@@ -100,6 +106,10 @@ impl Tables {
 
     pub(super) fn lacks_leader(&self) -> bool {
         self.away.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.stale.load(Ordering::Relaxed)
     }
 
     /// Whether `executor` is reached through a tunnel.
@@ -167,9 +177,10 @@ impl Tables {
         let expected = self.cluster.as_ref().is_none_or(|cluster| *cluster == heard.cluster);
         self.table.send_if_modified(|known| {
             judgement = if expected { judge(known.as_deref(), &heard) } else { Heard::Foreign };
+            let was_stale = judgement != Heard::Foreign && self.stale.swap(false, Ordering::Relaxed);
             if judgement == Heard::Older {
                 let since = *doubted.get_or_insert_with(Instant::now);
-                if since.elapsed() >= self.doubt {
+                if was_stale || since.elapsed() >= self.doubt {
                     judgement = Heard::News;
                 }
             }
@@ -199,6 +210,30 @@ impl Tables {
         judgement
     }
 
+    /// W14: takes a stale table if there is none, or an older stale one. It never replaces what a leader has sent.
+    fn accept_stale(&self, LastRouting { routing, age }: LastRouting) {
+        let heard = Arc::clone(&routing.table);
+        if self.cluster().is_some_and(|cluster| cluster != heard.cluster) {
+            return self.warn_of(&heard);
+        }
+        let is_taken = self.table.send_if_modified(|known| {
+            if known.as_ref().is_some_and(|known| !self.is_stale() || known.revision >= heard.revision) {
+                return false;
+            }
+            if let Some(before) = known.replace(Arc::clone(&heard)) {
+                self.hosts.follow(&before, &heard);
+            }
+            let received = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+            *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some((routing, received));
+            self.stale.store(true, Ordering::Relaxed);
+            true
+        });
+        if is_taken {
+            self.metrics.table(heard.revision.0);
+            warn!(revision = heard.revision.0, ?age, "no leader answers; a stale routing table is used until one does");
+        }
+    }
+
     fn warn_of(&self, foreign: &RoutingTable) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.is_some_and(|at| at.elapsed() < WARN_EVERY) {
@@ -211,8 +246,8 @@ impl Tables {
     }
 }
 
-/// Ends both tasks when the router goes.
-pub(super) struct Tasks([JoinHandle<()>; 2]);
+/// Ends the tasks when the router goes.
+pub(super) struct Tasks([JoinHandle<()>; 3]);
 
 impl Drop for Tasks {
     fn drop(&mut self) {
@@ -222,7 +257,7 @@ impl Drop for Tasks {
     }
 }
 
-/// Starts both tasks on the present tokio runtime.
+/// Starts the tasks on the present tokio runtime.
 pub(super) fn start(
     managers: Managers,
     settings: &RouterSettings,
@@ -243,12 +278,29 @@ pub(super) fn start(
         doubt: settings.doubt,
         doubted: Mutex::default(),
         away: AtomicBool::new(false),
+        stale: AtomicBool::new(false),
+        watch_failed: Notify::new(),
         watched: AtomicBool::new(false),
         warned: Mutex::default(),
     });
     let refresher = Refresher { tables: Arc::clone(&tables), settings: settings.clone() };
     let follower = Follower { tables: Arc::clone(&tables), settings: settings.clone() };
-    (tables, Tasks([tokio::spawn(refresher.run()), tokio::spawn(follower.run())]))
+    let without_leader = start_without_leader(Arc::clone(&tables));
+    (tables, Tasks([tokio::spawn(refresher.run()), tokio::spawn(follower.run()), tokio::spawn(without_leader)]))
+}
+
+/// Asks for a stale table after each failed watch, whose back-off sets the pace. Ends once a leader has sent a table.
+async fn start_without_leader(tables: Arc<Tables>) {
+    loop {
+        tables.watch_failed.notified().await;
+        if tables.table.borrow().is_some() && !tables.is_stale() {
+            return;
+        }
+        match tables.managers.last_routing().await {
+            Ok(last) => tables.accept_stale(last),
+            Err(error) => debug!(%error, "no manager gives a stale routing table"),
+        }
+    }
 }
 
 struct Refresher {
@@ -326,6 +378,7 @@ impl Follower {
                 }
                 Err(error) => {
                     self.tables.metrics.watch("failed");
+                    self.tables.watch_failed.notify_one();
                     if let CallError::Refused(refusal @ Refusal::BadCredential(_)) = error {
                         self.note_refusal(refusal, refused.get_or_insert((Instant::now(), 0)));
                     } else if error.is_certificate_refused() && self.tables.table.borrow().is_none() {

@@ -12,7 +12,7 @@ use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::refusal::QuotaExhausted;
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, ManagerId, Revision, ShardEpoch, ShardId};
-use leasehold_rpc::routing::Updates;
+use leasehold_rpc::routing::{LastRouting, Updates};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,6 +94,8 @@ struct Manager {
     away: std::sync::atomic::AtomicBool,
     /// Stands by, naming this leader.
     names: Mutex<Option<Address>>,
+    /// What it gives out as stale.
+    kept: Mutex<Option<Arc<RoutingTable>>>,
     streams: bool,
     latency: Duration,
 }
@@ -120,6 +122,10 @@ impl leasehold_rpc::manager::Manager for Manager {
         }
         self.leads()?;
         Ok(self.table.borrow().clone().into())
+    }
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        let table = self.kept.lock().unwrap().clone().ok_or(Refusal::NotLeader { leader: None })?;
+        Ok(LastRouting { routing: table.into(), age: secs(60) })
     }
     async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         if !self.streams || self.away.load(Ordering::SeqCst) {
@@ -176,6 +182,7 @@ impl Scene {
             most_at_once: AtomicU64::new(0),
             away: false.into(),
             names: Mutex::default(),
+            kept: Mutex::default(),
             streams,
             latency: Duration::from_millis(latency_ms),
         };

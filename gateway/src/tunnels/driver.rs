@@ -6,6 +6,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Fuse, FusedFuture};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::{Beat, Join, Member, Notice};
+use leasehold_model::refusal::Class;
 use leasehold_model::{Revision, Tick};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -20,6 +21,13 @@ pub(super) struct Driver {
     pub(super) shared: Arc<Shared>,
     pub(super) managers: Managers,
     pub(super) join: Join,
+}
+
+const fn finds_no_leader(error: &CallError) -> bool {
+    match error {
+        CallError::Unreachable(_) | CallError::Unknown(_) => true,
+        CallError::Refused(refusal) => matches!(refusal.class(), Class::Retry),
+    }
 }
 
 impl Driver {
@@ -69,7 +77,12 @@ impl Driver {
         match effect {
             Effect::Join => {
                 let join = Join { cluster: self.shared.router.cluster(), ..self.join.clone() };
-                Event::JoinEnded(self.managers.join_gateway(join).await.inspect_err(|error| self.failed(error)))
+                match self.managers.join_gateway(join).await.inspect_err(|error| self.failed(error)) {
+                    Err(error) if finds_no_leader(&error) && self.shared.router.has_stale_table() => {
+                        Event::JoinPostponed
+                    }
+                    ended => Event::JoinEnded(ended),
+                }
             }
             Effect::Beat { membership, leaving, notices } => {
                 let beat = Beat { member: self.member(membership), leaving, notices };
@@ -102,6 +115,9 @@ impl Driver {
             Status::Joining(None) => {}
             Status::Joining(Some(error)) => {
                 warn!(%error, "the gateway cannot join the cluster yet, and accepts no tunnels")
+            }
+            Status::AwaitingLeader => {
+                warn!("no leader lets the gateway join yet; it accepts the tunnels that were at its address before")
             }
             Status::Member => info!(%gateway, %address, "the gateway is a member and accepts tunnels"),
             Status::Unconfirmed(error) => info!(%error, "a heartbeat failed; open tunnels stay in use"),

@@ -17,9 +17,11 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) enum Status {
     /// It has never been a member. Holds the error of the last attempt.
     Joining(Option<CallError>),
+    /// It has never been a member, and serves by a stale table until a leader lets it join.
+    AwaitingLeader,
     /// Its last call was answered.
     Member,
-    /// It has been a member, and its last call failed.
+    /// It has served, and its last call failed.
     Unconfirmed(CallError),
     /// The manager removed it, and it is joining again.
     Reaped,
@@ -38,6 +40,8 @@ pub(super) enum Event {
     /// The gateway has begun to stop.
     Leaving,
     JoinEnded(Result<Joined, CallError>),
+    /// A join found no leader, and the gateway has a stale table.
+    JoinPostponed,
     BeatEnded(Result<BeatAnswer, CallError>),
 }
 
@@ -114,6 +118,9 @@ impl Membership {
             }
             Event::Leaving => (self.leaving, self.urgent) = (true, true),
             Event::JoinEnded(Ok(joined)) => self.joined(now, joined),
+            Event::JoinPostponed => {
+                (self.status, self.sent, self.next_beat) = (Status::AwaitingLeader, None, now.plus(RETRY));
+            }
             Event::BeatEnded(Ok(answer)) => self.heeded(now, &answer),
             Event::BeatEnded(Err(CallError::Refused(Refusal::UnknownExecutor))) => {
                 (self.status, self.current, self.sent, self.urgent) = (Status::Reaped, None, None, true);
@@ -174,7 +181,9 @@ impl Membership {
         self.status = match (&self.status, error) {
             (Status::Unsupported, _) | (_, CallError::Refused(Refusal::UnknownMethod { .. })) => Status::Unsupported,
             (Status::Joining(_), error) => Status::Joining(Some(error)),
-            (Status::Member | Status::Unconfirmed(_) | Status::Reaped, error) => Status::Unconfirmed(error),
+            (Status::AwaitingLeader | Status::Member | Status::Unconfirmed(_) | Status::Reaped, error) => {
+                Status::Unconfirmed(error)
+            }
         };
     }
 

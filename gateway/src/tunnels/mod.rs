@@ -223,6 +223,7 @@ impl Tunnels {
     }
 
     /// G1: waits for the first join. Also succeeds under a manager that knows no tunnels; the gateway then only routes.
+    /// With a stale table it succeeds too, and the gateway joins when there is a leader.
     ///
     /// # Errors
     /// The last attempt's error, once [`Settings::join_deadline`] has passed.

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// A failure is repeated for a tenth of the time that it took, and at most for this long.
 const MAX_REPEAT: Duration = Duration::from_millis(100);
@@ -17,18 +17,13 @@ const MAX_REPEAT: Duration = Duration::from_millis(100);
 pub(super) struct Attempts(Arc<Mutex<Option<(Failure, Instant)>>>);
 
 impl Attempts {
-    /// Runs `connect` under its deadline, unless an attempt has just failed.
-    pub(super) async fn run<T>(
-        self,
-        within: Duration,
-        connect: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, Failure> {
+    /// Runs `connect`, which has its own deadline, unless an attempt has just failed.
+    pub(super) async fn run<T>(self, connect: impl Future<Output = io::Result<T>>) -> Result<T, Failure> {
         let (began, last) = (Instant::now(), || self.0.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((failure, _)) = last().clone().filter(|(_, until)| began < *until) {
             return Err(failure);
         }
-        let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {within:?}")));
-        timeout(within, connect).await.unwrap_or_else(late).map_err(|error| {
+        connect.await.map_err(|error| {
             let failure = Failure(Arc::new(error));
             *last() = Some((failure.clone(), Instant::now() + (began.elapsed() / 10).min(MAX_REPEAT)));
             failure

@@ -3,7 +3,7 @@
 use super::{ManagerApi, Pushes, Routings};
 use crate::manager::{self, Manager};
 use crate::managers::Managers;
-use crate::routing::{self, Updates};
+use crate::routing::{self, LastRouting, Updates};
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -23,6 +23,7 @@ use leasehold_model::status::{self, Detail};
 use leasehold_model::steering::Steer;
 use leasehold_model::{Address, CallError, ExecutorId, ExecutorName, ShardId, StoreMark, error, protocol};
 use std::sync::Arc;
+use std::time::Duration;
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
@@ -170,6 +171,10 @@ impl Manager for Released {
     async fn deregister(&self, leaver: protocol::Deregistration) -> Result<(), error::CallError> {
         let protocol::Deregistration { executor, lease_key, quotas, .. } = leaver;
         Ok(self.0.deregister_with(Deregistration { executor, lease_key }, quotas).await?)
+    }
+
+    async fn last_routing(&self) -> Result<LastRouting, error::CallError> {
+        Ok(LastRouting { routing: self.0.routing().await?, age: Duration::ZERO })
     }
 
     async fn watch_routing(&self, _: Pace) -> Result<Updates, error::CallError> {

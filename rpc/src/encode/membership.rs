@@ -8,7 +8,7 @@ use leasehold_model::membership::{
 };
 use std::time::Duration;
 
-pub(super) fn millis(span: Duration) -> u64 {
+pub(crate) fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -166,9 +166,16 @@ impl ManagerService for Handlers {
         request: Request<wire::GetRoutingTableRequest>,
     ) -> Result<Response<wire::GetRoutingTableResponse>, Status> {
         let _slot = self.call()?;
-        let members = request.get_ref().members;
-        let outcome = self.api.routing().await.map(|all| if members { all } else { Routing::from(all.table) });
-        answered(outcome, |table| wire::GetRoutingTableResponse { table: encode::membership::routing(&table) })
+        let wire::GetRoutingTableRequest { allow_stale, members } = request.into_inner();
+        let outcome = if allow_stale {
+            self.api.last_routing().await.map(|last| (last.routing, Some(encode::membership::millis(last.age))))
+        } else {
+            self.api.routing().await.map(|routing| (routing, None))
+        };
+        answered(outcome, |(all, stale_ms)| {
+            let table = if members { all } else { Routing::from(all.table) };
+            wire::GetRoutingTableResponse { table: encode::membership::routing(&table), stale_ms }
+        })
     }
 
     async fn watch_routing_table(

@@ -32,7 +32,7 @@ pub(super) fn written() -> Vec<(&'static str, Vec<u8>)> {
         ("RenewShardLeaseRequest", encode::renewal(samples::renewal()).encode_to_vec()),
         ("RenewShardLeaseResponse", wire::RenewShardLeaseResponse { grant: grant() }.encode_to_vec()),
         ("DeregisterRequest", encode::deregistration(&samples::deregistration()).encode_to_vec()),
-        ("GetRoutingTableResponse", wire::GetRoutingTableResponse { table: table() }.encode_to_vec()),
+        ("GetRoutingTableResponse", wire::GetRoutingTableResponse { table: table(), stale_ms: None }.encode_to_vec()),
         ("WatchRoutingTableResponse", encode::routing::update(&routing::whole(samples::table()), true).encode_to_vec()),
         ("GetClusterStatusResponse", encode::status(samples::status()).encode_to_vec()),
         ("JoinGatewayRequest", encode::membership::join(membership::join()).encode_to_vec()),

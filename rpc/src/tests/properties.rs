@@ -38,7 +38,7 @@ round_trips! {
     a_push_answer_arrives_as_it_was_sent: PushAnswer, AssignShardsResponse,
         v => encode::push_answer(&v), w => decode::push_answer(&w);
     a_routing_table_arrives_as_it_was_sent: RoutingTable, GetRoutingTableResponse,
-        v => wire::GetRoutingTableResponse { table: encode::routing_table(&v) },
+        v => wire::GetRoutingTableResponse { table: encode::routing_table(&v), stale_ms: None },
         w => decode::routing_table(w.table);
     // Read with an embedded message as field 1, as an older client does.
     a_watched_table_arrives_as_it_was_sent: RoutingTable, GetRoutingTableResponse,

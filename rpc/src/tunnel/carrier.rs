@@ -84,7 +84,8 @@ impl Carrier {
     }
 
     async fn dial(&self, index: usize) -> io::Result<Box<dyn Io>> {
-        step("connection", CONNECT_DEADLINE, self.dialer.connect_plain(&self.managers[index], CONNECT_DEADLINE)).await
+        let manager = self.dialer.look_up(&self.managers[index]).await?;
+        manager.within(CONNECT_DEADLINE, manager.connect(CONNECT_DEADLINE)).await
     }
 
     /// The kernel takes connections for a frozen process too. A running one answers a greeting or hangs up, with or

@@ -99,6 +99,7 @@ impl TunnelClient {
     /// Serves `service` through a tunnel of whichever life `lives` holds. Returns when the sender of `lives` is gone and
     /// the open calls have ended. Dropping the future cuts all tunnels.
     pub async fn run(mut self, mut lives: watch::Receiver<Option<TunnelLife>>, service: TunnelService) {
+        let _names = self.dialer.keep_gateway_names(&self.gateways);
         while let Ok(Some(life)) = lives.wait_for(Option::is_some).await.map(|life| life.clone()) {
             let (stop, losses) = (Arc::new(SetOnce::new()), lives.clone());
             let executor_ended = tokio::select! {
@@ -193,7 +194,7 @@ impl TunnelClient {
             let client = &*self;
             let connect = |index: usize| async move {
                 let gateway = &client.gateways[index];
-                let connected = step("connection", within, client.dialer.connect_http1(gateway, within)).await;
+                let connected = client.dialer.connect_http1(gateway, within).await;
                 connected.inspect_err(|error| client.report_failure(gateway, error))
             };
             // Only connections race. Of two upgrades at once, the loser's number could be the higher one.

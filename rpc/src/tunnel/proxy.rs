@@ -2,7 +2,7 @@
 
 use super::Body;
 use super::handshake::value;
-use crate::channel::{Dialer, Io};
+use crate::channel::{Io, Peer};
 use crate::status::with_causes;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper_util::rt::TokioIo;
@@ -58,6 +58,10 @@ impl Proxy {
         Some(Self { address, authorization, exceptions: exceptions.to_ascii_lowercase() })
     }
 
+    pub(crate) const fn address(&self) -> &Address {
+        &self.address
+    }
+
     /// Whether no entry of `NO_PROXY` covers `gateway`.
     pub(crate) fn applies_to(&self, gateway: &Address) -> bool {
         let gateway = gateway.as_str().to_ascii_lowercase();
@@ -73,11 +77,11 @@ impl Proxy {
     /// A connection to `gateway`, whose name the proxy looks up. The caller bounds the wait for the proxy's answer.
     pub(crate) async fn connect(
         &self,
-        dialer: &Dialer,
+        proxy: &Peer<'_>,
         gateway: &Address,
         within: Duration,
     ) -> io::Result<Box<dyn Io>> {
-        let connected = async { self.request(dialer.connect_plain(&self.address, within).await?, gateway).await };
+        let connected = async { self.request(proxy.connect(within).await?, gateway).await };
         connected
             .await
             .map_err(|error| io::Error::other(with_causes(format!("proxy {}: {error}", self.address), &error)))

@@ -41,12 +41,19 @@ impl Via {
         }
     }
 
+    pub(crate) fn gateways(&self) -> &[Address] {
+        &self.gateways
+    }
+
     /// G12: connects to `wanted`, or else to another manager. TLS ends at the manager, so the gateway reads nothing.
-    pub(crate) async fn connect(&self, dialer: &Dialer, wanted: &Address) -> io::Result<Box<dyn Io>> {
-        let (manager, io) = self.open(dialer, wanted).await?;
-        let again = async { Ok(self.open(dialer, &manager).await?.1) };
-        let protocol = Protocol::Http2(Instant::now() + ACCEPTED_WITHIN);
-        dialer.security().secure(&manager, protocol, io, again).await
+    pub(crate) async fn connect(&self, dialer: &Dialer, wanted: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
+        let connect = async {
+            let (manager, io) = self.open(dialer, wanted).await?;
+            let again = async { Ok(self.open(dialer, &manager).await?.1) };
+            let protocol = Protocol::Http2(Instant::now() + ACCEPTED_WITHIN);
+            dialer.security().secure(&manager, protocol, io, again).await
+        };
+        step("connection", within, connect).await
     }
 
     async fn open(&self, dialer: &Dialer, wanted: &Address) -> io::Result<(Address, Box<dyn Io>)> {
@@ -56,7 +63,7 @@ impl Via {
         let (headers, within) = (&headers, Timing::default().step_deadline);
         let attempt = |index: usize| async move {
             let gateway = &self.gateways[index];
-            let io = step("connection to a gateway", within, dialer.connect_http1(gateway, within)).await?;
+            let io = dialer.connect_http1(gateway, within).await?;
             let upgraded = upgrade(dialer, io, gateway, MANAGER_PATH, headers.clone());
             let (answer, io) = step("answer from a gateway", within, upgraded).await?;
             let manager = field(&answer, MANAGER, "host:port", |text| text.parse().ok()).map_err(io::Error::other)?;

@@ -2424,6 +2424,9 @@ pub struct DeregisterRequest {
 pub struct DeregisterResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRoutingTableRequest {
+    /// A manager that does not lead answers with the last table that it knows, if it knows one. An older manager ignores this.
+    #[prost(bool, tag = "1")]
+    pub allow_stale: bool,
     /// Also send the gateways and the tunnel records.
     #[prost(bool, tag = "70")]
     pub members: bool,
@@ -2432,6 +2435,9 @@ pub struct GetRoutingTableRequest {
 pub struct GetRoutingTableResponse {
     #[prost(message, optional, tag = "1")]
     pub table: ::core::option::Option<RoutingTable>,
+    /// Set for `allow_stale`: the table may be out of date, and a leader gave it out so many milliseconds ago.
+    #[prost(uint64, optional, tag = "2")]
+    pub stale_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRoutingTableRequest {

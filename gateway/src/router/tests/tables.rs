@@ -178,3 +178,53 @@ async fn the_table_of_another_clusters_manager_is_never_used() {
         assert_eq!(in_use(&router), Some((ManagerId::from_u128(3), Revision(2))));
     }
 }
+
+/// A manager that does not lead, and has kept `table`.
+fn keeping(table: Option<Arc<RoutingTable>>) -> Arc<Manager> {
+    let scene = Scene::new(true, 1);
+    scene.away(true);
+    *scene.manager.kept.lock().unwrap() = table;
+    scene.manager
+}
+
+#[tokio::test(start_paused = true)]
+async fn w14_without_a_leader_the_newest_stale_table_is_used_until_a_leader_sends_any() {
+    let kept = |revision| Some(table(1, revision, owned(0, 5)));
+    let managers = [keeping(None), keeping(kept(7)), keeping(kept(9)), keeping(kept(8))];
+    let router = Router::new(list(&managers), nobody(), RouterSettings::default());
+    sleep(secs(1)).await;
+    assert_eq!((router.not_ready(), in_use(&router)), (None, Some((ManagerId::from_u128(1), Revision(9)))));
+    assert!(router.lacks_leader() && router.routing().unwrap().1 >= secs(60));
+
+    *managers[2].kept.lock().unwrap() = None;
+    sleep(secs(30)).await;
+    assert_eq!(in_use(&router).unwrap().1, Revision(9), "an older stale table is not taken");
+    *managers[0].kept.lock().unwrap() = kept(10);
+    sleep(secs(30)).await;
+    assert_eq!(in_use(&router).unwrap().1, Revision(10));
+
+    // After a failover that lost commits.
+    managers[1].table.send_replace(table(2, 3, owned(1, 2)));
+    managers[1].away.store(false, Ordering::SeqCst);
+    router.0.tables.refresh();
+    sleep(secs(1)).await;
+    assert_eq!(in_use(&router), Some((ManagerId::from_u128(2), Revision(3))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn w14_a_stale_table_never_replaces_one_from_a_leader() {
+    let scene = Scene::new(false, 1);
+    let router = scene.ready().await;
+    scene.away(true);
+    *scene.manager.kept.lock().unwrap() = Some(table(2, 9, owned(1, 9)));
+    sleep(secs(30)).await;
+    assert_eq!(in_use(&router), Some((ManagerId::from_u128(1), Revision(1))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn w14_the_stale_table_of_another_cluster_is_not_used() {
+    let settings = RouterSettings { cluster: Some(ClusterName::new("ours").unwrap()), ..RouterSettings::default() };
+    let router = Router::new(list(&[keeping(Some(table(1, 9, owned(0, 5))))]), nobody(), settings);
+    sleep(secs(30)).await;
+    assert!(router.not_ready().unwrap().contains("cluster.name"));
+}

@@ -9,7 +9,7 @@ use leasehold_model::membership::{
 use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::routing::{Pace, Update};
 use leasehold_model::{Address, ManagerId, Revision, ShardEpoch, Ttl};
-use leasehold_rpc::routing::Updates;
+use leasehold_rpc::routing::{LastRouting, Updates};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,8 @@ pub struct State {
     pub members: Members,
     /// Hosts whose calls fail.
     pub cut_off: BTreeSet<&'static str>,
+    /// It does not lead, and gives out its table as stale.
+    pub stands_by: bool,
     /// It knows no tunnels.
     pub old: bool,
     /// What gateways said, such as `g1 joins` or `g1 claims e0#1`.
@@ -90,6 +92,8 @@ impl Manager {
     fn reach(&self) -> Result<(), CallError> {
         if self.state.borrow().cut_off.contains(self.host) {
             Err(CallError::Unreachable("cut off".into()))
+        } else if self.state.borrow().stands_by {
+            Err(Refusal::NotLeader { leader: None }.into())
         } else {
             Ok(())
         }
@@ -102,7 +106,14 @@ impl leasehold_rpc::manager::Manager for Manager {
         self.reach().map(|()| self.state.borrow().routing())
     }
 
+    async fn last_routing(&self) -> Result<LastRouting, CallError> {
+        Ok(LastRouting { routing: self.state.borrow().routing(), age: Duration::ZERO })
+    }
+
     async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
+        if self.state.borrow().stands_by {
+            return Err(Refusal::NotLeader { leader: None }.into());
+        }
         let (states, host) = (WatchStream::new(self.state.subscribe()), self.host);
         Ok(states
             .filter(move |state| future::ready(!state.cut_off.contains(host)))

@@ -175,3 +175,22 @@ async fn w8_gateways_keep_their_tables_readiness_and_tunnels_for_minutes_without
     assert_eq!(gateways.each_ref().map(|it| it.shared.metrics.member.get()), [1, 1]);
     assert_eq!((world.manager.heard(), world.holder(0)), (vec![], Some(address("g1"))), "no new join or tunnel");
 }
+
+#[tokio::test(start_paused = true)]
+async fn w14_a_gateway_that_restarts_without_a_leader_takes_its_tunnels_back_and_joins_later() {
+    let world = World::default();
+    let before = world.gateway("g1").await;
+    world.executor(0, &["g1"]).await;
+    world.manager.change(|state| state.stands_by = true);
+    drop(before);
+    let gateway = world.gateway("g1").await;
+    sleep(60 * SECOND).await;
+    assert_eq!((gateway.joined().await, gateway.router().not_ready(), gateway.readiness()()), (Ok(()), None, None));
+    call(gateway.router(), 0, 0).await.unwrap();
+
+    world.manager.heard();
+    world.manager.change(|state| state.stands_by = false);
+    sleep(10 * SECOND).await;
+    assert_eq!(world.manager.heard()[0], "g1 joins");
+    assert!(!gateway.router().has_stale_table());
+}

@@ -1,0 +1,248 @@
+//! W12: the addresses of host names. A process remembers them, so that slow or failing DNS does not cut it off from its peers.
+//!
+//! Each new connection begins a look-up, and uses its answer if that comes quickly. Otherwise it uses the last addresses.
+//! Look-ups run on threads of their own, so one that outlasts its caller still serves the next.
+
+mod name;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use name::Name;
+
+use name::{Answer, SLOW};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+/// The most names that are remembered. The least recently used one makes room.
+const MAX_NAMES: usize = 16_384;
+/// The most look-ups that run at once. Further ones wait.
+const MAX_RUNNING: usize = 32;
+/// The least time between two warnings.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// Shared by all dialers, because the parts of a process call the same peers.
+static SYSTEM: LazyLock<Resolver> =
+    LazyLock::new(|| Resolver::new(|host| Ok((host, 0).to_socket_addrs()?.collect()), Refresh::DEFAULT));
+
+type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+
+/// How often a kept name is looked up again.
+#[derive(Clone, Copy)]
+struct Refresh {
+    after_answer: Duration,
+    after_failure: Duration,
+}
+
+impl Refresh {
+    const DEFAULT: Self = Self { after_answer: Duration::from_secs(30), after_failure: Duration::from_secs(5) };
+}
+
+/// See the module. Clones share their memory.
+#[derive(Clone)]
+pub(crate) struct Resolver(Arc<Shared>);
+
+struct Shared {
+    look_up: Box<LookUp>,
+    refresh: Refresh,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Each with the time of its last use.
+    names: BTreeMap<String, (Arc<Name>, Instant)>,
+    /// Look-ups that wait for a thread, each with the time when it was asked for. A name bounds its own.
+    queue: VecDeque<(Arc<Name>, Instant)>,
+    threads: usize,
+    /// Whether the thread that refreshes the kept names runs.
+    is_refreshing: bool,
+    warned: Option<Instant>,
+}
+
+/// Names that are looked up before they are needed, and refreshed until this is dropped.
+#[derive(Debug, Default)]
+#[must_use = "the names are refreshed only while this lives"]
+pub struct KeptNames(Vec<Arc<Name>>);
+
+impl Drop for KeptNames {
+    fn drop(&mut self) {
+        for name in &self.0 {
+            name.keepers.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Resolver {
+    /// The one that asks the operating system.
+    pub(super) fn system() -> Self {
+        SYSTEM.clone()
+    }
+
+    fn new(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static, refresh: Refresh) -> Self {
+        Self(Arc::new(Shared { look_up: Box::new(look_up), refresh, state: Mutex::default() }))
+    }
+
+    /// Begins a look-up, and returns once `host` has addresses to try.
+    pub(super) async fn resolve(&self, host: &str) -> io::Result<Arc<Name>> {
+        let name = self.state().name(host)?;
+        self.begin(&name);
+        name.resolved().await?;
+        Ok(name)
+    }
+
+    /// Why `host` has no addresses, if it has none.
+    pub(super) fn unresolved(&self, host: &str) -> Option<String> {
+        self.state().names.get(host)?.0.unresolved()
+    }
+
+    pub(super) fn keep<'a>(&self, hosts: impl Iterator<Item = &'a str>) -> KeptNames {
+        let mut kept = KeptNames::default();
+        for host in hosts {
+            // Without room, the first connection reports it.
+            let Ok(name) = self.state().name(host) else { continue };
+            name.keepers.fetch_add(1, Ordering::Relaxed);
+            self.begin_if_due(&name);
+            kept.0.push(name);
+        }
+        let mut state = self.state();
+        if !kept.0.is_empty() && !state.is_refreshing {
+            let spawned = self.spawn("leasehold-names", Self::refresh_kept);
+            state.is_refreshing =
+                spawned.inspect_err(|error| tracing::warn!(%error, "DNS names cannot be refreshed")).is_ok();
+        }
+        kept
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn spawn(&self, thread: &str, run: fn(&Self)) -> io::Result<()> {
+        let resolver = self.clone();
+        thread::Builder::new().name(thread.to_owned()).spawn(move || run(&resolver)).map(drop)
+    }
+
+    /// Runs until no name is kept.
+    fn refresh_kept(&self) {
+        loop {
+            thread::sleep(self.0.refresh.after_failure);
+            let mut state = self.state();
+            let kept: Vec<_> = state.names.values().filter(|it| it.0.is_kept()).map(|it| Arc::clone(&it.0)).collect();
+            if kept.is_empty() {
+                state.is_refreshing = false;
+                return;
+            }
+            drop(state);
+            kept.iter().for_each(|name| self.begin_if_due(name));
+        }
+    }
+
+    fn begin_if_due(&self, name: &Arc<Name>) {
+        if !name.was_answered_within(self.0.refresh.after_answer) {
+            self.begin(name);
+        }
+    }
+
+    fn begin(&self, name: &Arc<Name>) {
+        if let Some(waited) = name.waited().filter(|waited| *waited >= SLOW) {
+            self.warn_of_slowness(name, waited);
+        }
+        let Some(asked) = name.ask() else { return };
+        let mut state = self.state();
+        // While DNS hangs, the refreshes of many hosts must not hold up a manager's name or a caller who has nothing.
+        if name.is_kept() || name.addresses().is_empty() {
+            state.queue.push_front((Arc::clone(name), asked));
+        } else {
+            state.queue.push_back((Arc::clone(name), asked));
+        }
+        if state.threads == MAX_RUNNING {
+            return;
+        }
+        match self.spawn("leasehold-dns", Self::work) {
+            Ok(()) => state.threads += 1,
+            // A thread that runs takes the look-up later.
+            Err(_) if state.threads > 0 => {}
+            Err(error) => {
+                for (name, asked) in state.queue.drain(..) {
+                    name.answer(asked, Err(format!("cannot start a thread: {error}")));
+                }
+            }
+        }
+    }
+
+    /// Runs look-ups until none waits.
+    fn work(&self) {
+        loop {
+            let mut state = self.state();
+            let Some((name, asked)) = state.queue.pop_front() else {
+                state.threads -= 1;
+                return;
+            };
+            drop(state);
+            let answer: Answer = match (self.0.look_up)(&name.host) {
+                Ok(addresses) if addresses.is_empty() => Err("it has no address".to_owned()),
+                answer => answer.map_err(|error| error.to_string()),
+            };
+            match &answer {
+                // Whoever dials a name without addresses gets the failure as an error.
+                Err(_) if name.addresses().is_empty() && !name.has_failed() => {}
+                Err(error) if self.may_warn() => {
+                    let remembered = name.addresses().len();
+                    tracing::warn!(
+                        host = name.host,
+                        error,
+                        remembered,
+                        "a DNS look-up failed; remembered addresses stay in use"
+                    );
+                }
+                Ok(_) if asked.elapsed() >= SLOW => self.warn_of_slowness(&name, asked.elapsed()),
+                Ok(_) | Err(_) => {}
+            }
+            name.answer(asked, answer);
+        }
+    }
+
+    fn warn_of_slowness(&self, name: &Name, waited: Duration) {
+        if self.may_warn() {
+            let remembered = name.addresses().len();
+            tracing::warn!(
+                host = name.host,
+                ?waited,
+                remembered,
+                "a DNS look-up is slow; remembered addresses stay in use"
+            );
+        }
+    }
+
+    fn may_warn(&self) -> bool {
+        let mut state = self.state();
+        let is_due = state.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY);
+        if is_due {
+            state.warned = Some(Instant::now());
+        }
+        is_due
+    }
+}
+
+impl State {
+    fn name(&mut self, host: &str) -> io::Result<Arc<Name>> {
+        if let Some((name, used)) = self.names.get_mut(host) {
+            *used = Instant::now();
+            return Ok(Arc::clone(name));
+        }
+        if self.names.len() >= MAX_NAMES {
+            // Whatever keeps, dials or looks up a name holds it.
+            let unused = self.names.iter().filter(|(_, (name, _))| Arc::strong_count(name) == 1);
+            let full = || io::Error::other(format!("no DNS look-up of {host}: {MAX_NAMES} other names are in use"));
+            let oldest = unused.min_by_key(|(_, (_, used))| *used).ok_or_else(full)?.0.clone();
+            self.names.remove(&oldest);
+        }
+        let name = Arc::new(Name::new(host));
+        self.names.insert(host.to_owned(), (Arc::clone(&name), Instant::now()));
+        Ok(name)
+    }
+}
