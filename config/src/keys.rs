@@ -160,6 +160,13 @@ key!(
     "With PostgreSQL: whether further managers stand by. Otherwise a second one exits. etcd always has standbys."
 );
 key!(
+    CHECK_JOIN_TOKENS,
+    "leadership.check_join_tokens",
+    Kind::OneOf(&["false", "true"]),
+    "true",
+    "Whether a starting manager exits if it shares no join token with a live one. Switch it off to replace a leaked token."
+);
+key!(
     LEADER_LEASE_TTL,
     "leadership.leader_lease_ttl",
     Kind::Duration { min: Duration::from_secs(2), max: HOUR },
@@ -478,6 +485,7 @@ pub(crate) static MANAGER: &[&Key] = &[
     &LEADER_LEASE_TTL,
     &STANDBY_GRPC,
     &LEADERSHIP_ADDRESS,
+    &CHECK_JOIN_TOKENS,
     &crate::witness::DEMOTION_TIME,
     &crate::witness::MANAGERS,
     &crate::witness::LEASE,

@@ -63,6 +63,11 @@ const OF_ETCD: &[&Key] = &[
     &keys::STORE_KEY_FILE,
 ];
 
+/// `true` also for a binary whose `known` keys lack it.
+pub(crate) fn read_check_join_tokens(reader: &mut Reader, known: &[&Key]) -> bool {
+    !known.contains(&&keys::CHECK_JOIN_TOKENS) || reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes)
+}
+
 impl Leadership {
     /// Reads every key; `None` for a manager that runs alone. Warns of each key that does nothing.
     pub(crate) fn read(reader: &mut Reader, store: &StorageUrl, listen: Listen, lease: &Lease) -> Option<Self> {

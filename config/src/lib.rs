@@ -104,6 +104,8 @@ pub struct Loaded<T> {
     pub placement: leasehold_model::plan::Settings,
     /// `[witness]` and `leadership.demotion_time` of a manager, if `witness.managers` is set.
     pub witnesses: Option<leasehold_model::witness::Settings>,
+    /// `leadership.check_join_tokens` of a manager.
+    pub check_join_tokens: bool,
     /// `executor.stop_drain`.
     pub stop_drain: std::time::Duration,
     /// `cluster.service` of a manager.
@@ -136,6 +138,7 @@ impl<T> From<T> for Loaded<T> {
             placement,
             stop_drain,
             witnesses: None,
+            check_join_tokens: true,
             service: None,
             security,
             tunnels: None,
@@ -174,6 +177,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let placement = placement::read(&mut reader, T::keys());
     let stop_drain = placement::read_stop_drain(&mut reader, T::keys());
     let witnesses = witness::read(&mut reader, T::keys());
+    let check_join_tokens = leadership::read_check_join_tokens(&mut reader, T::keys());
     let service = service::read(&mut reader, T::keys());
     let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
@@ -197,6 +201,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
         placement,
         stop_drain,
         witnesses,
+        check_join_tokens,
         service,
         security,
         tunnels,

@@ -54,7 +54,7 @@ const MAX_AVOIDED: usize = 8;
 #[derive(Clone)]
 enum Link {
     /// Over the network: the client keeps the deadline, and tells a call that never left from one that was not answered.
-    Remote(ManagerClient),
+    Remote(Arc<ManagerClient>),
     /// Anything else.
     Given(Arc<dyn Manager>),
 }
@@ -65,7 +65,7 @@ impl Link {
         F: Future<Output = Result<T, CallError>>,
     {
         match self {
-            Self::Remote(client) => call(Arc::new(client.clone().deadline(within))).await,
+            Self::Remote(client) => call(Arc::new(ManagerClient::clone(client).deadline(within))).await,
             Self::Given(manager) => timeout(within, call(Arc::clone(manager)))
                 .await
                 .unwrap_or_else(|_| Err(CallError::Unknown(format!("no answer within {within:?}")))),
@@ -133,7 +133,10 @@ impl Managers {
         let dialer = Arc::new(ManagerDialer::new(dialer, addresses));
         Self {
             dialer: Some(Arc::clone(&dialer)),
-            ..Self::new(addresses, Box::new(move |address| Link::Remote(ManagerClient::new(dialer.dial(address)))))
+            ..Self::new(
+                addresses,
+                Box::new(move |address| Link::Remote(ManagerClient::new(dialer.dial(address)).into())),
+            )
         }
     }
 

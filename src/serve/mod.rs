@@ -6,6 +6,7 @@ mod door;
 pub(crate) mod election_store;
 pub mod executor;
 pub(crate) mod gateway;
+mod join_tokens;
 pub mod manager;
 pub mod replica;
 mod servers;

@@ -5,6 +5,7 @@
 
 use super::door::Door;
 use super::election_store::ElectionStore;
+use super::join_tokens::TokenCheck;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
@@ -95,6 +96,9 @@ impl ReplicaProcess {
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
         let mut servers = Servers::default();
         let (elections, roster) = store.elections(store_thread(&servers)?, loaded.witnesses.as_ref()).await?;
+        let check = TokenCheck::new(loaded, security, &address, elections, Arc::clone(&roster));
+        let (elections, checking) = check.start(servers.shutdown());
+        servers.spawn(checking);
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.
@@ -137,7 +141,7 @@ impl ReplicaProcess {
             StandbyGrpc::Redirect => {
                 let keeper = TableKeeper::new(config.cluster.clone(), address, witnesses, dialer);
                 let front = front.with_table(keeper.table());
-                servers.spawn(keeper.run(standing, servers.shutdown()));
+                servers.spawn_until_stop(keeper.run(standing));
                 let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
                 servers.serve("gRPC", server.serve(grpc_listener, servers.shutdown()));
             }

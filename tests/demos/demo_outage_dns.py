@@ -71,10 +71,11 @@ class NamedCluster(OutageCluster):
 
 
 def slow_dns(trial: Trial) -> None:
-    """Name look-ups take 1.2 s, and the leader is restarted. Then they get no answer, and the next leader is."""
+    """Name look-ups take 1.2 s, and two leaders are restarted in turn. Then they get no answer, and a third one is."""
     hosts, cluster = trial.start_hosts(), trial.cluster
     assert isinstance(cluster, NamedCluster)
-    for delay, fault in ((SLOW_S, "slow"), (None, "silent")):
+    # The first successor may be a manager to which the hosts are still connected.
+    for delay, fault in ((SLOW_S, "slow"), (SLOW_S, "still slow"), (None, "silent")):
         cluster.dns.delay, queries, leader = delay, cluster.dns.queries, cluster.await_leader()
         trial.say(f"DNS is {fault}; restarting {leader}")
         cluster.stop(leader)

@@ -18,10 +18,11 @@ fn w14_a_gateway_starts_without_a_leader_also_after_each_manager_was_restarted()
     let _executor = cluster.place.executor(&all, "agents", &[JOIN]);
     let status = || manager_command(&cluster.place, "status --manager", &[&all, JOIN]).status.success();
     let call = |gateway: &mut Process| {
-        let output = executor_command(&cluster.place, "invoke counter/a increment --gateway", &[&gateway.address()]);
+        let address = gateway.logged("routing", "grpc");
+        let output = executor_command(&cluster.place, "invoke counter/a increment --gateway", &[&address]);
         assert!(output.status.success(), "{}", text(&output.stderr));
     };
-    let has_no_table = |manager: &str| {
+    let finds_no_leader = |manager: &str| {
         let output = manager_command(&cluster.place, "shards --manager", &[manager, JOIN]);
         !output.status.success()
     };
@@ -29,7 +30,7 @@ fn w14_a_gateway_starts_without_a_leader_also_after_each_manager_was_restarted()
     call(&mut gateway(&cluster.place, &all, &[JOIN]));
 
     cluster.store.stop();
-    wait_for("the leadership to end", || has_no_table(&all).then_some(()));
+    wait_for("the leadership to end", || finds_no_leader(&all).then_some(()));
     let mut last = None;
     for (manager, address) in managers.iter_mut().zip(&addresses) {
         manager.kill();

@@ -59,16 +59,8 @@ impl TableKeeper {
         self.table.clone()
     }
 
-    /// Keeps the table until `stop`, or the end of the election.
-    pub async fn run(self, status: watch::Receiver<LeaderStatus>, stop: impl Future<Output = ()>) {
-        tokio::select! {
-            biased;
-            () = stop => {}
-            () = self.follow_election(status) => {}
-        }
-    }
-
-    async fn follow_election(&self, mut status: watch::Receiver<LeaderStatus>) {
+    /// Keeps the table until the election ends.
+    pub async fn run(self, mut status: watch::Receiver<LeaderStatus>) {
         let mut changed = Ok(());
         while changed.is_ok() {
             let now = status.borrow_and_update().clone();

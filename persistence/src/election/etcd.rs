@@ -4,6 +4,7 @@
 //!
 //! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with `{"address":"HOST:PORT","format":3}`.
 
+mod join_tokens;
 mod roster;
 
 pub use roster::EtcdRoster;

@@ -24,6 +24,7 @@ use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::report::{ManagerStatus, StoreMember};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The election of one cluster.
 #[async_trait]
@@ -79,7 +80,22 @@ pub struct Findings {
     pub notes: Vec<String>,
 }
 
-/// Who takes part in an election, and how its store is doing. No lease depends on it. Every question ends within a second.
+/// The join tokens of one live manager.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct JoinTokens {
+    /// Where that manager is reached.
+    pub address: Address,
+    /// One for each token. They can only be compared.
+    pub fingerprints: Vec<String>,
+}
+
+impl JoinTokens {
+    /// How long an entry lasts that is not renewed.
+    pub const LISTED_FOR: Duration = Duration::from_secs(4);
+}
+
+/// Who takes part in an election, and how its store is doing. No lease depends on it. Every question ends within a second, but
+/// listing and reading join tokens may take as long as any call to the store.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
     /// Lists the manager at `address` until `stop`, then removes it.
@@ -102,6 +118,24 @@ pub trait Roster: Send + Sync + 'static {
     /// # Errors
     /// As [`Roster::managers`].
     async fn has_older_manager(&self) -> Result<bool, Error>;
+
+    /// Lists this process's join tokens for [`JoinTokens::LISTED_FOR`], in place of those that it listed before.
+    ///
+    /// # Errors
+    /// When they may not be listed.
+    async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error>;
+
+    /// Removes this process's entry, if it has one.
+    ///
+    /// # Errors
+    /// When it may stay until its time is over.
+    async fn unlist_join_tokens(&self) -> Result<(), Error>;
+
+    /// The entries of all managers, this one included.
+    ///
+    /// # Errors
+    /// As [`Roster::managers`].
+    async fn join_tokens(&self) -> Result<Vec<JoinTokens>, Error>;
 
     /// The members of the store, each with how it answers now.
     async fn members(&self) -> Vec<StoreMember>;

@@ -14,8 +14,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
+use tokio::time::Instant;
 
 /// The most names that are remembered. The least recently used one makes room.
 const MAX_NAMES: usize = 16_384;

@@ -26,6 +26,7 @@ pub use tokens::TokenKind;
 
 use files::Watched;
 use leasehold_credentials::File;
+use leasehold_model::ClusterName;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tls::Tls;
@@ -186,6 +187,12 @@ impl Security {
     #[must_use]
     pub fn accepts(&self, kind: TokenKind, token: &[u8]) -> bool {
         self.tokens(kind).is_some_and(|tokens| tokens.current().contains(token))
+    }
+
+    /// A fingerprint of each current join token. Keep them in the managers' store only: a weak token can be guessed from one.
+    #[must_use]
+    pub fn join_token_fingerprints(&self, cluster: &ClusterName) -> Vec<String> {
+        self.tokens(TokenKind::Join).map(|tokens| tokens.current().fingerprints(cluster.as_str())).unwrap_or_default()
     }
 
     /// Whether a request has a valid join token.

@@ -2,8 +2,10 @@
 
 use super::files::Watched;
 use super::{Error, SecuritySettings};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_credentials::{Content, File};
 use ring::digest::{Digest, SHA256, digest};
+use ring::hmac;
 use subtle::{Choice, ConstantTimeEq};
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -14,6 +16,8 @@ const MAX_TOKENS: usize = 256;
 const MAX_LENGTH: usize = 1024;
 /// A shorter token gets a warning.
 const SAFE_LENGTH: usize = 16;
+/// Bytes of a fingerprint: enough to tell tokens apart.
+const FINGERPRINT: usize = 9;
 const BEARER: &[u8] = b"Bearer ";
 static JOIN_HEADER: HeaderName = HeaderName::from_static("leasehold-join-token");
 pub(super) static ADMIN_HEADER: HeaderName = HeaderName::from_static("leasehold-admin-token");
@@ -119,6 +123,14 @@ impl Tokens {
     pub(super) fn contains(&self, token: &[u8]) -> bool {
         let given = digest(&SHA256, token);
         self.digests.iter().fold(Choice::from(0), |found, known| found | known.as_ref().ct_eq(given.as_ref())).into()
+    }
+
+    /// The same token has another fingerprint under another `salt`.
+    pub(super) fn fingerprints(&self, salt: &str) -> Vec<String> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, salt.as_bytes());
+        let fingerprint =
+            |digest: &Digest| BASE64_STANDARD.encode(&hmac::sign(&key, digest.as_ref()).as_ref()[..FINGERPRINT]);
+        self.digests.iter().map(fingerprint).collect()
     }
 
     pub(super) fn header_value(&self, kind: TokenKind) -> HeaderValue {

@@ -11,3 +11,4 @@ mod routes;
 mod stores;
 mod streams;
 mod transition;
+mod two_clusters;

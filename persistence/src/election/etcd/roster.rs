@@ -3,9 +3,10 @@
 //! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops cleanly. A key without a
 //! place in the election's queue is therefore a manager that vanished, and any later leader can report it until that lease ends.
 
+use super::join_tokens::{self, TokenEntry};
 use super::{EtcdElections, FORMAT, Place, repeatable};
 use crate::cluster::Error;
-use crate::election::{Elections, Roster};
+use crate::election::{Elections, JoinTokens, Roster};
 use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
 use async_trait::async_trait;
 use etcd_client::{GetOptions, Member, PutOptions, ResponseHeader, SortOrder, SortTarget};
@@ -30,6 +31,7 @@ pub struct EtcdRoster {
     elections: EtcdElections,
     /// One connection for each configured endpoint. Credentials go to no other address.
     endpoints: Vec<EtcdConnection>,
+    tokens: TokenEntry,
 }
 
 /// The value of a manager's key.
@@ -53,7 +55,8 @@ impl EtcdRoster {
         let single =
             |url: &String| EtcdConnection::lazy(EtcdOptions { endpoints: vec![url.clone()], ..options.clone() });
         let endpoints = options.endpoints.iter().map(single).collect::<Result<_, _>>()?;
-        Ok(Self { elections: EtcdElections::new(EtcdConnection::lazy(options.clone())?, cluster), endpoints })
+        let elections = EtcdElections::new(EtcdConnection::lazy(options.clone())?, cluster);
+        Ok(Self { elections, endpoints, tokens: TokenEntry::default() })
     }
 
     fn keys(&self) -> String {
@@ -91,6 +94,13 @@ impl EtcdRoster {
     {
         let calls: Vec<_> = self.endpoints.iter().map(call).map(Box::pin).collect();
         bounded(select_ok(calls)).await.map(|(answer, _)| answer)
+    }
+
+    async fn revoke(&self, lease: CandidacyId) -> Result<(), Error> {
+        let revoked = self.on_any_endpoint(|connection| async move {
+            EtcdElections::new(connection.clone(), self.elections.cluster.clone()).leave(lease).await
+        });
+        revoked.await
     }
 
     async fn addresses(&self, keys: &str) -> Result<Vec<Address>, Error> {
@@ -149,10 +159,7 @@ impl Roster for EtcdRoster {
             () = stop => {}
         }
         let Some((id, _)) = lease else { return };
-        let revoked = self.on_any_endpoint(|connection| async move {
-            EtcdElections::new(connection.clone(), self.elections.cluster.clone()).leave(id).await
-        });
-        if let Err(error) = revoked.await {
+        if let Err(error) = self.revoke(id).await {
             tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
         }
     }
@@ -182,6 +189,19 @@ impl Roster for EtcdRoster {
 
     async fn has_older_manager(&self) -> Result<bool, Error> {
         Ok(self.places(&self.elections.queue()).await?.iter().any(|place| place.format < FORMAT))
+    }
+
+    async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error> {
+        self.tokens.renew(&self.elections, tokens).await
+    }
+
+    async fn unlist_join_tokens(&self) -> Result<(), Error> {
+        let Some(lease) = self.tokens.take().await else { return Ok(()) };
+        self.revoke(lease).await
+    }
+
+    async fn join_tokens(&self) -> Result<Vec<JoinTokens>, Error> {
+        join_tokens::read(&self.elections, MAX_MANAGERS).await
     }
 
     async fn members(&self) -> Vec<StoreMember> {

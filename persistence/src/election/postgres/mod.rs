@@ -4,6 +4,7 @@
 //! keepalive is a committed heartbeat. The server ends the session of a leader that says nothing for the ttl, which frees the lock.
 
 mod database;
+mod join_tokens;
 mod observation;
 mod probe;
 mod reserve;

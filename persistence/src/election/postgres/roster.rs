@@ -5,10 +5,11 @@
 
 use super::PostgresOptions;
 use super::database::{Database, Link};
+use super::join_tokens::TokenTable;
 use super::observation::Observation;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
 use crate::cluster::Error;
-use crate::election::{Findings, Roster};
+use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
@@ -29,6 +30,7 @@ const PROBES_KEPT_FOR: Duration = Duration::from_millis(500);
 pub struct PostgresRoster {
     database: Arc<Database>,
     link: Link,
+    tokens: TokenTable,
     probes: Mutex<Option<(Instant, Vec<Probe>)>>,
 }
 
@@ -80,7 +82,8 @@ impl PostgresRoster {
     }
 
     pub(super) fn of(database: Arc<Database>) -> Self {
-        Self { link: Link::new(Arc::clone(&database)), database, probes: Mutex::default() }
+        let (link, tokens) = (Link::new(Arc::clone(&database)), TokenTable::new(Arc::clone(&database)));
+        Self { link, tokens, database, probes: Mutex::default() }
     }
 
     fn cluster(&self) -> &str {
@@ -169,6 +172,18 @@ impl Roster for PostgresRoster {
     /// Every build that has this election reads the present format.
     async fn has_older_manager(&self) -> Result<bool, Error> {
         Ok(false)
+    }
+
+    async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error> {
+        self.tokens.renew(&self.link, tokens).await
+    }
+
+    async fn unlist_join_tokens(&self) -> Result<(), Error> {
+        bounded(self.tokens.remove(&self.link)).await
+    }
+
+    async fn join_tokens(&self) -> Result<Vec<JoinTokens>, Error> {
+        self.tokens.read(&self.link).await
     }
 
     async fn members(&self) -> Vec<StoreMember> {

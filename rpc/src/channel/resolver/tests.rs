@@ -131,7 +131,7 @@ async fn w12_a_failed_or_slow_first_look_up_is_reported_as_dns() {
     assert!(error.contains("the DNS look-up of peer.test failed: no such name"), "{error}");
 
     dns.change(|zone| (zone.ip, zone.is_held) = (Some("127.0.0.1"), true));
-    let client = ManagerClient::new(dialer.dial(&"other.test:1".parse().unwrap()));
+    let client = ManagerClient::new(dialer.dial(&address.as_str().replace("peer", "other").parse().unwrap()));
     let error = client.deadline(Duration::from_millis(200)).routing().await.unwrap_err();
     let is_dns = |why: &str| why.contains("the DNS look-up of other.test has no answer yet");
     assert!(matches!(&error, CallError::Unreachable(why) if is_dns(why)), "{error}");
