@@ -42,6 +42,7 @@ def former_primary_returns(trial: Trial) -> None:
     wait_for("a leader on the promoted server", lambda: "timeline 2" in cluster.operate("status").stdout, RECOVERY_S, 1)
     await_calm(trial)
     moved = min(trial.ownership.served(first))
+    cluster.order("rebalance", "pause")  # No other shard may move in return.
     cluster.order("move", moved, "--to", second)
     wait_for("the move", lambda: moved in trial.ownership.served(second))
     for manager in MANAGERS:
