@@ -59,10 +59,10 @@ fn w11_restarted_managers_refuse_the_former_primary_until_an_operator_accepts_it
 
     // No leader can tell the restarted witnesses the timeline, and there is no host that could.
     promoted.stop();
-    for at in 0..3 {
-        managers[at].kill();
-        managers[at] = cluster.manager(at);
-        managers[at].wait_for_log("this witness has learnt the timelines of the others");
+    for (at, manager) in managers.iter_mut().enumerate() {
+        manager.kill();
+        *manager = cluster.manager(at);
+        manager.wait_for_log("this witness has learnt the timelines of the others");
     }
     cluster.replicas.store.start_again();
     cluster.wait_for_status("PostgreSQL has gone back to timeline 1, but leases were granted on timeline 2");
