@@ -58,6 +58,15 @@ fn an_assignment_goes_on_after_a_stall_only_if_its_holder_kept_it_all_along() {
     assert!(violation.is_none() && unreached.is_empty(), "{violation:#?}, {unreached:?}");
 }
 
+/// W9 and W11, in the first orders of what walks rarely reach.
+#[test]
+fn lost_registrations_and_former_primaries_leave_one_owner() {
+    for scenario in ["witness lost registration", "witness earlier timeline", "witness eras"] {
+        let Report { violation, unreached, .. } = explore(scenario, None, 200);
+        assert!(violation.is_none() && unreached.is_empty(), "{scenario}: {violation:#?}, {unreached:?}");
+    }
+}
+
 /// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make model-bugs` plants the rest.
 #[test]
 fn planted_bugs_are_found_by_the_invariant_that_they_break() {

@@ -70,7 +70,7 @@ pub const ALL: &[Scenario] = &[
         name: "witness timeline walks",
         text: "the same while the store fails over, loses commits, has two leaders and goes back",
         extra: Extra::Timelines,
-        reach: &[Extended, MoveLost, Reconciled, Outranked, Healed],
+        reach: &[Extended, MoveLost, Reconciled, Healed],
         ..WALKS
     },
     Scenario {
