@@ -100,7 +100,7 @@ impl ManagerFront {
         Self { witness: Some(Arc::new(witness)), ..self }
     }
 
-    /// Gives out `table` to those who accept a stale one, while this process does not lead.
+    /// Gives out `table` to those who accept a stale one, while this process has no table as a leader.
     #[must_use]
     pub fn with_table(self, table: KeptTable) -> Self {
         Self { table, ..self }
@@ -162,10 +162,9 @@ impl Manager for ManagerFront {
     }
 
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
-        match self.leadership() {
-            Ok(leadership) => leadership.handle.last_routing().await,
-            Err(not_leader) => self.table.get().ok_or(not_leader),
-        }
+        // A leader on a doubtful timeline gives out no table of its own.
+        let own = async { self.leadership()?.handle.last_routing().await };
+        own.await.or_else(|refusal| self.table.get().ok_or(refusal))
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
