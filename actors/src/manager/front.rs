@@ -162,7 +162,7 @@ impl Manager for ManagerFront {
     }
 
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
-        // A leader on a doubtful timeline gives out no table of its own.
+        // A leader on an earlier timeline gives out no table of its own.
         let own = async { self.leadership()?.handle.last_routing().await };
         own.await.or_else(|refusal| self.table.get().ok_or(refusal))
     }

@@ -89,12 +89,6 @@ impl ManagerHandle {
         Arc::clone(&self.published.borrow())
     }
 
-    /// The same, unless gateways must not route by it.
-    fn routable(&self) -> Result<Arc<Published>, CallError> {
-        let published = self.published();
-        published.refusal.clone().map_or(Ok(published), |refusal| Err(refusal.into()))
-    }
-
     /// What has moved.
     #[must_use]
     pub const fn shared_history(&self) -> &SharedHistory {
@@ -222,7 +216,11 @@ impl Manager for ManagerHandle {
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
-        Ok(self.members.routing(&*self.routable()?))
+        let published = self.published();
+        match &published.refusal {
+            Some(refusal) if published.is_outranked => Err(refusal.clone().into()),
+            Some(_) | None => Ok(self.members.routing(&published)),
+        }
     }
 
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
@@ -230,7 +228,7 @@ impl Manager for ManagerHandle {
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.routable().map(|_| self.feeds.watch(pace))
+        self.published().refusal.clone().map_or_else(|| Ok(self.feeds.watch(pace)), |refusal| Err(refusal.into()))
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {

@@ -134,7 +134,7 @@ impl TimelineGuard {
 }
 
 impl Leader {
-    /// Why this leader grants nothing and gives out no routing table, if its timeline is the reason.
+    /// Why this leader grants nothing, if its timeline is the reason.
     #[must_use]
     pub fn timeline_refusal(&self) -> Option<Refusal> {
         let why = super::reconciliation::obstacle(&self.guard, self.reconciliation.as_ref(), self.active)?;

@@ -17,8 +17,10 @@ pub struct Published {
     pub state: Arc<ClusterState>,
     /// The latest failures up to that state.
     pub failures: Failures,
-    /// Why gateways must not route by this state: it may be older than the tables that they have.
+    /// Why gateways must not follow this leader: its state may be older than the tables that they have.
     pub refusal: Option<Refusal>,
+    /// Whether it is known to be older. Then nobody gets its table.
+    pub is_outranked: bool,
     table: Mutex<Weak<RoutingTable>>,
 }
 
@@ -26,13 +28,14 @@ impl Published {
     /// Publishes `state` in the name of `manager`.
     #[must_use]
     pub const fn new(manager: ManagerId, state: Arc<ClusterState>, failures: Failures) -> Self {
-        Self { manager, state, failures, refusal: None, table: Mutex::new(Weak::new()) }
+        Self { manager, state, failures, refusal: None, is_outranked: false, table: Mutex::new(Weak::new()) }
     }
 
     /// What `leader` publishes of `state`.
     #[must_use]
     pub fn by(leader: &Leader, state: Arc<ClusterState>) -> Self {
-        Self { refusal: leader.timeline_refusal(), ..Self::new(leader.manager(), state, leader.failures().clone()) }
+        let (refusal, is_outranked) = (leader.timeline_refusal(), leader.guard.is_outranked());
+        Self { refusal, is_outranked, ..Self::new(leader.manager(), state, leader.failures().clone()) }
     }
 
     /// The routing table of this state.
