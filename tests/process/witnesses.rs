@@ -68,6 +68,6 @@ fn c7_may_restart_answers_for_a_witness_also_without_a_leader() {
     third.kill();
     answers(&addresses[1], 503, &format!("no: witness {} does not answer", addresses[2]));
     answers(&addresses[2], 200, "yes");
-    answers("stranger:1", 503, "no: the managers cannot be listed");
+    answers("stranger:1", 503, "no: stranger:1 is not in witness.managers");
     answers("no-port", 400, "manager");
 }

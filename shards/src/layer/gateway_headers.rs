@@ -26,8 +26,9 @@ pub(super) fn take(head: &mut Parts) -> Option<Forwarded> {
 
 /// F9: the service must not get a request with two keys, of which a check may have seen the other.
 pub(super) fn check_routed_by(key: String, head: &Parts) -> Result<String, InvalidValue> {
+    const ACCEPTED: &str = "the key that the service reads; check the gateway's route.key and route.trust_key_header";
     match EncodedKey::in_header(&head.headers).map(EncodedKey::decode).transpose()? {
-        Some(other) if other != key => Err(InvalidValue::new("leasehold-key", other, "the key that the service reads")),
+        Some(other) if other != key => Err(InvalidValue::new("leasehold-key", other, ACCEPTED)),
         Some(_) | None => Ok(key),
     }
 }

@@ -103,7 +103,11 @@ impl ManagerFront {
         }
         let managers = match self.roster.as_ref()?.managers().await {
             Ok(managers) => managers,
-            Err(error) => return Some(format!("the managers cannot be listed: {error}")),
+            Err(error) => {
+                return Some(format!(
+                    "{manager} is not in witness.managers, and the managers cannot be listed: {error}"
+                ));
+            }
         };
         let (own, others): (Vec<_>, Vec<_>) = managers.iter().partition(|it| it.address == *manager);
         if own.is_empty() {

@@ -193,7 +193,10 @@ class ShardMiddleware:
         """F9: the application must not get a request with two keys, of which a check may have seen the other."""
         key = self._key(scope) if self._key else None
         if key is not None and request.is_from_gateway and gateway_key(scope) not in (None, key):
-            raise BadKey("leasehold-key: it differs from the key that the service reads; expected the same key")
+            raise BadKey(
+                "leasehold-key: it differs from the key that the service reads; "
+                "check the gateway's route.key and route.trust_key_header"
+            )
         return key
 
     async def _serve(self, scope: Scope, receive: Receive, reply: Reply, request: Request) -> None:

@@ -155,7 +155,10 @@ export class ShardMiddleware<State> {
     const key = this.#key(request);
     // F9: the application must not get a request with two keys, of which a check may have seen the other.
     if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
-      throw new InvalidKey("leasehold-key: it differs from the key that the service reads; expected the same key");
+      throw new InvalidKey(
+        "leasehold-key: it differs from the key that the service reads; " +
+          "check the gateway's route.key and route.trust_key_header",
+      );
     }
     exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
     if (key === undefined) return exchange.begin(callListeners);

@@ -1,7 +1,7 @@
 //! Work that is stopped until an operator retries it.
 
 use super::Marks;
-use super::rules::{History, LONE_CRASHES};
+use super::rules::History;
 use leasehold_model::problem::{ObjectName, Problem};
 use leasehold_shards::extension::report;
 use std::sync::Arc;
@@ -11,10 +11,9 @@ impl Marks {
     pub(super) async fn await_retry(self, key: Arc<str>) {
         let (object, work) = (ObjectName { kind: self.kind.to_string(), key: key.to_string() }, self.work.as_str());
         let (kind, retry) = (&*self.kind, object.retry_command());
-        tracing::error!(work, kind, key = &*key, retry, "a callback keeps ending its process, and is stopped");
-        let advice =
-            format!("{LONE_CRASHES} processes ended while its callback ran as the only suspect. Fix the cause");
-        let problem = report(self.lease(), Problem::new(&format!("{work} stopped"), Some(object), &advice, true));
+        tracing::error!(work, kind, key = &*key, %retry, "a callback keeps ending its process, and is stopped");
+        let advice = "its callback keeps ending processes, also when it runs as the only suspect. Fix the cause";
+        let problem = report(self.lease(), Problem::new(&format!("{work} stopped"), Some(object), advice, true));
         let stopped = self.storage.metrics.alarms_stopped.get_or_create(&[("kind", self.kind.clone())]).clone();
         stopped.inc();
         let is_retried = tokio::select! {
