@@ -168,6 +168,71 @@ async def k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused(i
         assert f"state.{path}.new" in warning and "order 'a'" in warning and "strict" in warning
 
 
+def line(order, sku, **fields):
+    return (LineModel if isinstance(order, BaseModel) else Line)(sku=sku, **fields)
+
+
+def next_in_queue(order):
+    del order.lines[0]
+    order.lines.append(line(order, "d"))
+
+
+@both
+@pytest.mark.parametrize(
+    ("block", "expected"),
+    [
+        (next_in_queue, {"lines": ["b", "twin", None]}),
+        (lambda it: setattr(it, "lines", [line(it, "d"), *it.lines[:2]]), {"lines": [None, "a", "b"]}),
+        (lambda it: it.lines.__setitem__(1, line(it, "b", id=8)), {"lines": ["a", None, "twin"]}),
+        (lambda it: it.saved.clear() or next_in_queue(it), {"lines": ["b", "twin", None], "saved": {}}),
+        (lambda it: it.saved.clear() or it.saved.update({2: line(it, "d")}), {"saved": {"2": None}}),
+        (lambda it: it.saved.update({1: it.lines.pop()}), {"lines": ["a", "b"], "saved": {"1": "twin"}}),
+    ],
+)
+async def k11_removing_one_record_and_adding_another_is_no_loss(initial, block, expected):
+    async with stored(initial, ROW, strict=True) as shop:
+        await change(shop, block)
+        assert carried(shop.stored()) == CARRIED | expected
+
+
+@both
+async def k11_a_changed_copy_in_another_place_is_a_loss_and_a_deleted_key_is_not_blamed(initial, caplog):
+    async with stored(initial, ROW) as shop:
+        await change(shop, lambda it: it.saved.clear() or it.lines.__setitem__(0, line(it, "d")))
+        assert "(state.lines[0].new)" in caplog.text
+    async with stored(initial, ROW, strict=True) as shop:
+        with fails("INVALID_STATE", "(state.saved.1.new)"):
+            await change(shop, lambda it: it.lines.append(copied(it.saved.pop(1), count=2)))
+
+
+@both
+async def k11_each_lost_path_gets_one_warning_whatever_its_index_or_key(initial, caplog):
+    async with stored(initial, ROW | {"saved": {key: {"sku": key, "new": key} for key in "12"}}) as shop:
+        for at in (0, 2):
+            await change(shop, lambda it, at=at: it.lines.__setitem__(at, copied(it.lines[at], count=2)))
+        for key in (1, 2):
+            await change(shop, lambda it, key=key: it.saved.update({key + 2: copied(it.saved.pop(key))}))
+        await change(shop, lambda it: setattr(it, "payment", Voucher("1")))
+    named = [it.split("(")[1].split(")")[0] for it in caplog.messages]
+    assert named == ["state.lines[0].new", "state.saved.1.new", "state.payment.new"]
+
+
+async def k11_the_warnings_of_a_kind_are_bounded(caplog):
+    async with stored(Order, ROW) as shop:
+        for n in range(70):
+            shop.row()["json"] = json.dumps({"lines": [{"sku": "a", f"new{n}": 1}]})
+            await shop.move_and_return()
+            await change(shop, lambda it: setattr(it, "lines", [Line("d")]))
+    assert len(caplog.messages) == 64
+
+
+@both
+async def k11_a_fresh_state_keeps_the_unknown_fields_of_the_root(initial):
+    async with stored(initial, ROW, strict=True) as shop:
+        await change(shop, lambda _: initial())
+        assert carried(shop.stored()) == {"order": "order", "lines": [], "saved": {}, "payment": None}
+
+
 @both
 async def k11_a_copy_that_has_come_to_equal_another_record_does_not_get_its_fields(initial):
     def block(order):

@@ -109,6 +109,57 @@ test("K11: no other record gets them, and the loss is logged once or refused", a
   }
 });
 
+test("K11: removing one record and adding another is no loss", async () => {
+  const d = (): Line => ({ sku: "d", count: 1 });
+  const cases: [Block, object][] = [
+    [(it) => it.lines.shift() && it.lines.push(d()), { lines: ["b", "twin", undefined] }],
+    [(it) => (it.lines = [d(), ...it.lines.slice(0, 2)]), { lines: [undefined, "a", "b"] }],
+    [(it) => (it.lines[1] = { sku: "b", count: 1, id: 8 }), { lines: ["a", undefined, "twin"] }],
+    [(it) => delete it.saved.c && it.lines.push(d()), { lines: ["a", "b", "twin", undefined], saved: {} }],
+    [(it) => delete it.saved.c && Object.assign(it.saved, { d: d() }), { saved: { d: undefined } }],
+    [(it) => (it.saved.c = it.lines.pop() as Line), { lines: ["a", "b"], saved: { c: "twin" } }],
+    [
+      (_, turn) => (turn.state = { n: 0, lines: [], saved: {}, payment: null }),
+      { lines: [], saved: {}, payment: undefined },
+    ],
+  ];
+  for (const [block, expected] of cases) {
+    const { change, carried } = await orders({ strict: true });
+    await change(block);
+    assert.deepEqual(await carried(), { ...CARRIED, ...expected }, String(block));
+  }
+});
+
+test("K11: a copy of a map without one key and with another is no loss", async () => {
+  const { put, change, carried } = await orders({ strict: true });
+  await put({ ...ROW, saved: { ...ROW.saved, e: { sku: "e", count: 1, new: "e" } } });
+  await change((it) => (it.saved = { e: it.saved.e as Line, d: { sku: "d", count: 1 } }));
+  assert.deepEqual((await carried()).saved, { e: "e", d: undefined });
+});
+
+test("K11: a changed copy in another place is a loss", async () => {
+  const { change } = await orders({ strict: true });
+  const move: Block = (it) => delete it.saved.c && it.lines.push({ sku: "c", count: 2 });
+  await assert.rejects(change(move), /\(state\.saved\.c\.new\)/);
+});
+
+test("K11: each lost path gets one warning, whatever its index or key, up to a bound", async () => {
+  const { put, change, logs } = await orders();
+  await put({ ...ROW, saved: { ...ROW.saved, e: { sku: "e", count: 1, new: "e" } } });
+  for (const at of [0, 2]) await change((it) => (it.lines[at] = structuredClone(line(it, at))));
+  for (const sku of "ce") {
+    await change((it) => delete it.saved[sku] && Object.assign(it.saved, { [`${sku}2`]: { sku, count: 1 } }));
+  }
+  await change((it) => (it.payment = { type: "voucher", number: "1" }));
+  const named = logs.map((message) => /\((.*?)\)/.exec(message)?.[1]);
+  assert.deepEqual(named, ["state.lines[0].new", "state.saved.c.new", "state.payment.new"]);
+  for (let n = 0; n < 70; n++) {
+    await put({ ...ROW, lines: [{ sku: "a", count: 1, [`new${n}`]: 1 }] });
+    await change((it) => (it.lines = [{ sku: "d", count: 1 }]));
+  }
+  assert.equal(logs.length, 64);
+});
+
 test("K11: a copy that has come to equal another record does not get its fields", async () => {
   const { put, change, carried } = await orders();
   const [a, b] = [1, 2].map((count) => ({ sku: "a", count, new: `a${count}` }));

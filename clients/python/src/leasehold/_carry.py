@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -27,9 +27,9 @@ class Carry:
         for new, old in list(self._origins.items()):
             self._pair_parts(old, new)
         self._pair(before, after)
-        added = {type(it.source) for it in after.walk() if it not in self._origins}
-        self.lost = list(self._lost(before, added, is_replaced=False))
-        """The path and name of each field that is neither carried nor removed with its record."""
+        self._copies = _Copies(before, [it for it in after.walk() if it not in self._origins])
+        self.lost = list(self._lost(before, is_replaced=False, is_in_removed=False))
+        """The record and name of each field that is neither carried nor removed with its record."""
 
     def encode(self, reads_the_same: Callable[[str], bool]) -> str:
         """The new row. A field that changes how the row is read is one that a validator knows, and is left out."""
@@ -54,14 +54,14 @@ class Carry:
             if trial < MAX_TRIALS:
                 attempt(group)
             else:
-                self.lost += [(old.path, name) for old, _, name in group]
+                self.lost += [(old, name) for old, _, name in group]
         return to_json(self._after.value)
 
     def _pair(self, old: Node, new: Node) -> None:
         """`new` has the place of `old`."""
-        if old in self._kept or old in self._replaced:
+        if old in self._kept or old in self._replaced or new in self._origins:
             return
-        if new in self._origins or not _is_same_type(old, new):
+        if not _is_same_type(old, new):
             self._replaced.add(old)
             return
         self._origins[new] = old
@@ -101,17 +101,71 @@ class Carry:
             if has_moved or olds == news or is_appended:
                 for one, other in zip(olds, news, strict=False):
                     self._pair(old.parts[one], new.parts[other])
-        if any(it not in self._origins for it in new.parts.values()):
-            self._replaced.update(old.parts.values())
+        self._find_replaced_items(old, new)
 
-    def _lost(self, old: Node, added: set[type], is_replaced: bool) -> Iterator[tuple[str, str]]:
-        """A record that is gone counts as removed, unless another has its place or could be its changed copy."""
-        is_kept = old in self._kept
-        is_replaced = not is_kept and (is_replaced or old in self._replaced)
-        if isinstance(old.value, list) or not is_kept and (is_replaced or type(old.source) in added):
-            yield from ((old.path, name) for name in old.unknown)
+    def _find_replaced_items(self, old: Node, new: Node) -> None:
+        """An item is replaced if a new one has its place among those that stay, unless both have ids that differ."""
+        items = [self._origins.get(it, it) for it in new.parts.values()]
+        staying = set(items) & set(old.parts.values())
+        ids: defaultdict[object, set[object]] = defaultdict(set)
+        for item, place in _places(items, staying):
+            if item not in self._kept:
+                ids[place].add(_id_of(item))
+        for item, place in _places(list(old.parts.values()), staying):
+            if ids[place] and (_id_of(item) is None or ids[place] & {None, _id_of(item)}):
+                self._replaced.add(item)
+
+    def _lost(self, old: Node, is_replaced: bool, is_in_removed: bool) -> Iterator[tuple[Node, str]]:
+        """A record that is gone counts as removed, unless a new one has its place or looks like its copy."""
+        is_gone = old not in self._kept
+        is_replaced = is_gone and (is_replaced or old in self._replaced or self._copies.has(old, is_in_removed))
+        if isinstance(old.value, list) or is_replaced:
+            yield from ((old, name) for name in old.unknown)
         for part in old.parts.values():
-            yield from self._lost(part, added, is_replaced)
+            yield from self._lost(part, is_replaced, is_gone)
+
+
+class _Copies:
+    """Tells whether a new record looks like a copy of an old one. That is enough for a warning, not to carry fields."""
+
+    def __init__(self, before: Node, added: list[Node]) -> None:
+        self._patterns: defaultdict[object, set[str]] = defaultdict(set)
+        for record in added:
+            for trait in _traits(record):
+                self._patterns[trait].add(record.pattern)
+        self._counts = Counter(trait for it in before.walk() for trait in _traits(it)) if added else Counter()
+
+    def has(self, old: Node, is_in_removed: bool) -> bool:
+        for trait in _traits(old) if self._patterns else ():
+            if trait[0] != "content" and self._counts[trait] > 1:
+                continue
+            # Items of one list often share a string, or have equal parts.
+            ignored = {old.pattern} if is_in_removed or trait[0] == "string" else set()
+            if self._patterns.get(trait, set()) - ignored:
+                return True
+        return False
+
+
+def _traits(record: Node) -> list[tuple[str, type, object]]:
+    """What a copy may have in common with a record. Only a record with the same id can be a copy of one with an id."""
+    if not isinstance(record.value, dict) or not record.value:
+        return []
+    cls, strings = type(record.source), frozenset((_strings(record.value) or {}).items())
+    if (record_id := _id_of(record)) is not None:
+        return [("id", cls, record_id), ("content", cls, _content_of(record))]
+    traits = [("content", cls, _content_of(record)), *(("string", cls, it) for it in strings)]
+    return [*traits, ("strings", cls, strings)] if strings else traits
+
+
+def _places(items: list[Node], staying: set[Node]) -> Iterator[tuple[Node, object]]:
+    """Each item that does not stay, twice: with the nearest staying one on its left, and on its right."""
+    for side, ordered in (("left", items), ("right", items[::-1])):
+        neighbour = None
+        for item in ordered:
+            if item in staying:
+                neighbour = item
+            else:
+                yield item, (side, neighbour)
 
 
 def _is_same_type(old: Node, new: Node) -> bool:

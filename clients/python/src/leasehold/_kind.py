@@ -5,6 +5,7 @@ import logging
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from typing import Any
 
 from ._carry import Carry
@@ -25,7 +26,7 @@ MAX_KEY_BYTES, MAX_IDEMPOTENCY_KEY_BYTES = 1024, 256
 MAX_STATE_BYTES, MAX_RESULT_BYTES = 4 * 1024 * 1024, 1024 * 1024
 MAX_ALARMS = 4096
 # How many fields a kind warns of, and how many of them one message names.
-MAX_WARNINGS, MAX_NAMED_FIELDS = 256, 8
+MAX_WARNINGS, MAX_NAMED_FIELDS = 64, 8
 UNIX_EPOCH, MILLISECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
 LAST_ALARM = datetime.max.replace(tzinfo=UTC)
 OUTCOMES = ("committed", "unchanged", "repeated", "failed", "refused")
@@ -140,14 +141,20 @@ class Kind:
         except (BadValue, RecursionError) as error:
             raise self._failed(key, "state", "encoded", error) from error
         self._check_size(key, "state", row, MAX_STATE_BYTES)
-        lost = ", ".join(f"{path}.{name:.64}" for path, name in carry.lost[:MAX_NAMED_FIELDS])
-        why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
-        if lost and self._strict:
-            raise self._invalid(key, "state", f" would lose a field that this code does not know ({lost}): {why}")
-        if sum(self._is_news("lost", name) for _, name in carry.lost):
-            message = "%s %r: a turn drops a field that this code does not know (%s): %s. strict=True refuses such turns"
-            log.warning(message, self.name, key, lost, why)
+        if carry.lost:
+            self._report_loss(key, carry.lost)
         return row
+
+    def _report_loss(self, key: str, lost: list[tuple[Node, str]]) -> None:
+        paths = {f"{record.pattern}.{name}": f"{record.path}.{name:.64}" for record, name in lost}
+        due = (path for pattern, path in paths.items() if self._strict or self._is_news("lost", pattern))
+        named = ", ".join(islice(due, MAX_NAMED_FIELDS))
+        why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
+        if self._strict:
+            raise self._invalid(key, "state", f" would lose a field that this code does not know ({named}): {why}")
+        if named:
+            message = "%s %r: a turn drops a field that this code does not know (%s): %s. strict=True refuses such turns"
+            log.warning(message, self.name, key, named, why)
 
     def _check_initial(self, key: str, state: object, data: Encoded) -> None:
         if self.has_records:

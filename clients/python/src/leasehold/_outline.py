@@ -21,6 +21,8 @@ class Node:
     source: Any
     """The part of the state that it encodes, or `None` if that is not known."""
     path: str
+    pattern: str
+    """The path without list indexes and map keys."""
     parts: dict[Any, Node] = field(default_factory=dict)
     """The containers in it, by key or index."""
     unknown: dict[str, Any] = field(default_factory=dict)
@@ -32,17 +34,17 @@ class Node:
             yield from part.walk()
 
 
-def outline(source: Any, value: Any, path: str = "state") -> Node:
+def outline(source: Any, value: Any, path: str = "state", pattern: str = "state") -> Node:
     """`value` is the encoded `source`."""
     while getattr(type(source), "__pydantic_root_model__", False):
         source = source.root
-    node = Node(value, source, path)
+    node = Node(value, source, path, pattern)
     if isinstance(value, dict | list):
-        sources = _sources(source, value)
+        sources, is_record = _sources(source, value), record_of(source) is not None
         for step, part in value.items() if isinstance(value, dict) else enumerate(value):
             if isinstance(part, dict | list):
                 inner = f"{path}.{step:.64}" if isinstance(step, str) else f"{path}[{step}]"
-                node.parts[step] = outline(sources.get(step), part, inner)
+                node.parts[step] = outline(sources.get(step), part, inner, f"{pattern}.{step if is_record else '*'}")
     return node
 
 

@@ -48,7 +48,7 @@ export class Carry {
     for (const [node, origin] of [...this.#origins]) this.#pairParts(origin, node);
     this.#pair(before, after);
     const added = walk(after).filter((node) => !this.#origins.has(node));
-    this.#findLost(before, new Set(added.map(keysOf)), false);
+    this.#findLost(before, new Copies(before, added), false, false);
   }
 
   /** The new row. A field that changes how the row is read is one that the parser knows, and is left out. */
@@ -87,8 +87,8 @@ export class Carry {
 
   /** `node` has the place of `old`. */
   #pair(old: Node, node: Node): void {
-    if (this.#kept.has(old) || this.#replaced.has(old)) return;
-    if (this.#origins.has(node) || !this.#isSameVariant(old, node)) {
+    if (this.#kept.has(old) || this.#replaced.has(old) || this.#origins.has(node)) return;
+    if (!this.#isSameVariant(old, node)) {
       this.#replaced.add(old);
       return;
     }
@@ -142,8 +142,22 @@ export class Carry {
       const isEdited = mayBeEdited && news.some((at) => stringsOf(old.parts.get(at)) === stringsOf(node.parts.get(at)));
       if (appended || (isUnique(olds, news) && !isEdited) || olds.join() === news.join()) pair(olds, news);
     }
-    if (items.every((item) => this.#origins.has(item))) return;
-    for (const item of old.parts.values()) this.#replaced.add(item);
+    this.#findReplacedItems(old, node);
+  }
+
+  /** An item is replaced if a new one has its place among those that stay, unless both have ids that differ. */
+  #findReplacedItems(old: Node, node: Node): void {
+    const olds = new Set(old.parts.values());
+    const items = [...node.parts.values()].map((item) => this.#origins.get(item) ?? item);
+    const staying = new Set(items.filter((item) => olds.has(item)));
+    const ids = new Map<string, Set<unknown>>();
+    for (const [item, place] of placesOf(items, staying)) {
+      if (!this.#kept.has(item)) ids.set(place, (ids.get(place) ?? new Set()).add(idOf(item.value)));
+    }
+    for (const [item, place] of placesOf([...olds], staying)) {
+      const [id, others] = [idOf(item.value), ids.get(place)];
+      if (others && (id === undefined || others.has(undefined) || others.has(id))) this.#replaced.add(item);
+    }
   }
 
   /** JSON has no types. Another variant has other keys, or a changed string that the parser takes for a tag. */
@@ -152,7 +166,7 @@ export class Carry {
     if (walk(old).every(({ unknown }) => unknown.size === 0)) return true;
     const [before, after] = [old.value, node.value];
     const hasMore = (one: Fields, other: Fields): boolean => Object.keys(one).some((key) => !Object.hasOwn(other, key));
-    if (hasMore(before, after) && hasMore(after, before)) return false;
+    if (hasMore(before, after) && hasMore(after, before)) return this.#isSameMap(old, node);
     const changed = Object.keys(after).filter((key) => typeof before[key] === "string" && before[key] !== after[key]);
     if (changed.length === 0) return true;
     if (this.#tagTrials++ >= MAX_TRIALS) return false;
@@ -163,14 +177,68 @@ export class Carry {
     return takesAnyText;
   }
 
-  /** A record that is gone counts as removed, unless another has its place or could be its changed copy. */
-  #findLost(record: Node, added: Set<string>, isInReplaced: boolean): void {
-    const isKept = this.#kept.has(record);
-    const isReplaced = !isKept && (isInReplaced || this.#replaced.has(record));
-    if (isList(record) || isReplaced || (!isKept && added.has(keysOf(record)))) {
+  /** A map stays the same while its keys come and go, as long as one entry stays. */
+  #isSameMap(old: Node, node: Node): boolean {
+    const stays = ([key, part]: [string, Node]): boolean =>
+      part.pattern.endsWith(".*") && old.parts.has(key) && this.#origins.get(part) === old.parts.get(key);
+    return old.unknown.size === 0 && [...node.parts].some(stays);
+  }
+
+  /** A record that is gone counts as removed, unless a new one has its place or looks like its copy. */
+  #findLost(record: Node, copies: Copies, isInReplaced: boolean, isInRemoved: boolean): void {
+    const isGone = !this.#kept.has(record);
+    const isReplaced = isGone && (isInReplaced || this.#replaced.has(record) || copies.has(record, isInRemoved));
+    if (isList(record) || isReplaced) {
       for (const name of record.unknown.keys()) this.lost.push({ record, name });
     }
-    for (const part of record.parts.values()) this.#findLost(part, added, isReplaced);
+    for (const part of record.parts.values()) this.#findLost(part, copies, isReplaced, isGone);
+  }
+}
+
+/** Tells whether a new record looks like a copy of an old one. That is enough for a warning, not to carry fields. */
+class Copies {
+  readonly #patterns = new Map<string, Set<string>>();
+  readonly #counts = new Map<string, number>();
+
+  constructor(before: Node, added: Node[]) {
+    for (const record of added) {
+      for (const trait of traitsOf(record)) {
+        this.#patterns.set(trait, (this.#patterns.get(trait) ?? new Set<string>()).add(record.pattern));
+      }
+    }
+    for (const trait of added.length > 0 ? walk(before).flatMap(traitsOf) : []) {
+      this.#counts.set(trait, (this.#counts.get(trait) ?? 0) + 1);
+    }
+  }
+
+  has(old: Node, isInRemoved: boolean): boolean {
+    return traitsOf(old).some((trait) => {
+      if (!trait.startsWith("content ") && this.#counts.get(trait) !== 1) return false;
+      // Items of one list often share a string, or have equal parts.
+      const ignored = isInRemoved || trait.startsWith("string ") ? old.pattern : undefined;
+      return [...(this.#patterns.get(trait) ?? [])].some((pattern) => pattern !== ignored);
+    });
+  }
+}
+
+/** What a copy may have in common with a record. Only a record with the same id can be a copy of one with an id. */
+function traitsOf(record: Node): string[] {
+  const fields = isList(record) ? [] : Object.entries(record.value);
+  if (fields.length === 0) return [];
+  const [id, keys, content] = [idOf(record.value), keysOf(record), `content ${canonical(record.value)}`];
+  if (id !== undefined) return [content, `id ${keys} ${id}`];
+  const strings = fields.filter(([, value]) => typeof value === "string").map((it) => `string ${keys} ${it}`);
+  return strings.length > 0 ? [content, ...strings, `strings ${stringsOf(record)}`] : [content];
+}
+
+/** Each item that does not stay, twice: with the nearest staying one on its left, and on its right. */
+function* placesOf(items: Node[], staying: Set<Node>): Generator<[Node, string]> {
+  for (const [side, ordered] of Object.entries({ left: items, right: [...items].reverse() })) {
+    let neighbour = "";
+    for (const item of ordered) {
+      if (staying.has(item)) neighbour = item.path;
+      else yield [item, `${side} ${neighbour}`];
+    }
   }
 }
 

@@ -3,7 +3,7 @@
 import { inspect, types } from "node:util";
 import { describe } from "../errors.js";
 import type { Codec, KindOptions } from "./api.js";
-import { Carry, markOrigins } from "./carry.js";
+import { Carry, type Field, markOrigins } from "./carry.js";
 import { ObjectError } from "./errors.js";
 import { fromJson, toJson } from "./json.js";
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
@@ -103,7 +103,7 @@ export class Encoding<T> {
   /** If `row` has more fields than its state, which encodes as `known`: the outline of a new copy of that state. */
   unknownFields(row: Encoded, known: Encoded): Node | undefined {
     if (!this.#parse || isSame(row, known)) return undefined;
-    const before = outline(JSON.parse(known.text), JSON.parse(known.text));
+    const before = this.#outline(JSON.parse(known.text), known);
     if (!before) return undefined;
     findUnknown(before, this.#migrated(row.text));
     if (walk(before).every(({ unknown }) => unknown.size === 0)) return undefined;
@@ -116,21 +116,28 @@ export class Encoding<T> {
     checkStateSize(known);
     // No turn could repair a row that is refused.
     if (this.#parse || this.#migrate) this.decode(known);
-    const after = before && outline(state, JSON.parse(known.text));
+    const after = before && this.#outline(state, known);
     if (!before || !after) return known;
     const carry = new Carry(before, after, (text) => this.#read(text));
     const row = encoded("json", carry.encode());
     checkStateSize(row);
-    if (carry.lost.length === 0) return row;
-    const paths = carry.lost
-      .slice(0, MAX_NAMED_FIELDS)
-      .map(({ record, name }) => `${record.path}.${name.slice(0, 64)}`);
+    if (carry.lost.length > 0) this.#reportLoss(key, carry.lost);
+    return row;
+  }
+
+  #outline(state: unknown, known: Encoded): Node | undefined {
+    return outline(state, JSON.parse(known.text), JSON.parse((this.#firstInitial ?? this.initial()).text));
+  }
+
+  #reportLoss(key: string, lost: Field[]): void {
+    const byTopic = new Map(lost.map((field) => [`lost ${field.record.pattern}.${field.name}`, field]));
+    const due = [...byTopic].filter(([topic]) => this.#warnings.isNew(topic)).slice(0, MAX_NAMED_FIELDS);
+    const paths = due.map(([, { record, name }]) => `${record.path}.${name.slice(0, 64)}`);
     const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
     const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
     if (this.#strict) throw invalid(`state: it would lose ${loss}`);
-    const topics = carry.lost.map(({ name }) => `lost ${name}`);
+    const topics = due.map(([topic]) => topic);
     this.#warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
-    return row;
   }
 
   #migrated(text: string): unknown {

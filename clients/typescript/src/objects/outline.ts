@@ -9,6 +9,8 @@ export interface Node {
   /** The container in the turn's state. */
   readonly source: object;
   readonly path: string;
+  /** The path without array indexes and map keys. */
+  readonly pattern: string;
   /** The containers in it, by key or index. */
   readonly parts: Map<string, Node>;
   /** The row's fields that `parse` has left out here. Those of an array belong to items that were not recognised. */
@@ -18,16 +20,27 @@ export interface Node {
 const isContainer = (value: unknown): value is Fields => typeof value === "object" && value !== null;
 export const isList = (node: Node): boolean => Array.isArray(node.value);
 
-/** `value` is a copy of `source`. */
-export function outline(source: unknown, value: unknown, path = "state"): Node | undefined {
+/** `value` is a copy of `source`. `initial` is what the initial state has in its place. */
+export function outline(
+  source: unknown,
+  value: unknown,
+  initial: unknown,
+  path = "state",
+  pattern = "state",
+): Node | undefined {
   if (!isContainer(value) || !isContainer(source)) return undefined;
   const parts = new Map<string, Node>();
+  // JSON does not tell a map from a record. A map holds only containers, under keys that the initial state lacks.
+  const mayBeMap = Object.values(value).every((inner) => typeof inner === "object");
   for (const [key, inner] of Object.entries(value)) {
     if (!isContainer(inner)) continue;
-    const part = outline(source[key], inner, Array.isArray(value) ? `${path}[${key}]` : `${path}.${key.slice(0, 64)}`);
+    const first = isContainer(initial) ? initial[key] : undefined;
+    const step = Array.isArray(value) ? `[${key}]` : `.${key.slice(0, 64)}`;
+    const isItem = Array.isArray(value) || (mayBeMap && first === undefined);
+    const part = outline(source[key], inner, first, path + step, pattern + (isItem ? ".*" : step));
     if (part) parts.set(key, part);
   }
-  return { value, source, path, parts, unknown: new Map() };
+  return { value, source, path, pattern, parts, unknown: new Map() };
 }
 
 export function walk(node: Node, found: Node[] = []): Node[] {

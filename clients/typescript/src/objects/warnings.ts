@@ -2,7 +2,7 @@
 
 import type { Logger } from "../handler.js";
 
-const MAX_TOPICS = 256;
+const MAX_TOPICS = 64;
 
 export class Warnings {
   readonly #logger: Logger;
@@ -12,6 +12,10 @@ export class Warnings {
   constructor(logger: Logger, kind: string) {
     this.#logger = logger;
     this.#kind = kind;
+  }
+
+  isNew(topic: string): boolean {
+    return !this.#topics.has(topic);
   }
 
   /** Logs `message` if one of `topics` is new. */
