@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SUSPECT: u32 = 2;
-pub(super) const LONE_CRASHES: u32 = 2;
+const LONE_CRASHES: u32 = 2;
 pub(super) const STOPPED: u32 = SUSPECT + LONE_CRASHES;
 /// The pause after one mark. It doubles, so keys with fewer marks run first, and do not crash beside a suspect.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
