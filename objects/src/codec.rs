@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, Once, OnceLock};
 
 /// How many fields a kind warns of, and how many of them one message names.
-const MAX_WARNINGS: usize = 256;
+const MAX_WARNINGS: usize = 64;
 const MAX_NAMED_FIELDS: usize = 8;
 const WHY_LOST: &str =
     "its record was replaced or cannot be recognised; give list items an id, or flatten a map into them";
@@ -110,13 +110,14 @@ impl Codec {
     }
 
     fn report(&self, id: &ObjectId, lost: &[(String, String)]) -> Result<(), CodecError> {
-        let named = lost.iter().take(MAX_NAMED_FIELDS).map(|(path, name)| format!("{path}.{name:.64}"));
-        let fields = Vec::from_iter(named).join(", ");
+        let mut warned = lock(&self.lost_fields);
+        let due = lost.iter().filter(|(_, pattern)| !warned.contains(pattern));
+        let due = Vec::from_iter(due.take(MAX_NAMED_FIELDS));
+        let fields = Vec::from_iter(due.iter().map(|(path, _)| path.as_str())).join(", ");
         if self.options.strict && !lost.is_empty() {
             return Err(format!("it would lose a field that this code does not know ({fields}): {WHY_LOST}").into());
         }
-        let mut warned = lock(&self.lost_fields);
-        if lost.iter().filter(|(_, name)| warned.len() < MAX_WARNINGS && warned.insert(name.clone())).count() > 0 {
+        if due.iter().filter(|(_, pattern)| warned.len() < MAX_WARNINGS && warned.insert(pattern.clone())).count() > 0 {
             tracing::warn!(
                 kind = &*id.kind,
                 key = &*id.key,

@@ -84,6 +84,14 @@ impl<'a> Tree<'a> {
             format!("{}.{:.64}", self.path(parent), self[node].key)
         }
     }
+
+    /// The path without list indexes and map keys.
+    pub fn pattern(&self, node: usize) -> String {
+        let Some(parent) = self[node].parent else { return "state".to_owned() };
+        // A map has no name in its outline.
+        let is_item = self[parent].form == Form::List || self[parent].label == hash("");
+        format!("{}.{}", self.pattern(parent), if is_item { "*" } else { self[node].key.as_str() })
+    }
 }
 
 impl<'a> Index<usize> for Tree<'a> {

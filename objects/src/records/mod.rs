@@ -38,7 +38,7 @@ pub(crate) struct Unknown<'a> {
 /// The next row.
 pub(crate) struct Carried {
     pub text: String,
-    /// The record's path and the name of each field that is neither carried nor removed with its record.
+    /// The path, with and without indexes and keys, of each field that is neither carried nor removed with its record.
     pub lost: Vec<(String, String)>,
 }
 
@@ -69,10 +69,10 @@ impl<'a> Unknown<'a> {
         let trial = Trial::run(&after, placed.collect(), read);
         let lost = self.fields.iter().filter(|it| it.value.is_none() || pairing.is_lost(it.record));
         let lost = lost.chain(trial.untried.iter().map(|(_, it)| *it));
-        Carried {
-            text: with_fields(&after, &trial.harmless),
-            lost: lost.map(|it| (self.before.path(it.record), it.name.clone())).collect(),
-        }
+        let lost = lost.map(|Field { record, name, .. }| {
+            (format!("{}.{name:.64}", self.before.path(*record)), format!("{}.{name}", self.before.pattern(*record)))
+        });
+        Carried { text: with_fields(&after, &trial.harmless), lost: lost.collect() }
     }
 }
 

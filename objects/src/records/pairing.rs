@@ -1,6 +1,6 @@
 //! Finds out what a turn has made of each record. Rust's values have no identity, so only place and content can tell.
 
-use super::json::{Form, Node, Tree};
+use super::json::{Form, Node, Tree, hash};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -16,18 +16,22 @@ pub(super) struct Pairing<'a> {
     after: &'a Tree<'a>,
     fates: Vec<Fate>,
     is_new: Vec<bool>,
-    /// The types of the records that the turn has added.
+    /// The traits of the records that the turn has added.
     added: BTreeSet<u64>,
+    /// How many records had each trait before the turn.
+    counts: BTreeMap<u64, usize>,
 }
 
 impl<'a> Pairing<'a> {
     pub fn new(before: &'a Tree<'a>, after: &'a Tree<'a>) -> Self {
         let (fates, is_new) = (vec![Fate::Gone; before.nodes().len()], vec![true; after.nodes().len()]);
-        let mut pairing = Self { before, after, fates, is_new, added: BTreeSet::new() };
+        let mut pairing = Self { before, after, fates, is_new, added: BTreeSet::new(), counts: BTreeMap::new() };
         pairing.pair(0, 0);
-        let added =
-            after.nodes().iter().zip(&pairing.is_new).filter(|(it, is_new)| **is_new && it.form == Form::Record);
-        pairing.added = added.map(|(it, _)| it.label).collect();
+        let added = (0..after.nodes().len()).filter(|it| pairing.is_new[*it]);
+        pairing.added = added.flat_map(|it| traits(after, it)).collect();
+        for found in (0..before.nodes().len()).flat_map(|it| traits(before, it)) {
+            *pairing.counts.entry(found).or_default() += 1;
+        }
         pairing
     }
 
@@ -35,12 +39,15 @@ impl<'a> Pairing<'a> {
         if let Fate::Became(successor) = self.fates[record] { Some(successor) } else { None }
     }
 
-    /// A record that is gone counts as removed, unless another has its place or could be its changed copy.
+    /// A record that is gone counts as removed, unless a new one has its place or looks like its copy.
     pub fn is_lost(&self, record: usize) -> bool {
-        let mut around = std::iter::successors(Some(record), |node| self.before[*node].parent);
-        self.successor(record).is_none()
-            && (around.any(|node| self.fates[node] == Fate::Replaced)
-                || self.added.contains(&self.before[record].label))
+        let around = std::iter::successors(Some(record), |node| self.before[*node].parent);
+        let gone = Vec::from_iter(around.take_while(|node| self.successor(*node).is_none()));
+        let has_copy = |node: &usize| {
+            let mut found = traits(self.before, *node).into_iter().enumerate();
+            found.any(|(at, it)| self.added.contains(&it) && (at == 0 || self.counts.get(&it) == Some(&1)))
+        };
+        gone.iter().any(|node| self.fates[*node] == Fate::Replaced) || gone.last().is_some_and(has_copy)
     }
 
     /// `new` has the place of `old`.
@@ -113,12 +120,13 @@ impl<'a> Pairing<'a> {
                 olds.into_iter().zip(news).for_each(|(one, other)| self.pair(old[one], new[other]));
             }
         }
-        if new.iter().any(|item| self.is_new[*item] && after[*item].form != Form::Plain) {
-            for item in old {
-                if self.fates[*item] == Fate::Gone {
-                    self.fates[*item] = Fate::Replaced;
-                }
-            }
+        // An item is replaced if a new one has its place among those that stay.
+        let staying = |item: usize| (!self.is_new[item]).then_some(item);
+        let added = places(new, staying).into_iter().filter(|(item, _)| after[*item].form != Form::Plain);
+        let taken = BTreeSet::from_iter(added.map(|(_, place)| place));
+        let gone = places(old, |item| self.successor(item));
+        for (item, _) in gone.into_iter().filter(|(_, place)| taken.contains(place)) {
+            self.fates[item] = Fate::Replaced;
         }
     }
 
@@ -140,4 +148,35 @@ impl<'a> Pairing<'a> {
         }
         groups.into_values().collect()
     }
+}
+
+/// A side, and the nearest item on it that stays, by its index after the turn.
+type Place = (bool, Option<usize>);
+
+/// Each item that does not stay, once for each side.
+fn places(items: &[usize], staying: impl Fn(usize) -> Option<usize>) -> Vec<(usize, Place)> {
+    let mut found = Vec::new();
+    for is_left in [true, false] {
+        let mut neighbour = None;
+        for at in 0..items.len() {
+            let item = items[if is_left { at } else { items.len() - 1 - at }];
+            match staying(item) {
+                Some(stays) => neighbour = Some(stays),
+                None => found.push((item, (is_left, neighbour))),
+            }
+        }
+    }
+    found
+}
+
+/// Hashes of what a copy may have in common with a record: its content, and then its id or else its strings.
+fn traits(tree: &Tree, record: usize) -> Vec<u64> {
+    let Node { form, label, text, parts, .. } = &tree[record];
+    if *form != Form::Record {
+        return Vec::new();
+    }
+    let id = tree.part(record, "id").map(|it| tree[it].text).filter(|it| *it != "null");
+    let strings = parts.iter().map(|it| tree[*it].text).filter(|it| it.starts_with('"'));
+    let name = id.map_or_else(|| Vec::from_iter(strings), |id| vec![id]);
+    std::iter::once(hash((label, text))).chain((!name.is_empty()).then(|| hash((label, &name)))).collect()
 }

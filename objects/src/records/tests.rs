@@ -158,6 +158,11 @@ async fn k11_unknown_fields_follow_their_records() {
     }
     let mut distinct = row();
     distinct["lines"][2]["sku"] = "z".into();
+    let next_in_queue: Block = |it| {
+        it.lines.remove(0);
+        it.lines.push(Line { sku: "d".to_owned(), ..Line::default() });
+    };
+    assert_carried(&bench.change(&distinct, next_in_queue).await.unwrap(), &json!({"lines": ["b", "twin", null]}));
     let reversed = bench.change(distinct, |it| it.lines.reverse()).await.unwrap();
     assert_carried(&reversed, &json!({"lines": ["twin", "b", "a"]}));
     assert_eq!(bench.change(row(), |_| {}).await, Ok(row().to_string()));
