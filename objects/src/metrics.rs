@@ -15,7 +15,7 @@ pub(crate) struct StorageMetrics {
     pub commit_time: Histogram,
     pub restores: Counter,
     pub alarm_lateness: Histogram,
-    pub alarm_backlog: Labelled<Gauge, 1>,
+    alarm_backlog: Labelled<Gauge, 1>,
     pub alarm_failures: Labelled<Counter, 1>,
     pub alarms_stopped: Labelled<Gauge, 1>,
     pub alarms_slow: Labelled<Gauge, 1>,
@@ -52,6 +52,13 @@ impl StorageMetrics {
         let help = "How long each slow callback has been running";
         registry.register_with_unit("leasehold_objects_alarm_running", help, Unit::Seconds, it.alarm_running.clone());
         it
+    }
+
+    /// Starts the gauges of a kind with alarms at 0, so that an alert can tell "none" from "unknown". Returns its backlog.
+    pub fn add_alarms(&self, kind: &Arc<str>) -> Gauge {
+        let families = [&self.alarm_backlog, &self.alarms_slow, &self.alarms_stopped];
+        let [backlog, ..] = families.map(|family| family.get_or_create(&[("kind", kind.clone())]).clone());
+        backlog
     }
 }
 

@@ -118,7 +118,7 @@ impl Schedule {
     }
 
     async fn run(self: Arc<Self>, storage: Arc<Storage>, mut begin: impl FnMut(Due)) {
-        let backlog = storage.metrics.alarm_backlog.get_or_create(&[("kind", self.kind.clone())]).clone();
+        let backlog = storage.metrics.add_alarms(&self.kind);
         let (mut failures, mut latest_next, mut latest_from) = (0_u32, false, Instant::now());
         loop {
             let wait_ms = lock(&self.times).first().saturating_sub(storage.now_ms());
