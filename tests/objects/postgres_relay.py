@@ -74,7 +74,10 @@ class Session(socketserver.BaseRequestHandler):
             while not self.server.away:
                 readable = select.select([self.request, self.database], [], [], POLL)[0]
                 if self.database in readable:
-                    self.request.sendall(read_message(self.database))
+                    # Not whole messages: the end of a large row comes only after the client's Sync.
+                    if not (part := self.database.recv(1 << 16)):
+                        return
+                    self.request.sendall(part)
                 elif readable:
                     self.forward(read_message(self.request))
 
