@@ -33,7 +33,7 @@ def back_up(cluster: Cluster) -> Callable[[], None]:
         subprocess.run([BIN / program, f"--dbname={cluster.store}", *map(str, words)], check=True, timeout=PATIENCE)
 
     run("pg_dump", "--format=custom", f"--file={file}")
-    return lambda: run("pg_restore", "--clean", file)
+    return lambda: run("pg_restore", "--clean", "--single-transaction", "--schema=leasehold_objects", file)
 
 
 def reads(app: App, key: str, n: int) -> None:
