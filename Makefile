@@ -64,7 +64,7 @@ demo-edge: tools ## executors behind tunnels while gateways are killed, cut off 
 	tests/demos/run.sh demo_edge $(if $(SHORT),--short)
 
 .PHONY: demo-outage
-demo-outage: tools ## a database outage, bad shards, vanished machines and a Patroni failover cost only what failed (root, 10 minutes); ROWS="NAME …" for some, SHORT=1 for a part, WITNESSES=off to compare
+demo-outage: tools ## a database outage, bad shards, vanished machines and a Patroni failover cost only what failed (root, about 15 minutes); ROWS="NAME …" for some, SHORT=1 for a part, WITNESSES=off to compare
 	@scripts/install.sh patroni:/usr/bin/patroni python3-etcd:/usr/lib/python3/dist-packages/etcd
 	@scripts/python-env.sh
 	$(if $(BIN),,$(CARGO) build --locked --bins)
