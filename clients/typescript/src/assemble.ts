@@ -10,6 +10,7 @@ import { xxh3 } from "./core/xxh3.js";
 import type { Handler, Lease } from "./handler.js";
 import { nativeXxh3 } from "./installed.js";
 import { ShardLease } from "./lease.js";
+import type { KindDefinition } from "./objects/definition.js";
 import { ObjectsLayer } from "./objects/layer.js";
 import { ObjectsLink } from "./objects/link.js";
 import type { ObjectsSetup } from "./objects/runtime.js";
@@ -25,6 +26,8 @@ export interface Setup<S> {
   readonly clock: Clock;
   /** Set if there is a store. */
   readonly objects?: ObjectsSetup;
+  /** They need `objects`. */
+  readonly kinds: readonly KindDefinition[];
 }
 
 /** An executor that is not connected to a holder yet. */
@@ -43,6 +46,7 @@ export function assemble<S>(setup: Setup<S>): Parts<S> {
   const member: Member<S, Lease> = new Member({ name, handler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
   const objects = setup.objects && new ObjectsLayer(admission, setup.objects);
+  for (const kind of setup.kinds) objects?.bind(kind);
   const shards: Shards<S> = new Shards(member, admission, objects);
   const secondConnection: LinkSetup["secondConnection"] =
     objects && ((socket, application) => new ObjectsLink(objects, logger, socket, application));

@@ -3,6 +3,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /// <reference types="node" preserve="true" />
 
+export { type Client, connect } from "./connect.js";
 export { Fenced, LeaseholdError, LeaseOver, type Lost, type Outcome, QuotaError } from "./core/errors.js";
 export type { Quotas, Reservation, ReserveOptions } from "./core/quotas.js";
 export type { Owner } from "./core/refusal.js";
@@ -13,10 +14,33 @@ export type { MiddlewareOptions } from "./http/middleware.js";
 export { continueOnRead, type HttpServer } from "./http/uploads.js";
 export { join } from "./join.js";
 export { type RequestEntry, ShardMiddleware } from "./middleware.js";
-export type { CacheOptions, Codec, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./objects/api.js";
-export { ObjectError, type ObjectErrorCode, OutcomeUnknown } from "./objects/errors.js";
-export { watchEncoded } from "./objects/kind.js";
-export type { JoinOptions } from "./options.js";
+export type {
+  Appended,
+  CacheOptions,
+  CallOptions,
+  Codec,
+  FollowOptions,
+  KindOptions,
+  Objects,
+  OpenOptions,
+  Turn,
+  WatchOptions,
+} from "./objects/api.js";
+export {
+  CursorLost,
+  MethodError,
+  NotRun,
+  ObjectError,
+  type ObjectErrorCode,
+  OutcomeUnknown,
+  Rejected,
+} from "./objects/errors.js";
+export { type AnyKind, Kind, watchEncoded } from "./objects/kind.js";
+export type { ArgumentsOf, Method, ResultOf } from "./objects/method.js";
+export type { RemoteLog, RemoteObject } from "./objects/remote.js";
+export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/schema.js";
+export type { AnyEntries, Entries, EntryReader, Log, PageOptions, RangeOptions, TimerOptions } from "./objects/turn.js";
+export type { ConnectOptions, JoinOptions } from "./options.js";
 export { NotMine } from "./responses/not-mine.js";
 export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";
 export type { Closable } from "./stopping.js";

@@ -6,7 +6,9 @@ import { describe, LeaseholdError } from "./core/errors.js";
 import { Link } from "./core/link.js";
 import { reserveAmongWorkers } from "./core/workers.js";
 import { installAdvice, packagedBinary } from "./installed.js";
+import { definitionsIn } from "./objects/kind.js";
 import { inUserTerms, type JoinOptions, wireOptions } from "./options.js";
+import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
 
 const BUN_WARNING =
@@ -23,11 +25,14 @@ export async function join<State = undefined>(
   options: JoinOptions<State>,
 ): Promise<Shards<State>> {
   const wire = wireOptions(managers, options);
+  const kinds = definitionsIn(options.kinds);
+  if (pretending.join) return pretending.join(options);
   const { handler, logger = console, address = "" } = options;
   if (process.versions.bun) logger.warn(BUN_WARNING);
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
   const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
-  const { member, shards, secondConnection } = assemble({ name, handler, logger, clock: bootClock, objects });
+  const parts = assemble({ name, handler, logger, clock: bootClock, objects, kinds });
+  const { member, shards, secondConnection } = parts;
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {
     for (const giveUp of reserved) giveUp();
@@ -47,6 +52,7 @@ export async function join<State = undefined>(
     }
   } catch (error) {
     giveUpIdentity();
+    parts.objects?.close();
     throw error;
   }
   void member.ended.promise.then((error) => {

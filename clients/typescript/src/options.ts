@@ -1,4 +1,4 @@
-/** The options of `join`, and their names in the holder's protocol. */
+/** The options of `join` and `connect`, and their names in the holder's protocol. */
 
 import { basename, extname, resolve } from "node:path";
 import { inspect } from "node:util";
@@ -6,6 +6,7 @@ import { LeaseholdError } from "./core/errors.js";
 import type { Logger } from "./core/service.js";
 import type { Handler } from "./handler.js";
 import type { CacheOptions } from "./objects/api.js";
+import type { AnyKind } from "./objects/kind.js";
 
 /** The options of {@link join}. Set at least `address` or `name`. Durations are in milliseconds. */
 export interface JoinOptions<State = undefined> extends CacheOptions {
@@ -13,6 +14,8 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   handler?: Handler<State>;
   /** The database for objects: a PostgreSQL URL, or `sqlite:FILE` for the executors of one machine. */
   store?: string;
+  /** The kinds whose methods this executor runs and calls. They need `store`, and a `ShardMiddleware` at `address`. */
+  kinds?: readonly AnyKind[];
   /** Separates the objects of clusters that share a database. Default: the cluster's name. */
   namespace?: string;
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
@@ -110,6 +113,31 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   tlsServerName?: string;
 }
 
+/** The options of {@link connect}. Set either `store` or `secretFile`. The others mean what they do for `join`. */
+export interface ConnectOptions
+  extends Pick<
+    JoinOptions,
+    | "via"
+    | "cluster"
+    | "namespace"
+    | "logger"
+    | "joinTimeoutMs"
+    | "callTimeoutMs"
+    | "proxyFromEnv"
+    | "joinTokenFile"
+    | "tlsCaFile"
+    | "tlsCertFile"
+    | "tlsKeyFile"
+    | "tlsServerName"
+  > {
+  /** The kinds that this worker calls or reads. */
+  kinds: readonly AnyKind[];
+  /** The executors' database. The worker only reads the secret from it. */
+  store?: string;
+  /** A file with the secret, as `shard-manager objects secret` prints it. The worker then needs no database. */
+  secretFile?: string;
+}
+
 type Kind = readonly [expected: string, accepts: (value: unknown) => boolean];
 const isText = (value: unknown): boolean => typeof value === "string" && value !== "";
 const hasMethod = (value: unknown, name: string): boolean => typeof Object(value)[name] === "function";
@@ -117,15 +145,30 @@ const TEXT: Kind = ["a string that is not empty", isText];
 const COUNT: Kind = ["a whole number, 0 or more", (value) => Number.isSafeInteger(value) && Number(value) >= 0];
 const LIST: Kind = ["host:port, or several", (value) => [value].flat().length > 0 && [value].flat().every(isText)];
 
-const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers", Kind> = {
+const SHARED_KINDS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "managers", Kind> = {
   managers: LIST,
   via: LIST,
+  logger: ["an object with warn and error", (value) => hasMethod(value, "warn") && hasMethod(value, "error")],
+  cluster: TEXT,
+  joinTimeoutMs: COUNT,
+  callTimeoutMs: COUNT,
+  proxyFromEnv: ["true or false", (value) => typeof value === "boolean"],
+  joinTokenFile: TEXT,
+  tlsCaFile: TEXT,
+  tlsCertFile: TEXT,
+  tlsKeyFile: TEXT,
+  tlsServerName: TEXT,
+  store: TEXT,
+  namespace: TEXT,
+  kinds: ["an array of Kind", Array.isArray],
+};
+const WORKER_KINDS = { ...SHARED_KINDS, secretFile: TEXT };
+const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers", Kind> = {
+  ...SHARED_KINDS,
   address: TEXT,
   name: TEXT,
   socket: TEXT,
-  logger: ["an object with warn and error", (value) => hasMethod(value, "warn") && hasMethod(value, "error")],
   service: TEXT,
-  cluster: TEXT,
   zone: TEXT,
   weight: COUNT,
   shardCount: COUNT,
@@ -134,18 +177,8 @@ const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers",
   stallTimeoutMs: COUNT,
   maxPreparing: COUNT,
   prepareTimeoutMs: COUNT,
-  joinTimeoutMs: COUNT,
-  callTimeoutMs: COUNT,
   clockAllowancePpm: COUNT,
-  proxyFromEnv: ["true or false", (value) => typeof value === "boolean"],
   identityFile: TEXT,
-  joinTokenFile: TEXT,
-  tlsCaFile: TEXT,
-  tlsCertFile: TEXT,
-  tlsKeyFile: TEXT,
-  tlsServerName: TEXT,
-  store: TEXT,
-  namespace: TEXT,
   storeTimeoutMs: COUNT,
   cacheObjects: COUNT,
   cacheBytes: COUNT,
@@ -153,7 +186,7 @@ const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers",
 };
 const CACHE_OPTIONS = ["cacheObjects", "cacheBytes", "cacheIdleMs"] as const;
 /** The options that the holder does not get. */
-const LOCAL_OPTIONS = ["socket", "logger", ...CACHE_OPTIONS];
+const LOCAL_OPTIONS = ["socket", "logger", "kinds", ...CACHE_OPTIONS];
 
 const wireName = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID_OPTION", message);
@@ -162,18 +195,40 @@ const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID
 export function wireOptions<S>(managers: unknown, options: JoinOptions<S>): Record<string, unknown> {
   if (typeof options !== "object" || !options) throw invalid("options: expected an object, such as { address }");
   checkHandler(options.handler);
-  if ("managers" in options) throw invalid("managers: pass them as the first argument of join");
-  const wire: Record<string, unknown> = { service: programName(), max_preparing: options.handler?.onPrepare ? 8 : 0 };
+  const { handler, ...others } = options;
+  const defaults = { service: programName(), max_preparing: handler?.onPrepare ? 8 : 0 };
+  const wire: Record<string, unknown> = { ...defaults, ...translate("join", KINDS, managers, others) };
+  if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
+  if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');
+  return wire;
+}
+
+/** @internal The same for `connect`. */
+export function workerOptions(managers: unknown, options: ConnectOptions): Record<string, unknown> {
+  if (typeof options !== "object" || !options) throw invalid("options: expected an object, such as { kinds, store }");
+  const wire = translate("connect", WORKER_KINDS, managers, options);
+  if (!options.kinds) throw invalid("kinds: expected an array of Kind");
+  if (!wire.store === !wire.secret_file) throw invalid("store: expected either this option or secretFile");
+  return wire;
+}
+
+function translate(
+  caller: string,
+  known: Record<string, Kind>,
+  managers: unknown,
+  options: { store?: string },
+): Record<string, unknown> {
+  if ("managers" in options) throw invalid(`managers: pass them as the first argument of ${caller}`);
+  const wire: Record<string, unknown> = {};
   for (const [name, value] of Object.entries({ ...options, managers: managers ?? undefined })) {
-    if (name === "handler") continue;
-    if (!Object.hasOwn(KINDS, name)) throw invalid(`${name}: there is no such option${suggestion(name)}`);
+    const kind = Object.hasOwn(known, name) && known[name];
+    if (!kind) throw invalid(`${name}: there is no such option${suggestion(name, known)}`);
     if (value === undefined) continue;
-    checkOption(name as keyof typeof KINDS, value);
+    checkOption(name, kind, value);
     if (!LOCAL_OPTIONS.includes(name)) wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
   }
   if (options.store) wire.store = withAbsolutePath(options.store);
   if (!wire.managers && !wire.via) throw invalid("managers: expected host:port, or the option via");
-  if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   return wire;
 }
 
@@ -183,8 +238,7 @@ function withAbsolutePath(store: string): string {
   return relative ? `sqlite:${resolve(relative)}` : store;
 }
 
-function checkOption(name: keyof typeof KINDS, value: unknown): void {
-  const [expected, accepts] = KINDS[name];
+function checkOption(name: string, [expected, accepts]: Kind, value: unknown): void {
   if (accepts(value)) return;
   // A store may hold a password.
   throw invalid(`${name}: ${name === "store" ? "the value" : inspect(value)} is not accepted; expected ${expected}`);
@@ -192,7 +246,7 @@ function checkOption(name: keyof typeof KINDS, value: unknown): void {
 
 /** @internal */
 export function checkCacheOptions(options: CacheOptions): void {
-  for (const name of CACHE_OPTIONS) if (options[name] !== undefined) checkOption(name, options[name]);
+  for (const name of CACHE_OPTIONS) if (options[name] !== undefined) checkOption(name, KINDS[name], options[name]);
 }
 
 /** @internal */
@@ -208,14 +262,15 @@ export function checkHandler(handler: unknown): void {
 export function inUserTerms(message: string): string {
   const userName = (word: string): string => {
     const plain = word.replace(/^cluster\./, "").replace(".", "_");
-    return Object.keys(KINDS).find((name) => [plain, `${plain}_ms`].includes(wireName(name))) ?? word;
+    const names = Object.keys({ ...KINDS, ...WORKER_KINDS });
+    return names.find((name) => [plain, `${plain}_ms`].includes(wireName(name))) ?? word;
   };
   return message.replace(/"[^"]*"|(?<![\w/.-])[a-z]+(?:[._][a-z]+)+|^grace(?=:)/g, userName);
 }
 
-function suggestion(name: string): string {
+function suggestion(name: string, options: object): string {
   const plain = (text: string): string => text.toLowerCase().replaceAll("_", "").replace(/ms$/, "");
-  const meant = Object.keys(KINDS).find((known) => plain(known) === plain(name));
+  const meant = Object.keys(options).find((known) => plain(known) === plain(name));
   return meant ? `; did you mean ${meant}?` : "";
 }
 

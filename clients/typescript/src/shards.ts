@@ -2,12 +2,12 @@
 
 import type { Admission } from "./core/admission.js";
 import { describe, LeaseholdError } from "./core/errors.js";
-import type { Membership } from "./core/interface.js";
 import type { Member } from "./core/member.js";
 import type { Quotas } from "./core/quotas.js";
 import { type Owner, ownerIn } from "./core/refusal.js";
 import type { Awaitable } from "./core/service.js";
 import type { Lease } from "./handler.js";
+import type { Served } from "./http/middleware.js";
 import type { KindOptions, Objects } from "./objects/api.js";
 import type { ObjectsLayer } from "./objects/layer.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
@@ -49,9 +49,9 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /** @internal Notes that a middleware serves `shards`, and returns what it needs. */
-  static addMiddleware<S>(shards: Shards<S>): Membership<S, Lease> {
+  static addMiddleware<S>(shards: Shards<S>): Served<S, Lease> {
     shards.#hasMiddleware = true;
-    return shards.#admission;
+    return { membership: shards.#admission, calls: shards.#objects };
   }
 
   /**

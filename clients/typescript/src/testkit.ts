@@ -8,16 +8,18 @@ import { bootClock } from "./core/clock.js";
 import { checkCount, type LeaseOver, type Outcome } from "./core/errors.js";
 import type { HeldShard } from "./core/interface.js";
 import type { Member } from "./core/member.js";
-import type { Logger } from "./core/service.js";
+import type { Awaitable, Logger } from "./core/service.js";
 import { Changes } from "./core/waiting.js";
 import type { Answer, Claim, Location, Outgoing } from "./core/wire.js";
 import type { Handler, Lease } from "./handler.js";
 import type { CacheOptions } from "./objects/api.js";
+import { type AnyKind, definitionsIn } from "./objects/kind.js";
 import type { ObjectsLayer } from "./objects/layer.js";
-import { checkCacheOptions, checkHandler } from "./options.js";
+import { checkCacheOptions, checkHandler, type JoinOptions } from "./options.js";
+import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
+import { TestHolder } from "./testkit/holder.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
-import { TestStore } from "./testkit/store.js";
 
 export type { TestQuota };
 
@@ -31,6 +33,8 @@ leasehold_executor_unflushed_handovers_total 0
 
 /** The options of {@link TestShards}. */
 export interface TestOptions extends CacheOptions {
+  /** The kinds whose methods, messages and timers run here. */
+  kinds?: readonly AnyKind[];
   /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
   graceMs?: number;
   /** How long a step may take beyond the grace before it throws. Default: 60,000. */
@@ -42,14 +46,14 @@ export interface TestOptions extends CacheOptions {
 /**
  * An executor named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
  * A step that makes no sense throws, such as revoking a shard that was never assigned.
- * Objects are stored in memory, and survive moves.
+ * Objects are stored in memory, and survive moves. A call for a shard that is not assigned waits for it.
  */
 export class TestShards<State = undefined> {
   /** The handle for the code under test. */
   readonly shards: Shards<State>;
   readonly #member: Member<State, Lease>;
   readonly #quotas: TestQuotas;
-  readonly #store: TestStore;
+  readonly #holder: TestHolder;
   readonly #graceMs: number;
   readonly #timeoutMs: number;
   readonly #claimed = new Changes();
@@ -75,11 +79,12 @@ export class TestShards<State = undefined> {
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
-    const now = (): number => this.#store.now;
+    const now = (): number => this.#holder.database.now;
     const objects = { ...options, wallClock: now, steadyClock: now };
-    const parts = assemble({ name: "test", handler, logger, clock: () => bootClock() + this.#sleptMs, objects });
+    const clock = (): number => bootClock() + this.#sleptMs;
+    const parts = assemble({ name: "test", handler, logger, clock, objects, kinds: definitionsIn(options.kinds) });
     const { member, shards } = parts;
-    this.#store = new TestStore(parts.objects as ObjectsLayer, (key) => this.#heldFor(key));
+    this.#holder = new TestHolder(parts.objects as ObjectsLayer, (key) => this.#heldFor(key), logger);
     this.#member = member;
     this.#graceMs = graceMs;
     this.#timeoutMs = timeoutMs;
@@ -92,8 +97,8 @@ export class TestShards<State = undefined> {
     member.leaveAsked.promise
       .then(() => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard))))
       .then(
-        () => member.end(),
-        (error) => member.end(error),
+        () => member.end(this.#holder.close()),
+        (error) => member.end(this.#holder.close() ?? error),
       );
   }
 
@@ -189,12 +194,22 @@ export class TestShards<State = undefined> {
   }
 
   /**
-   * Moves the clock of objects, which otherwise stands still, and returns when the due alarms of the assigned shards have
-   * run. Alarms run only during this call, so `advance(0)` runs those that are due now. Leases are not affected.
+   * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers and alarms of the
+   * assigned shards have run. Alarms run only during this call, so `advance(0)` runs those that are due now. Leases are
+   * not affected.
+   * @throws LeaseholdError if a message or a timer has failed. The clock then stays at the time of that failure.
    */
   async advance(ms: number): Promise<void> {
     checkCount("ms", ms);
-    await this.#store.advance(ms, this.#graceMs + this.#timeoutMs);
+    await this.#holder.advance(ms, this.#graceMs + this.#timeoutMs, true);
+  }
+
+  /**
+   * Waits until the due messages of the assigned shards have run, and those that they send. They also run without this.
+   * @throws LeaseholdError if a message or a timer has failed. So does `shards.leave`, unless a step has thrown it.
+   */
+  deliver(): Promise<void> {
+    return this.#holder.advance(0, this.#graceMs + this.#timeoutMs, false);
   }
 
   /**
@@ -203,7 +218,7 @@ export class TestShards<State = undefined> {
    */
   failNextCommit(options: { stored: boolean }): void {
     if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
-    this.#store.failures.push(options.stored);
+    this.#holder.failures.push(options.stored);
   }
 
   /** Defines or changes a quota. */
@@ -285,6 +300,7 @@ export class TestShards<State = undefined> {
     for (const [shard, floor] of Object.entries(claim.fenced)) this.#floors.set(Number(shard), floor);
     for (const [shard, { why }] of Object.entries(claim.refuse)) this.#givenBack.set(this.#lease(Number(shard)), why);
     this.#claimed.notify();
+    this.#holder.wake();
   }
 
   #locate(shard: number, to: number): Location {
@@ -299,5 +315,39 @@ export class TestShards<State = undefined> {
     const other = { id: OTHER_ID, ...owner("other", lease.epoch + 1n) };
     const message = `shard ${shard} is owned by other at epoch ${other.epoch}; send the call to ${other.address}`;
     return { ...at("WRONG_OWNER", message), owner: other, revision: this.#answers };
+  }
+}
+
+/**
+ * Tests a whole application unchanged. While `start` runs, `join` or `connect` gets a pretend cluster with every shard
+ * loaded. Returns that cluster, and what `start` returned.
+ *
+ * ```ts
+ * const { test, app } = await withoutManager(() => import("../server.js"));
+ * ```
+ * @param start Starts the application. It must join or connect once before it returns.
+ * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
+ */
+export async function withoutManager<App>(
+  start: () => Awaitable<App>,
+  options: { shardCount?: number } = {},
+): Promise<{ test: TestShards<unknown>; app: App }> {
+  if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
+  let joined: { test: TestShards<unknown>; loaded: Promise<void> } | undefined;
+  pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {
+    if (joined) throw new Error("the application joins twice, and withoutManager has one pretend executor");
+    const test = new TestShards(given.handler, options.shardCount ?? given.shardCount, given);
+    joined = { test, loaded: test.assignAll() };
+    await joined.loaded;
+    return test.shards;
+  };
+  try {
+    const app = await start();
+    if (!joined)
+      throw new Error("the application has not called join or connect; a module runs only at its first import");
+    await joined.loaded;
+    return { test: joined.test, app };
+  } finally {
+    pretending.join = undefined;
   }
 }

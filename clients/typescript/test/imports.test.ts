@@ -15,14 +15,14 @@ type Imports = Record<string, string[]>;
 
 const FORBIDDEN: Imports = {
   core: [
-    ...["../objects/api.js", "../http/keys.js", "../responses/not-mine.js", "../shards.js", "../testkit/store.js"],
+    ...["../objects/api.js", "../http/keys.js", "../responses/not-mine.js", "../shards.js", "../testkit/holder.js"],
     ...["./../shards.js", "#internal/shards", "leasehold", "node:http", "node:https", "node:http2", "http"],
   ],
   objects: ["../core/member.js", "../core/table.js", "../core/assignment.js", "../http/keys.js", "../shards.js"],
   http: ["../core/member.js", "../core/link.js", "../core/admission.js", "../objects/errors.js", "../handler.js"],
   responses: ["../core/member.js", "../objects/errors.js", "../http/keys.js", "../index.js"],
   testkit: ["../shards.js", "../http/keys.js"],
-  ".": ["./testkit.js", "./testkit/store.js"],
+  ".": ["./testkit.js", "./testkit/holder.js"],
 };
 const ALLOWED: Imports = {
   core: ["./member.js", "node:net", "node:timers/promises"],

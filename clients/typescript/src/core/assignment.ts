@@ -106,6 +106,10 @@ export class Assignment<S, L> implements HeldShard {
     return !this.over.aborted;
   }
 
+  get awaitsCalls(): boolean {
+    return this.#isRevoked && this.#stage === "a call" && this.#calls.count > 0;
+  }
+
   /** Whether it can go on after a stall. */
   get mayResume(): boolean {
     return !this.over.aborted && !this.#isRevoked && this.#tasks.count === 0;

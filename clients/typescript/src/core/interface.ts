@@ -48,6 +48,8 @@ export interface HeldShard {
   readonly offered: WireInteger;
   /** True from the load until a hand-over or a loss. It does not read the clock. */
   readonly admits: boolean;
+  /** Whether its hand-over still waits for calls, so that one more would not run beside the flush. */
+  readonly awaitsCalls: boolean;
   /** Aborts when a hand-over begins or the lease is over. */
   readonly ending: AbortSignal;
   /** Aborts at half the grace of a hand-over, or at a loss. */

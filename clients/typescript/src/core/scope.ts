@@ -18,6 +18,8 @@ const contexts = new AsyncLocalStorage<Context>();
 
 /** The context of callbacks, tasks and alarms, once a request has been served. */
 const BACKGROUND: Context = { scope: undefined };
+/** The same, for work that a hand-over waits for. */
+const HOLDING: Context = { scope: undefined };
 
 /**
  * When this process last did each thing, in steps of `tick`. The callback of a shared connection runs without a context,
@@ -66,6 +68,10 @@ export class Scope {
     return this.#entries.has(assignment);
   }
 
+  get holdsAny(): boolean {
+    return this.#entries.size > 0;
+  }
+
   add(assignment: object): void {
     this.entered = true;
     this.#entries.set(assignment, (this.#entries.get(assignment) ?? 0) + 1);
@@ -95,7 +101,17 @@ export function currentScope(): Scope | undefined {
 export function noteEntry(shard: number, scope: Scope | undefined): void {
   if (latest.tick === 0) return;
   latest.entry = ++latest.tick;
-  if (scope ? scope.isOver : contexts.getStore() !== BACKGROUND) latest.strayEntries.set(shard, latest.entry);
+  if (scope ? scope.isOver : !isBackground(contexts.getStore())) latest.strayEntries.set(shard, latest.entry);
+}
+
+/** Notes that `scope` has begun work in some other process, so that it cannot be refused either. */
+export function noteCall(scope: Scope | undefined): void {
+  if (scope) scope.entered = true;
+  if (latest.tick > 0) latest.entry = ++latest.tick;
+}
+
+function isBackground(context: Context | undefined): boolean {
+  return context === BACKGROUND || context === HOLDING;
 }
 
 /** Notes that `refusal` is about to be thrown. */
@@ -125,6 +141,17 @@ export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | P
 /** The assignment of the turn inside whose block the caller runs. */
 export function blockAssignment(): object | undefined {
   return contexts.getStore()?.blockAssignment;
+}
+
+/** Runs background work that a hand-over waits for. */
+export function holding<T>(work: () => T): T {
+  return contexts.run(HOLDING, work);
+}
+
+/** Whether a hand-over may be waiting for the caller. */
+export function holdsShard(): boolean {
+  const context = contexts.getStore();
+  return context === HOLDING || Boolean(context?.scope?.holdsAny);
 }
 
 /** Callbacks and tasks belong to no request or turn, even if one caused them. */

@@ -10,6 +10,7 @@ import { type Membership, NOT_JOINED } from "../core/interface.js";
 import { noShard } from "../core/refusal.js";
 import { notMine } from "../responses/not-mine.js";
 import { type Problem, problem } from "../responses/problem.js";
+import { answerCall, type CallServer, isCall } from "./calls.js";
 import type { Exchange, KeyedEntry, Receiver } from "./exchange.js";
 import { type GatewayHeaders, takeGatewayHeaders } from "./gateway-headers.js";
 import { intercept, type Method, observeListeners } from "./intercept.js";
@@ -39,12 +40,20 @@ export interface MiddlewareOptions {
   isLongPoll?: (request: IncomingMessage) => boolean;
 }
 
+/** @internal What the middleware needs of an executor. */
+export interface Served<S, L> {
+  readonly membership: Membership<S, L>;
+  readonly calls: CallServer | undefined;
+}
+
 /** @internal The work of `ShardMiddleware`, which describes its methods. */
 export class Middleware<S, L> {
   readonly #options: MiddlewareOptions;
   /** The property of a request that holds its exchange. A `WeakMap` would cost more for each request. */
   readonly #property = Symbol("leasehold");
   #membership: Membership<S, L> | undefined;
+  /** Set if the executor has a store. */
+  #calls: CallServer | undefined;
 
   constructor(options: MiddlewareOptions) {
     checkOptions(options);
@@ -52,7 +61,8 @@ export class Middleware<S, L> {
   }
 
   /** Until this call, requests that need a shard are refused. */
-  onJoined(membership: Membership<S, L>): void {
+  onJoined({ membership, calls }: Served<S, L>): void {
+    this.#calls = calls;
     this.#membership = membership;
   }
 
@@ -82,7 +92,13 @@ export class Middleware<S, L> {
         if (event === "checkContinue" && gateway.isExpectAdded) passOn(request, output as ServerResponse);
         else emit(...args);
       };
-      exchange.scope.run(() => this.#serve(exchange, gateway, callListeners)).catch((error) => exchange.fail(error));
+      const askForBody = (): void => void (event === "checkContinue" && (output as ServerResponse).writeContinue());
+      const serving = exchange.scope.run(() =>
+        event !== "upgrade" && this.#isForObjects(request)
+          ? this.#serveCall(exchange, gateway, askForBody)
+          : this.#serve(exchange, gateway, callListeners),
+      );
+      serving.catch((error) => exchange.fail(error));
       return true;
     });
     const close: Method = intercept(server, "close", (...args) => {
@@ -121,6 +137,20 @@ export class Middleware<S, L> {
         : new UpgradeExchange<S, L>(request, output, receiver);
     Object.defineProperty(request, this.#property, { value: exchange });
     return exchange;
+  }
+
+  /** Before it has joined, an executor may yet turn out to have a store. */
+  #isForObjects(request: IncomingMessage): boolean {
+    return isCall(request) && (this.#calls !== undefined || !this.#membership);
+  }
+
+  async #serveCall(exchange: Exchange<S, L>, gateway: GatewayHeaders, askForBody: () => void): Promise<void> {
+    const { request, receiver } = exchange;
+    const own = checkMember(request, gateway, receiver.memberId);
+    if (own) return exchange.answer(own);
+    if (!this.#calls) throw notMine(noShard("this process has not joined yet"));
+    const response = await answerCall(request, this.#calls, askForBody);
+    if (response) exchange.answer(response);
   }
 
   async #serve(exchange: Exchange<S, L>, gateway: GatewayHeaders, callListeners: () => void): Promise<void> {

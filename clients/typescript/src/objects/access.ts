@@ -3,6 +3,7 @@
 import { currentScope, unscoped } from "../core/scope.js";
 import { ObjectError } from "./errors.js";
 import type { CachedObject, Row } from "./object.js";
+import type { Run } from "./run.js";
 import type { Change } from "./wire.js";
 
 /** A turn that has run this long is logged when another has to wait for it. */
@@ -13,6 +14,8 @@ const WAITED_ENOUGH = 0.9;
 export class Access {
   readonly object: CachedObject;
   readonly scope = currentScope();
+  /** Set if it is the turn of a method. */
+  readonly run: Run | undefined;
   /** When it is cancelled. If its request holds the shard, `hand-over` means `half the grace`. */
   until: "hand-over" | "half the grace" | "the lease's end" = "hand-over";
   #cancelled: ObjectError | undefined;
@@ -21,10 +24,13 @@ export class Access {
   #onTurn: (() => void) | undefined;
   /** When it got the turn. Infinite before that, and once it has been logged. */
   #began = Infinity;
+  /** When it joined the queue. */
+  #arrived = 0;
 
   /** `end` must follow. */
-  constructor(object: CachedObject) {
+  constructor(object: CachedObject, run?: Run) {
     this.object = object;
+    this.run = run;
     object.pin();
     object.shard.accesses.add(this);
     object.shard.held.beginCall();
@@ -72,17 +78,20 @@ export class Access {
     const { queue, shard } = this.object;
     const [first] = queue;
     queue.push(this);
-    if (!first) return this.#begin();
+    this.#arrived = shard.runtime.steadyClock();
+    if (!first) return this.#begin(this.#arrived);
     first.#logIfLong();
     shard.runtime.metrics.waitingTurns++;
     const turn = new Promise<void>((resolve) => {
       this.#onTurn = resolve;
     });
-    const arrived = shard.runtime.steadyClock();
-    return this.wait(turn).then(() => {
-      this.#failIfDatabaseIsAway(arrived);
-      return this.#begin();
-    });
+    return this.wait(turn).then(() => this.rowAfterWaiting());
+  }
+
+  /** The row for the holder of the turn, once it has waited for other turns or for a commit that was refused. */
+  rowAfterWaiting(): Row | Promise<Row> {
+    this.#failIfDatabaseIsAway(this.#arrived);
+    return this.#begin(this.object.shard.runtime.steadyClock());
   }
 
   /** Passes the turn on, or leaves the queue. */
@@ -135,10 +144,12 @@ export class Access {
     throw new ObjectError("STORE_UNAVAILABLE", `${kind} ${JSON.stringify(key)}: ${why}`);
   }
 
-  #begin(): Row | Promise<Row> {
-    const { row, loading, shard } = this.object;
-    this.#began = shard.runtime.steadyClock();
-    return row && !loading ? row : this.wait(this.object.load());
+  #begin(now: number): Row | Promise<Row> {
+    const { row, loading } = this.object;
+    this.#began = now;
+    if (row && !loading) return row;
+    this.run?.trace?.step("load");
+    return this.wait(this.object.load());
   }
 
   #mayGoOn(): boolean {

@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 import type { HeldShard } from "../core/interface.js";
-import { unscoped } from "../core/scope.js";
+import { holding, unscoped } from "../core/scope.js";
 import { NotMine } from "../responses/not-mine.js";
 import { Access } from "./access.js";
 import type { KindOptions } from "./api.js";
@@ -94,7 +94,7 @@ async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback,
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  await access.wait(Promise.resolve(callback(key, access.signal)));
+  await access.wait(Promise.resolve(holding(() => callback(key, access.signal))));
   progress.returned = true;
   access.until = "the lease's end";
   const row = await access.takeTurn();

@@ -1,6 +1,8 @@
 /** Durable state for each key, as the service sees it. docs/build/objects.md is the manual. */
 
 import type { Awaitable } from "../core/service.js";
+import type { ArgumentsOf, Method } from "./method.js";
+import type { Entries, Log, TimerOptions } from "./turn.js";
 
 /** Converts a state that is no JSON value. It alone decides what a row keeps; to check JSON, use `parse`. */
 export interface Codec<T, Stored = unknown> {
@@ -10,7 +12,7 @@ export interface Codec<T, Stored = unknown> {
   decode(stored: Stored): T;
 }
 
-/** The options of {@link Shards.objects}. */
+/** The options of {@link Kind} and {@link Shards.objects}. */
 export interface KindOptions<T, Stored = unknown> {
   /** Makes the state of a key that has no row. It is stored once a turn changes it or sets the alarm. */
   initial: () => T;
@@ -40,8 +42,12 @@ export interface KindOptions<T, Stored = unknown> {
   maxAlarms?: number;
 }
 
-/** One object during one turn. Changing it after the block has no effect. */
-export interface Turn<T> {
+/**
+ * One object during one turn. All that it does is committed together, or not at all. After the block, a change of the
+ * state or the alarm has no effect, and entries and messages throw. `E` is as for {@link Kind}.
+ */
+// biome-ignore lint/suspicious/noExplicitAny: A plain `Turn<T>` must fit the turns of every kind with that state.
+export interface Turn<T, E = any> {
   /** The object's key. */
   readonly key: string;
   /** This turn's copy. Change it, or replace it. */
@@ -50,8 +56,22 @@ export interface Turn<T> {
   alarm: Date | null;
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
-  /** Removes the row and the alarm when the turn commits, whatever else the block changes. */
+  /** Removes the row, the alarm, entries and timers when the turn commits, whatever else the block changes. */
   delete(): void;
+  /** The time for which the timer was set, if one began this turn. */
+  readonly due: Date | null;
+  /** The time by which timers and alarms are due. The testkit moves it. */
+  now(): Date;
+  /** The object's log of that name. */
+  log<Name extends keyof E & string>(name: Name): Log<E[Name]>;
+  /** The object's map of that name. Its keys are ordered by their bytes in UTF-8. */
+  map<Name extends keyof E & string>(name: Name): Entries<string, E[Name]>;
+  /** Sends a message, which runs `method` on `key` exactly once, after this object's earlier messages to that object. */
+  send<M extends Method>(method: M, key: string, ...args: ArgumentsOf<M>): void;
+  /** Sets a timer: a message with a time. Deleting this object cancels it. */
+  schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
+  /** Cancels this object's timer of that name, if there is one. */
+  cancel(name: string): void;
 }
 
 /** The options of {@link Objects.open}. */
@@ -94,4 +114,35 @@ export interface CacheOptions {
   cacheBytes?: number;
   /** An object that is not used for this long leaves memory. Default: 300,000. */
   cacheIdleMs?: number;
+}
+
+/** The options of {@link Method.with} and {@link Kind.at}. */
+export interface CallOptions {
+  /**
+   * The call's outcome, also an error or a rejection, is stored under this key for a day. A repeated call of the same
+   * method and object gets that outcome, and does not run.
+   */
+  idempotencyKey?: string | null;
+  /** How long a call or a read is tried, 1 to 3,600,000. Default: 30,000. */
+  timeoutMs?: number;
+}
+
+/** The options of {@link RemoteLog.follow}. */
+export interface FollowOptions {
+  /** The cursor of the last entry that the follower has. `null` and `""` count as none. */
+  after?: string | null;
+  /** Without a cursor, begins with the last so many entries; 0 gives only new ones. Default: from the oldest. */
+  last?: number;
+  /** Ends the iteration without an error, also while it waits for an entry. */
+  signal?: AbortSignal;
+}
+
+/** One entry, as a follower gets it. */
+export interface Appended<V> {
+  /** Pass it as `after` to go on behind this entry, from any process. */
+  readonly cursor: string;
+  /** The entry's number in its log. */
+  readonly number: number;
+  /** The entry's value. */
+  readonly value: V;
 }

@@ -1,18 +1,29 @@
 /** Checks the arguments of calls for objects. docs/reference/limits.md has the limits. */
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 import { LeaseholdError } from "../core/errors.js";
-import type { KindOptions, OpenOptions } from "./api.js";
+import type { CallOptions, KindOptions, OpenOptions } from "./api.js";
+import { isStorableTime } from "./encoding.js";
 import { ObjectError } from "./errors.js";
+import { isSchema, type Schema } from "./schema.js";
+import type { TimerOptions } from "./turn.js";
 
-const MAX_BYTES = { key: 1024, idempotencyKey: 256 };
+const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
+const MAX_TIMEOUT_MS = 3_600_000;
+const NAME = /^[\w.-]{1,128}$/;
+const A_NAME = '1 to 128 letters, digits, ".", "_" or "-"';
 const MAX_ALARMS = 4096;
 
-export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): void {
+export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): string {
   const fault = keyFault(key, MAX_BYTES[field]);
-  if (!fault) return;
+  if (!fault) return key as string;
   const expected = `a string of 1 to ${MAX_BYTES[field]} bytes in UTF-8, without NUL`;
   throw new ObjectError("INVALID_FIELD", `${field}: ${fault}; expected ${expected}`);
+}
+
+export function checkName(field: "log" | "map" | "method", name: unknown): string {
+  if (typeof name === "string" && NAME.test(name)) return name;
+  throw new ObjectError("INVALID_FIELD", `${field}: ${inspect(name)} is not accepted; expected ${A_NAME}`);
 }
 
 function keyFault(key: unknown, maxBytes: number): string | undefined {
@@ -26,19 +37,58 @@ function keyFault(key: unknown, maxBytes: number): string | undefined {
 /** A misspelt option is refused, because the request would be applied twice. */
 export function idempotencyKeyIn(options: OpenOptions | undefined): string | undefined {
   if (options === undefined) return undefined;
-  if (typeof options !== "object" || !options || Object.keys(options).some((name) => name !== "idempotencyKey")) {
-    throw new TypeError(`options: ${inspect(options)} is not accepted; expected { idempotencyKey }`);
-  }
+  checkOptionNames(options, ["idempotencyKey"]);
   const key = options.idempotencyKey ?? undefined;
   if (key !== undefined) checkKey("idempotencyKey", key);
   return key;
 }
 
+export function checkOptionNames(options: unknown, names: readonly string[]): void {
+  if (typeof options === "object" && options && Object.keys(options).every((name) => names.includes(name))) return;
+  throw new TypeError(`options: ${inspect(options)} is not accepted; expected { ${names.join(", ")} }`);
+}
+
+export function checkSignal(options: { signal?: AbortSignal }): void {
+  const { signal } = options;
+  if (options instanceof AbortSignal || !(signal === undefined || signal instanceof AbortSignal)) {
+    throw new TypeError("options: expected { signal }, with an AbortSignal");
+  }
+}
+
+/** Returns a checked copy. */
+export function callOptionsIn(options: CallOptions): CallOptions {
+  checkOptionNames(options, ["idempotencyKey", "timeoutMs"]);
+  const { idempotencyKey, timeoutMs = 1 } = options;
+  if (idempotencyKey !== undefined && idempotencyKey !== null) checkKey("idempotencyKey", idempotencyKey);
+  if (Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMEOUT_MS) return { ...options };
+  const expected = `a whole number from 1 to ${MAX_TIMEOUT_MS}`;
+  throw new RangeError(`timeoutMs: ${inspect(timeoutMs)} is not accepted; expected ${expected}`);
+}
+
+/** When a timer is due, in Unix milliseconds. */
+export function timerTime(when: TimerOptions, now: number): number {
+  checkOptionNames(when, ["at", "afterMs", "name"]);
+  const { at, afterMs, name } = when;
+  if (name !== undefined) checkKey("name", name);
+  if (afterMs === undefined && types.isDate(at) && isStorableTime(at.getTime())) return at.getTime();
+  const time = typeof afterMs === "number" ? Math.ceil(now + afterMs) : Number.NaN;
+  if (at === undefined && isStorableTime(time)) return time;
+  const expected = "either at, a Date, or afterMs, a number, for a time in the years 1970 to 9999";
+  throw new ObjectError("INVALID_FIELD", `when: ${inspect(when)} is not accepted; expected ${expected}`);
+}
+
+export function checkMethod(name: string, schemas: { args?: readonly Schema[]; result?: Schema }, body: unknown): void {
+  if (typeof name !== "string" || !NAME.test(name)) refuse("method", name, A_NAME);
+  if (typeof body !== "function" || types.isGeneratorFunction(body)) refuse("body", body, "a plain or async function");
+  const { args = [], result, ...others } = schemas ?? {};
+  if (!schemas || Object.keys(others).length > 0) refuse("schemas", schemas, "{ args, result }");
+  if (!Array.isArray(args) || !args.every(isSchema)) refuse("args", args, "an array of Standard Schemas");
+  if (result !== undefined && !isSchema(result)) refuse("result", result, "a Standard Schema");
+}
+
 export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   const { initial, codec, onAlarm, maxAlarms = 1, parse, migrate, strict, storeInitial, ...others } = options ?? {};
-  if (typeof kind !== "string" || !/^[\w.-]{1,128}$/.test(kind)) {
-    refuse("kind", kind, '1 to 128 letters, digits, ".", "_" or "-"');
-  }
+  if (typeof kind !== "string" || !NAME.test(kind)) refuse("kind", kind, A_NAME);
   for (const name of Object.keys(others)) {
     refuse("options", name, "initial, codec, parse, migrate, strict, storeInitial, onAlarm or maxAlarms");
   }

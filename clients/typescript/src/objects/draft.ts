@@ -2,31 +2,61 @@
 
 import type { Access } from "./access.js";
 import type { Turn } from "./api.js";
+import { checkKey, timerTime } from "./checks.js";
 import { type Encoded, type Encoding, encodeAlarm, isSame } from "./encoding.js";
+import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
+import { ObjectError } from "./errors.js";
+import { Method } from "./method.js";
 import type { Row } from "./object.js";
 import type { Node } from "./outline.js";
-import type { Change } from "./wire.js";
+import { currentTraceparent } from "./traces.js";
+import type { AnyEntries, Entries, Log, TimerOptions } from "./turn.js";
+import type { Answers, Change, EntriesQuery, Send } from "./wire.js";
+import { Writes } from "./writes.js";
 
-export class Draft<T> implements Turn<T> {
+/** How a method's turn came about. */
+export interface Cause {
+  /** It may have begun on uncommitted changes, which the holder's reads would not show. */
+  readonly sharesCommit: boolean;
+  readonly isMessage: boolean;
+  readonly due: number | undefined;
+  /** The `traceparent` of the method's span. */
+  readonly traceparent: string | undefined;
+}
+
+/** What a turn has done. */
+export interface Effect {
+  /** The row after it, with the version before it. */
+  readonly next: Row;
+  readonly writes: Writes | undefined;
+  readonly alarmAssigned: boolean;
+  readonly deletes: boolean;
+}
+
+export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly key: string;
   state: T;
   readonly #access: Access;
   readonly #encoding: Encoding<T>;
   readonly #row: Row;
+  readonly #cause: Cause | undefined;
   /** How the untouched state encodes here. Another language may have written the row differently. */
   readonly #before: Encoded;
   readonly #unknown: Node | undefined;
+  #writes: Writes | undefined;
   #alarm: Date | null;
   #alarmAssigned = false;
   #deleted = false;
+  #closed = false;
 
-  constructor(access: Access, encoding: Encoding<T>, row: Row) {
+  constructor(access: Access, encoding: Encoding<T>, row: Row, cause?: Cause) {
     const stored = row.state ?? encoding.initial();
     this.key = access.object.address.key;
     this.state = access.object.decode(encoding, stored);
     this.#access = access;
     this.#encoding = encoding;
     this.#row = row;
+    this.#cause = cause;
     this.#before = stored.stable ? stored : encoding.encode(this.state);
     this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
     if (this.#unknown) this.state = this.#unknown.source as T;
@@ -46,28 +76,112 @@ export class Draft<T> implements Turn<T> {
     return this.#access.signal;
   }
 
+  get due(): Date | null {
+    const due = this.#cause?.due;
+    return due === undefined ? null : new Date(due);
+  }
+
+  now(): Date {
+    return new Date(this.#access.object.shard.runtime.wallClock());
+  }
+
   delete(): void {
     this.#deleted = true;
   }
 
-  /** What to commit, which may be nothing, and the row after it. */
-  finish(): { change: Change; next: Row; alarmAssigned: boolean } {
+  log(name: string): Log<unknown> {
+    return new TurnLog(this, name);
+  }
+
+  map(name: string): Entries<string, unknown> {
+    return new TurnEntries(this, "map", name);
+  }
+
+  send(method: Method, key: string, ...args: unknown[]): void {
+    this.writes.send(this.#message(method, key, args));
+  }
+
+  schedule(when: TimerOptions, method: Method, key: string, ...args: unknown[]): void {
+    const at = timerTime(when, this.now().getTime());
+    this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
+  }
+
+  cancel(name: string): void {
+    checkKey("name", name);
+    this.writes.cancel(name);
+  }
+
+  get writes(): Writes {
+    this.#checkOpen();
+    this.#writes ??= new Writes(this.#row.logs);
+    return this.#writes;
+  }
+
+  checkReadable(): void {
+    if (this.#cause?.sharesCommit) throw new TypeError("only an async method can read entries; declare it async");
+    this.#checkOpen();
+  }
+
+  async read(query: EntriesQuery): Promise<Answers["entries"]> {
+    const { object } = this.#access;
+    const { stall } = object.shard.runtime;
+    const answer = await object.entries(query);
+    while (stall.mustWait()) await stall.decided;
+    this.#access.check();
+    return answer;
+  }
+
+  /** The block has ended. A later entry or message would be lost without a word, so it throws. */
+  close(): void {
+    this.#closed = true;
+  }
+
+  finish(): Effect {
+    this.close();
     const row = this.#row;
     const { version } = row;
-    const change: Change = {};
+    const writes = this.#writes?.isEmpty ? undefined : this.#writes;
     if (this.#deleted) {
-      if (row.state) change.delete = true;
-      return { change, next: { version, state: undefined, alarm: null }, alarmAssigned: false };
+      const next = { version, state: undefined, alarm: null, logs: undefined };
+      return { next, writes, alarmAssigned: false, deletes: true };
     }
     const alarm = encodeAlarm(this.#alarm);
-    if (alarm !== row.alarm) change.alarm = alarm;
     const after = this.#encoding.encode(this.state);
     let { state } = row;
-    if (!isSame(after, this.#before) || (!state && (alarm !== null || this.#encoding.storeInitial))) {
+    const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
+    if (isCreated || !isSame(after, this.#before)) {
       state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
-      change[state.format] = state.text;
     }
-    const next = { version, state, alarm };
-    return { change, next, alarmAssigned: this.#alarmAssigned };
+    const next = { version, state, alarm, logs: writes ? writes.logs : row.logs };
+    return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
+
+  #checkOpen(): void {
+    if (!this.#closed) return;
+    throw new ObjectError("INVALID_STATE", "the turn is over; await its reads, and do not keep it for later");
+  }
+
+  #message(method: Method, key: string, args: unknown[]): Send {
+    if (!(method instanceof Method)) throw new TypeError("method: expected what kind.method returns");
+    checkKey("key", key);
+    return {
+      kind: method.kind,
+      key,
+      method: method.name,
+      args: method.definition.encodeMessage(args),
+      trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
+      spare: this.#cause?.isMessage || undefined,
+    };
+  }
+}
+
+/** What to commit, which may be nothing, to get from `row` to `next`. */
+export function changeBetween(row: Row, next: Row, writes: Writes | undefined): Change {
+  const change: Change = {};
+  if (next.state) {
+    if (next.alarm !== row.alarm) change.alarm = next.alarm;
+    if (next.state !== row.state) change[next.state.format] = next.state.text;
+  } else if (row.state) change.delete = true;
+  writes?.addTo(change, next.state !== undefined);
+  return change;
 }

@@ -1,4 +1,4 @@
-/** Converts states, results and alarms to and from the form in which they are cached and sent. */
+/** Converts states, results, entries and alarms to and from the form in which they are cached and sent. */
 
 import { inspect, types } from "node:util";
 import { describe } from "../core/errors.js";
@@ -11,7 +11,7 @@ import type { Warnings } from "./warnings.js";
 import type { WireState } from "./wire.js";
 
 const MAX_STATE_BYTES = 4 * 1024 * 1024;
-const MAX_RESULT_BYTES = 1024 * 1024;
+const MAX_VALUE_BYTES = 1024 * 1024;
 const YEAR_10000_MS = Date.UTC(10_000, 0);
 const MAX_NAMED_FIELDS = 8;
 
@@ -162,27 +162,35 @@ function checkStateSize({ size }: Encoded): void {
 }
 
 export function encodeResult(value: unknown): string {
+  return encodeValue("result", value ?? null);
+}
+
+export function encodeValue(name: "result" | "entry", value: unknown): string {
   try {
-    const text = toJson("result", value ?? null);
+    const text = toJson(name, value);
     const size = Buffer.byteLength(text);
-    if (size > MAX_RESULT_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_RESULT_BYTES}`);
+    if (size > MAX_VALUE_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_VALUE_BYTES}`);
     return text;
   } catch (cause) {
-    throw invalid("result: it cannot be stored", cause);
+    throw invalid(`${name}: it cannot be stored`, cause);
   }
 }
 
-export function decodeResult(text: string): unknown {
+export function decodeValue(name: "result" | "entry", text: string): unknown {
   try {
     return fromJson(text);
   } catch (cause) {
-    throw invalid("result: it cannot be decoded", cause);
+    throw invalid(`${name}: it cannot be decoded`, cause);
   }
+}
+
+export function isStorableTime(ms: number): boolean {
+  return ms >= 0 && ms < YEAR_10000_MS;
 }
 
 export function encodeAlarm(alarm: Date | null): number | null {
   if (alarm === null) return null;
-  if (types.isDate(alarm) && alarm.getTime() >= 0 && alarm.getTime() < YEAR_10000_MS) return alarm.getTime();
+  if (types.isDate(alarm) && isStorableTime(alarm.getTime())) return alarm.getTime();
   throw invalid(`alarm: ${inspect(alarm)} is not accepted; expected null, or a Date in the years 1970 to 9999`);
 }
 

@@ -3,32 +3,45 @@
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
 import { LeaseholdError } from "../core/errors.js";
+import { currentScope } from "../core/scope.js";
 import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
 
 const RETRY_AFTER_MS = 1000;
 /** A message about bad input begins with the name of its field. */
-const FIELD = /^(key|idempotencyKey|state|result|alarm)(?=:)/;
+const FIELD =
+  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when)(?=:)/;
 
-/** The status, and the text for callers. A message may quote the database's address or a state, so only a 400 sends it. */
+/** The status, and the text for callers. A message may quote the database's address or a state, so only a 400 or a 422 sends it. */
 const RESPONSES = {
   INVALID_FIELD: [400, "a key is not accepted"],
+  INVALID_ARGUMENT: [400, "an argument is not accepted"],
   VERSION_CONFLICT: [409, "somebody else changed the object's row"],
+  OBJECT_DELETED: [410, "the object of the cursor was deleted"],
+  LOG_TRIMMED: [410, "entries after the cursor were deleted"],
+  LOG_REWOUND: [410, "the database has gone back to before the cursor"],
+  REJECTED: [422, "the method rejected the call"],
   OVERLOADED: [429, "too much work waits for the object or the database"],
+  BACKLOG_FULL: [429, "too many messages wait for their receiver"],
   INVALID_STATE: [500, "a value is too large, or cannot be encoded or decoded"],
   NESTED_TURN: [500, "a turn was opened inside a turn"],
+  METHOD_ERROR: [500, "the method failed"],
+  BAD_SECRET: [500, "the owner has another secret"],
+  UNSUPPORTED: [500, "the holder is too old"],
+  UNKNOWN_METHOD: [501, "the owner has no such method"],
   STORE_UNAVAILABLE: [503, "the database is unavailable"],
+  UNREACHABLE: [503, "no owner of the object was reached in time"],
   TURN_CANCELLED: [504, "its turn was cancelled because the shard left"],
   OUTCOME_UNKNOWN: [504, "its commit got no answer"],
 } as const;
 
 /**
- * Why a turn, read or watch failed. docs/build/objects.md explains each.
+ * Why a turn, call, read or watch failed. docs/build/objects.md explains each.
  * @useDeclaredType
  */
 export type ObjectErrorCode = keyof typeof RESPONSES;
 
-/** A turn, read or watch failed. It stored nothing, unless the error is an `OutcomeUnknown`. */
+/** A turn, call, read or watch failed. It stored nothing, unless the error is an `OutcomeUnknown`. */
 export class ObjectError extends LeaseholdError {
   /** The name of the class. */
   override name = "ObjectError";
@@ -39,18 +52,18 @@ export class ObjectError extends LeaseholdError {
 
   /** @param options.cause The error that led to this one. */
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {
-    super(code, message, code === "OVERLOADED" || code === "STORE_UNAVAILABLE" ? RETRY_AFTER_MS : undefined);
+    super(code, message, [429, 503].includes(RESPONSES[code]?.[0]) ? RETRY_AFTER_MS : undefined);
     if (options) this.cause = options.cause;
   }
 
   /** The HTTP status. */
   get status(): number {
-    return RESPONSES[this.code][0];
+    return RESPONSES[this.reason][0];
   }
 
   /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
-    return { ...this.problem.headers, [ERROR_HEADER]: this.code };
+    return { ...this.problem.headers, [ERROR_HEADER]: this.reason };
   }
 
   /** The problem, as JSON. */
@@ -61,6 +74,11 @@ export class ObjectError extends LeaseholdError {
   /** @internal */
   get [FAILURE](): true {
     return true;
+  }
+
+  /** @internal The code of the response. */
+  get reason(): ObjectErrorCode {
+    return this.code;
   }
 
   /** @internal */
@@ -90,7 +108,7 @@ export class ObjectError extends LeaseholdError {
   }
 }
 
-/** A commit was sent, and may have been stored. Retry under the same idempotency key. */
+/** A commit or a call was sent, and may have been stored. Retry under the same idempotency key. */
 export class OutcomeUnknown extends ObjectError {
   /** The name of the class. */
   override name = "OutcomeUnknown";
@@ -100,6 +118,76 @@ export class OutcomeUnknown extends ObjectError {
   }
 }
 
+/** Throw it in a method to refuse on purpose. The turn stores nothing, the caller gets it, and a message is consumed. */
+export class Rejected extends ObjectError {
+  /** The name of the class. */
+  override name = "Rejected";
+  /** The method's own code, a string. */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot widen the code to `string`.
+  declare readonly code: any;
+
+  /**
+   * @param message What is wrong. The HTTP response sends it to the caller.
+   * @param options.code Lets callers tell rejections apart. Default: `REJECTED`.
+   */
+  constructor(message: string, options: { code?: string } = {}) {
+    super("REJECTED", message);
+    const { code = "REJECTED" } = options;
+    if (typeof options !== "object" || typeof code !== "string") throw new TypeError("options: expected { code }");
+    this.code = code.toWellFormed();
+  }
+
+  /** @internal */
+  override get reason(): ObjectErrorCode {
+    return "REJECTED";
+  }
+
+  /** @internal */
+  override get problem(): Problem {
+    return problem(this.status, this.reason, this.message, { code: this.code });
+  }
+}
+
+/** The method threw another error than `Rejected`, and stored nothing. The owner has logged it with its stack. */
+export class MethodError extends ObjectError {
+  /** The name of the class. */
+  override name = "MethodError";
+  /** The name of the error that the method threw, such as `TypeError`. */
+  readonly errorName: string;
+
+  /** @param message That of the error that the method threw. */
+  constructor(errorName: string, message: string) {
+    super("METHOD_ERROR", message);
+    this.errorName = errorName;
+  }
+}
+
+/** A call stored nothing, and none of its attempts will. `code` says why. */
+export class NotRun extends ObjectError {
+  /** The name of the class. */
+  override name = "NotRun";
+}
+
+/** A follower cannot go on from its cursor without a gap. Start again without the cursor. */
+export class CursorLost extends ObjectError {
+  /** The name of the class. */
+  override name = "CursorLost";
+  /** What became of the entries. */
+  declare readonly code: "OBJECT_DELETED" | "LOG_TRIMMED" | "LOG_REWOUND";
+}
+
+/** @internal Lets the middleware send the error's own response, even if a framework catches the error. */
+export function noted(error: unknown): unknown {
+  const scope = currentScope();
+  if (scope && error instanceof ObjectError) scope.failures = (scope.failures ?? new Map()).set(error.reason, error);
+  return error;
+}
+
+/** @internal */
+export function isCursorLoss(code: string): code is CursorLost["code"] {
+  return isObjectErrorCode(code) && RESPONSES[code][0] === 410;
+}
+
 /** @internal */
 export function isObjectErrorCode(code: string): code is ObjectErrorCode {
   return Object.hasOwn(RESPONSES, code);
@@ -107,5 +195,5 @@ export function isObjectErrorCode(code: string): code is ObjectErrorCode {
 
 /** @internal */
 export function hasCode(error: unknown, ...codes: ObjectErrorCode[]): boolean {
-  return error instanceof ObjectError && codes.includes(error.code);
+  return error instanceof ObjectError && codes.includes(error.reason);
 }

@@ -1,24 +1,30 @@
 /** The objects of one executor, as the rest of the package sees them. An executor without a store has none. */
 
-import { LeaseholdError } from "../core/errors.js";
+import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
-import type { Hello } from "../core/wire.js";
 import { Alarms } from "./alarms.js";
-import type { KindOptions, Objects } from "./api.js";
+import type { KindOptions } from "./api.js";
 import type { Cache } from "./cache.js";
+import { Caller } from "./caller.js";
+import type { Endpoint } from "./channel.js";
 import { checkKind } from "./checks.js";
-import { Kind } from "./kind.js";
+import type { KindDefinition } from "./definition.js";
+import { hasCode, OutcomeUnknown } from "./errors.js";
+import { LocalKind } from "./local.js";
 import type { Metrics } from "./metrics.js";
+import { Runs } from "./runs.js";
 import { type ObjectsSetup, Runtime } from "./runtime.js";
 import type { Store, Write } from "./store.js";
-import type { Incoming } from "./wire.js";
+import type { Feature, Greeting, Incoming } from "./wire.js";
 
-export class ObjectsLayer {
+export class ObjectsLayer implements Endpoint {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
   readonly #runtime: Runtime;
   readonly #alarms: Alarms;
+  readonly #runs: Runs;
+  readonly #caller: Caller;
   readonly #kinds = new Set<string>();
 
   constructor(membership: Membership, setup: ObjectsSetup) {
@@ -28,25 +34,57 @@ export class ObjectsLayer {
     this.metrics = runtime.metrics;
     this.#runtime = runtime;
     this.#alarms = new Alarms(runtime);
+    this.#runs = new Runs(runtime);
+    this.#caller = new Caller(runtime.store, runtime.pacer);
   }
 
-  declare<T>(kind: string, options: KindOptions<T>): Objects<T> {
+  declare<T>(kind: string, options: KindOptions<T>): LocalKind<T> {
     checkKind(kind, options);
     if (this.#kinds.has(kind)) {
       throw new LeaseholdError("INVALID_OPTION", `kind: "${kind}" is declared already; keep the first call's result`);
     }
     this.#kinds.add(kind);
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
-    return new Kind(this.#runtime, kind, options);
+    return new LocalKind(this.#runtime, kind, options);
   }
 
-  connect(write: Write): void {
-    this.store.connect(write);
+  /** Runs the kind's methods here, and sends this process's calls for it. */
+  bind(definition: KindDefinition): void {
+    const local = this.declare(definition.name, definition.options);
+    this.#runs.serve(definition, local);
+    definition.bind({ caller: this.#caller, encoding: local.encoding, local });
+  }
+
+  /** Passes another process's request to the holder, and returns the HTTP response. */
+  async serve(proof: string, body: string): Promise<{ status: number; body: string }> {
+    try {
+      return await this.store.ask({ type: "serve", proof, body });
+    } catch (error) {
+      if (hasCode(error, "UNSUPPORTED")) return { status: 501, body: describe(error) };
+      return { status: error instanceof OutcomeUnknown ? 504 : 503, body: describe(error) };
+    }
+  }
+
+  connect(write: Write, features: readonly Feature[]): void {
+    this.store.connect(write, features);
     this.#alarms.onConnected();
   }
 
-  receive(line: Exclude<Incoming, Hello>): void {
-    if (line.type === "alarm") this.#alarms.onDue(line);
+  disconnect(): void {
+    this.store.disconnect();
+    this.#runs.onDisconnected();
+  }
+
+  /** No connection will follow. */
+  close(): void {
+    this.store.close();
+    this.#runs.onDisconnected();
+  }
+
+  receive(line: Exclude<Incoming, Greeting>): void {
+    if (line.type === "run") this.#runs.onRun(line);
+    else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
+    else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {
       this.cache.dropRows();
       this.store.tell({ type: "cache_dropped", drop: line.drop });

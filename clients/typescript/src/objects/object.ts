@@ -5,13 +5,15 @@ import type { Access } from "./access.js";
 import { type Encoded, type Encoding, stateIn } from "./encoding.js";
 import { hasCode, OutcomeUnknown } from "./errors.js";
 import type { ShardObjects } from "./shard.js";
-import type { Address, Answers, Change, Question } from "./wire.js";
+import type { Address, Answers, Change, EntriesQuery, LocalQuestion } from "./wire.js";
+import type { LogNumbers } from "./writes.js";
 
 /** An absent row has no state. */
 export interface Row {
   readonly version: WireInteger;
   readonly state: Encoded | undefined;
   readonly alarm: number | null;
+  readonly logs: LogNumbers | undefined;
 }
 
 export class CachedObject {
@@ -101,12 +103,18 @@ export class CachedObject {
     return (await this.#ask({ type: "result", ...this.address, idempotency_key: idempotencyKey })).result ?? undefined;
   }
 
+  async entries(query: EntriesQuery): Promise<Answers["entries"]> {
+    const { store } = this.shard.runtime;
+    if (!store.connected) await store.reconnection();
+    return this.#ask({ type: "entries", ...this.address, ...query });
+  }
+
   /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
   async commit(change: Change, next: Row): Promise<void> {
     const { cache } = this.shard.runtime;
     try {
       const { version } = await this.#ask({ type: "commit", ...this.address, version: next.version, ...change });
-      this.#set({ version, state: next.state, alarm: next.alarm });
+      this.#set({ version, state: next.state, alarm: next.alarm, logs: next.logs });
       cache.trim();
     } catch (error) {
       // The holder answers the next load only when this write has landed or cannot land (K5).
@@ -119,13 +127,14 @@ export class CachedObject {
     const { store, cache } = this.shard.runtime;
     if (!store.connected) await store.reconnection();
     const answer = await this.#ask({ type: "load", ...this.address });
-    const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null };
+    const logs = answer.logs && new Map(Object.entries(answer.logs));
+    const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null, logs };
     this.#set(row);
     cache.trim();
     return row;
   }
 
-  async #ask<Q extends Question>(question: Q): Promise<Answers[Q["type"]]> {
+  async #ask<Q extends LocalQuestion>(question: Q): Promise<Answers[Q["type"]]> {
     const { store, steadyClock } = this.shard.runtime;
     try {
       const answer = await store.ask(question);

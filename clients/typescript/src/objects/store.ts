@@ -1,35 +1,42 @@
-/** Asks the holder for database work, and matches its answers. A connection drives it, or the testkit does. */
+/** Asks the holder for work on objects, and matches its answers. A connection drives it, or the testkit does. */
 
 import { unscoped } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
-import { isObjectErrorCode, ObjectError, OutcomeUnknown } from "./errors.js";
-import type { Answer, Answers, Notice, Outgoing, Question } from "./wire.js";
+import { CursorLost, isCursorLoss, isObjectErrorCode, NotRun, ObjectError, OutcomeUnknown } from "./errors.js";
+import type { Answer, Answers, Feature, Notice, Outgoing, Question } from "./wire.js";
 
-/** How much longer than the store's timeout the holder may take to answer. */
+/** How much longer than a request's timeout the holder may take to answer. */
 const ANSWER_MARGIN_MS = 2000;
+/** How long the holder lets a long poll wait, beyond its timeout. */
+const LONG_POLL_MS = 20_000;
 const TICK_MS = 100;
 const MAX_UNDER_WAY = 16_384;
+/** Calls and reads leave room for the loads and commits that they wait for. */
+const MAX_UNDER_WAY_FOR_CALLS = 12_288;
 
 /** Sends a line, or returns `false` if too much is unsent. A notice is always taken. */
 export type Write = (line: Outgoing) => boolean;
 
 interface Pending {
-  readonly isCommit: boolean;
+  readonly type: Question["type"];
+  readonly withinMs: number;
   readonly lastTick: number;
   resolve(answer: Answer): void;
-  reject(error: ObjectError): void;
+  reject(error: unknown): void;
 }
 
 export class Store {
   readonly timeoutMs: number;
+  /** No connection will follow. */
+  closed = false;
   readonly #logger: Logger;
-  /** In the order of their deadlines. */
   readonly #pending = new Map<number, Pending>();
   readonly #reconnected = new Changes();
   #waiting = 0;
   #write: Write | undefined;
+  #features: readonly Feature[] = [];
   #line = 0;
   /** Deadlines count timer runs, so that answers which arrived while the event loop was blocked are still read. */
   #ticks = 0;
@@ -44,45 +51,58 @@ export class Store {
     return this.#write !== undefined;
   }
 
-  connect(write: Write): void {
+  connect(write: Write, features: readonly Feature[]): void {
     this.#write = write;
+    this.#features = features;
     this.#reconnected.notify();
   }
 
   disconnect(): void {
     this.#write = undefined;
-    for (const pending of this.#pending.values()) giveUp(pending, "the connection to the holder broke");
+    for (const { type, reject } of this.#pending.values())
+      reject(unanswered(type, "the connection to the holder broke"));
     this.#pending.clear();
   }
 
-  /** No connection will follow. */
   close(): void {
+    this.closed = true;
     this.disconnect();
     this.#reconnected.notify();
   }
 
-  /** Waits for the next connection, for the store's timeout at most. */
-  async reconnection(): Promise<void> {
-    if (this.#waiting >= MAX_UNDER_WAY) throw overloaded();
+  /** Waits for the next connection, for `timeoutMs` at most. */
+  async reconnection(timeoutMs = this.timeoutMs): Promise<void> {
+    if (this.closed) return;
+    if (this.#waiting >= MAX_UNDER_WAY) throw new NotRun("OVERLOADED", "too many requests wait for the holder");
     this.#waiting++;
-    await this.#reconnected.next(this.timeoutMs);
+    await this.#reconnected.next(timeoutMs);
     this.#waiting--;
   }
 
-  /** Sends `question` now or never, so that a check of the lease just before still holds. */
-  ask<Q extends Question>(question: Q): Promise<Answers[Q["type"]]> {
-    return new Promise((resolve, reject) => {
-      if (!this.#write) throw new ObjectError("STORE_UNAVAILABLE", "the holder cannot be reached");
-      const line = ++this.#line;
-      if (this.#pending.size >= MAX_UNDER_WAY || !this.#write({ line, ...question })) throw overloaded();
-      const lastTick = this.#ticks + Math.ceil((this.timeoutMs + ANSWER_MARGIN_MS) / TICK_MS);
-      const isCommit = question.type === "commit";
-      this.#pending.set(line, { isCommit, lastTick, resolve: resolve as Pending["resolve"], reject });
+  /**
+   * Sends `question` now or never, so that a check of the lease just before still holds.
+   * @param abandon Gives up a read, also at the holder.
+   */
+  ask<Q extends Question>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
+    abandon?.throwIfAborted();
+    const line = ++this.#line;
+    const answer = new Promise<Answer>((resolve, reject) => {
+      this.#send(question, line);
+      const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
+      const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
+      this.#pending.set(line, { type: question.type, withinMs, lastTick, resolve, reject });
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
-    });
+    }) as Promise<Answers[Q["type"]]>;
+    if (!abandon) return answer;
+    const giveUp = (): void => {
+      this.#pending.get(line)?.reject(abandon.reason);
+      if (this.#pending.delete(line)) this.tell({ type: "abandon", request: line });
+    };
+    abandon.addEventListener("abort", giveUp);
+    return answer.finally(() => abandon.removeEventListener("abort", giveUp));
   }
 
-  /** Without a connection it is dropped: the next connection begins the alarms anew. */
+  /** Without a connection it is dropped: the next connection begins the alarms and runs anew. */
   tell(notice: Notice): void {
     this.#write?.({ line: ++this.#line, ...notice });
   }
@@ -92,27 +112,63 @@ export class Store {
     const pending = this.#pending.get(to);
     this.#pending.delete(to);
     if (answer.type !== "error") pending?.resolve(answer);
-    else if (!pending) this.#logger.warn(`leasehold: the holder failed a request about objects: ${answer.message}`);
-    else if (answer.code === "OUTCOME_UNKNOWN" || !isObjectErrorCode(answer.code)) giveUp(pending, answer.message);
-    else pending.reject(new ObjectError(answer.code, answer.message));
+    else if (pending) pending.reject(errorIn(answer, pending.type));
+    else this.#logger.warn(`leasehold: the holder failed a request about objects: ${answer.message}`);
+  }
+
+  #send(question: Question, line: number): void {
+    if (!this.#write) throw new ObjectError("STORE_UNAVAILABLE", "the holder cannot be reached");
+    const missing = featuresFor(question).find((feature) => !this.#features.includes(feature));
+    if (missing) throw new NotRun("UNSUPPORTED", `the holder lacks the feature "${missing}"; upgrade shard-executor`);
+    const isLocal = "epoch" in question;
+    const max = isLocal ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
+    if (this.#pending.size < max && this.#write({ line, ...question })) return;
+    if (isLocal) throw new ObjectError("OVERLOADED", "too many loads and commits wait for the database");
+    throw new NotRun("OVERLOADED", "too many calls and reads are under way in this process");
+  }
+
+  #timeoutOf(question: Question): number {
+    if ("epoch" in question) return this.timeoutMs;
+    if (question.type === "serve") return Number.POSITIVE_INFINITY;
+    return question.timeout_ms + ("seen" in question || "wait" in question ? LONG_POLL_MS : 0);
   }
 
   #tick(): void {
     this.#ticks++;
-    for (const [line, pending] of this.#pending) {
-      if (pending.lastTick >= this.#ticks) return;
+    for (const [line, { type, withinMs, lastTick, reject }] of this.#pending) {
+      if (lastTick >= this.#ticks) continue;
       this.#pending.delete(line);
-      giveUp(pending, `the holder did not answer within ${this.timeoutMs + ANSWER_MARGIN_MS} ms`);
+      reject(unanswered(type, `the holder did not answer within ${withinMs} ms`));
     }
+    if (this.#pending.size > 0) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
   }
 }
 
-function giveUp({ isCommit, reject }: Pending, why: string): void {
-  reject(isCommit ? new OutcomeUnknown(why) : new ObjectError("STORE_UNAVAILABLE", why));
+/** M11: an older holder would ignore the fields that it does not know. */
+function featuresFor(question: Question): Feature[] {
+  const { type } = question;
+  if (type === "load" || type === "result") return [];
+  if (type === "entries") return ["entries"];
+  if (type === "call" || type === "serve") return ["calls"];
+  if (type !== "commit") return ["follow"];
+  const features: Feature[] = question.entries ? ["entries"] : [];
+  if (question.sends || question.cancels) features.push("messages");
+  return features;
 }
 
-function overloaded(): ObjectError {
-  return new ObjectError("OVERLOADED", "too many loads and commits wait for the database");
+function isReading(type: Question["type"]): boolean {
+  return type === "read" || type === "page" || type === "follow";
+}
+
+function errorIn({ code, message }: Failure, type: Question["type"]): ObjectError {
+  if (isCursorLoss(code)) return new CursorLost(code, message);
+  if (code === "OUTCOME_UNKNOWN" || !isObjectErrorCode(code)) return unanswered(type, message);
+  return type === "call" || isReading(type) ? new NotRun(code, message) : new ObjectError(code, message);
+}
+
+function unanswered(type: Question["type"], why: string): ObjectError {
+  if (type === "commit" || type === "call" || type === "serve") return new OutcomeUnknown(why);
+  return isReading(type) ? new NotRun("UNREACHABLE", why) : new ObjectError("STORE_UNAVAILABLE", why);
 }

@@ -2,10 +2,21 @@
 
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
+/** What a holder can do beyond rows and alarms. */
+export type Feature = "entries" | "calls" | "messages" | "follow";
+export type Greeting = Hello & { features?: Feature[] };
+
 export interface Address {
   kind: string;
   key: string;
   epoch: WireInteger;
+}
+
+/** An object that the holder reaches through its owner. */
+export interface Target {
+  kind: string;
+  key: string;
+  timeout_ms: number;
 }
 
 /** A state has one of the two: JSON text, or Base64. */
@@ -14,20 +25,88 @@ export interface WireState {
   bytes?: string;
 }
 
+export type Collection = "log" | "map";
+/** A number in a log, or a key in a map. */
+export type Position = number | string;
+/** JSON text, or `null` for an entry that is deleted. */
+export type EntryChange = [Position, string | null];
+
+/** It has either `log` or `map`. */
+export interface EntryChanges extends Partial<Record<Collection, string>> {
+  last?: number;
+  changes: EntryChange[];
+}
+
+/** It has either `log` or `map`, and either `only` or a `limit`. */
+export interface Range extends Partial<Record<Collection, string>> {
+  only?: Position;
+  after?: Position;
+  before?: Position;
+  reverse?: true;
+  limit?: number;
+}
+
+export interface EntriesQuery extends Range {
+  changes?: EntryChange[];
+  keys_only?: true;
+}
+
+export interface Send {
+  kind: string;
+  key: string;
+  method: string;
+  args: string;
+  at?: number;
+  name?: string;
+  trace?: string;
+  spare?: true;
+}
+
 export interface Change extends WireState {
   alarm?: number | null;
   delete?: true;
   idempotency_key?: string;
   result?: string;
+  entries?: EntryChanges[];
+  sends?: Send[];
+  cancels?: string[];
+  runs?: { run: number; outcome: string }[];
 }
 
 export type Commit = { type: "commit"; version: WireInteger } & Address & Change;
-export type Question = Commit | (Address & ({ type: "load" } | { type: "result"; idempotency_key: string }));
+/** Database work for an object of this executor. */
+export type LocalQuestion =
+  | Commit
+  | (Address & ({ type: "load" } | { type: "result"; idempotency_key: string } | ({ type: "entries" } & EntriesQuery)));
+
+export interface Call extends Target {
+  type: "call";
+  method: string;
+  args: string;
+  idempotency_key?: string;
+  holds?: true;
+  trace?: string;
+}
+
+export type Read = Target & { type: "read"; seen?: string };
+export type Follow = Target & { type: "follow"; log: string; cursor?: string; last?: number; wait?: true };
+export type Reading = Read | Follow | (Target & Range & { type: "page" });
+export type Serve = { type: "serve"; proof: string; body: string };
+export type Question = LocalQuestion | Call | Reading | Serve;
+
+/** What the text of an outcome holds. */
+export type Outcome =
+  { result: unknown } | { rejected: { code: string; message: string } } | { error: { name: string; message: string } };
+export type Refusal = { code: string; message: string };
+export type Verdict = { outcome: string } | Refusal;
+
 /** A line that gets no answer. */
 export type Notice =
   | { type: "alarms"; kind: string; max: number }
   | ({ type: "alarm_done" } & AlarmOutcome & Address)
-  | { type: "cache_dropped"; drop: number };
+  | { type: "cache_dropped"; drop: number }
+  | ({ type: "ran"; run: number } & Verdict)
+  | { type: "abandon"; request: number };
 export interface AlarmOutcome {
   /** Whether the callback ran to its end. */
   finished: boolean;
@@ -37,12 +116,30 @@ export interface AlarmOutcome {
 export type Outgoing = (Question | Notice) & { line: number };
 
 export interface Answers {
-  load: { type: "object"; to: number; version: WireInteger; alarm?: number } & WireState;
+  load: { type: "object"; to: number; version: WireInteger; alarm?: number; logs?: Record<string, number> } & WireState;
   result: { type: "result"; to: number; result?: string };
   commit: { type: "committed"; to: number; version: WireInteger };
+  entries: { type: "entries"; to: number; entries: EntryChange[] };
+  call: { type: "outcome"; to: number; outcome: string };
+  read: { type: "state"; to: number; tag: string } & WireState;
+  page: Answers["entries"];
+  follow: { type: "appended"; to: number; cursor: string; entries: [cursor: string, number: number, text: string][] };
+  serve: { type: "served"; to: number; status: number; body: string };
+}
+
+export interface RunLine extends Address {
+  type: "run";
+  run: number;
+  method: string;
+  args: string;
+  keep?: boolean;
+  message?: boolean;
+  due?: number;
+  holds?: boolean;
+  trace?: string;
 }
 
 export type Answer = Answers[keyof Answers];
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };
-export type Incoming = Hello | Answer | DueAlarm | DropCache | Failure;
+export type Incoming = Greeting | Answer | DueAlarm | DropCache | RunLine | { type: "withdraw"; run: number } | Failure;

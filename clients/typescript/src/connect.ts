@@ -1,0 +1,44 @@
+/** Connects a worker: a process that calls and reads objects, and holds no shards. */
+
+import { Caller } from "./objects/caller.js";
+import { Encoding } from "./objects/encoding.js";
+import { definitionsIn } from "./objects/kind.js";
+import { Pacer } from "./objects/pacer.js";
+import { Store } from "./objects/store.js";
+import { Warnings } from "./objects/warnings.js";
+import { type ConnectOptions, workerOptions } from "./options.js";
+import { pretending } from "./pretending.js";
+import { WorkerLink } from "./worker.js";
+
+/** A worker's connection to a cluster, as `connect` returns it. */
+export interface Client extends AsyncDisposable {
+  /** Ends followers and watchers, and stops the holder. Calls that are under way end as `OutcomeUnknown`. */
+  close(): Promise<void>;
+}
+
+/**
+ * Lets this process call, read and follow the objects of `kinds` in the cluster of `managers` (`host:port`, separated by
+ * commas; `null` with the option `via`). The process then stays alive until it closes the client.
+ * @throws LeaseholdError
+ */
+export async function connect(managers: string | readonly string[] | null, options: ConnectOptions): Promise<Client> {
+  const wire = workerOptions(managers, options);
+  const definitions = definitionsIn(options.kinds);
+  const { logger = console, kinds } = options;
+  if (pretending.join) {
+    const shards = await pretending.join({ kinds, logger });
+    return clientOf(() => shards.leave());
+  }
+  const store = new Store(logger);
+  const caller = new Caller(store, new Pacer());
+  const link = new WorkerLink(store, logger, wire, options.joinTimeoutMs);
+  for (const kind of definitions) {
+    kind.bind({ caller, encoding: new Encoding(kind.options, new Warnings(logger, kind.name)) });
+  }
+  await link.start();
+  return clientOf(() => link.close());
+}
+
+function clientOf(close: () => Promise<void>): Client {
+  return { close, [Symbol.asyncDispose]: close };
+}

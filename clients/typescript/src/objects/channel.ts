@@ -1,0 +1,68 @@
+/** One connection to a holder that carries the lines about objects. */
+
+import { Connection } from "../core/connection.js";
+import { LeaseholdError } from "../core/errors.js";
+import { encode, VERSION } from "../core/wire.js";
+import type { Write } from "./store.js";
+import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
+
+const MAX_LINE_BYTES = 32 * 1024 * 1024;
+const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
+const NOTICES = new Set<Outgoing["type"]>(["alarms", "alarm_done", "cache_dropped", "ran", "abandon"]);
+
+/** This process's end of the connection. */
+export interface Endpoint {
+  connect(write: Write, features: readonly Feature[]): void;
+  receive(line: Exclude<Incoming, Greeting>): void;
+}
+
+export class Channel {
+  /** Fulfilled when the connection has closed, with the first error. */
+  readonly closed: Promise<Error | undefined>;
+  readonly #connection: Connection<Incoming>;
+  /** The lines of this iteration of the event loop. They are written together. */
+  #batch = "";
+
+  /** `hello` has the fields of that line beside its type and version. */
+  constructor(path: string, hello: object, helloWithinMs: number, endpoint: Endpoint) {
+    const silence = setTimeout(() => this.close(new Error("it does not answer")), helloWithinMs);
+    const receive = (line: Incoming): void => {
+      if (line.type === "error" && line.to === undefined) throw new LeaseholdError(line.code, line.message);
+      if (line.type === "hello") {
+        clearTimeout(silence);
+        endpoint.connect((outgoing) => this.#write(outgoing), line.features ?? []);
+      } else endpoint.receive(line);
+    };
+    this.#connection = new Connection(path, receive, MAX_LINE_BYTES);
+    this.#connection.write({ type: "hello", version: VERSION, ...hello });
+    this.closed = this.#connection.closed.promise.finally(() => clearTimeout(silence));
+  }
+
+  close(error?: Error): void {
+    // The last lines may answer runs whose hand-over has just ended.
+    this.#flush();
+    this.#connection.socket.destroy(error);
+  }
+
+  #write(line: Outgoing): boolean {
+    const unsent = this.#batch.length + this.#connection.socket.writableLength;
+    if (unsent > MAX_UNSENT_LENGTH && !NOTICES.has(line.type)) return false;
+    if (this.#batch === "") setImmediate(() => this.#flush());
+    this.#batch += `${stringify(line)}\n`;
+    return true;
+  }
+
+  #flush(): void {
+    const { socket } = this.#connection;
+    if (this.#batch !== "" && socket.writable) socket.write(this.#batch);
+    this.#batch = "";
+  }
+}
+
+/** `JSON.stringify` is faster, and does unless an integer is too long for a `number`. */
+function stringify(line: Outgoing): string {
+  if (!("epoch" in line)) return JSON.stringify(line);
+  const version = line.type === "commit" ? line.version : undefined;
+  if (typeof line.epoch !== "string" && typeof version !== "string") return JSON.stringify(line);
+  return encode({ ...line, epoch: BigInt(line.epoch), version: version && BigInt(version) });
+}

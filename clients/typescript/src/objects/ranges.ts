@@ -1,0 +1,66 @@
+/** Checks what the service asks of a log or a map, and puts it into the holder's terms. */
+
+import { inspect } from "node:util";
+import { checkKey, checkOptionNames } from "./checks.js";
+import { decodeValue } from "./encoding.js";
+import { ObjectError } from "./errors.js";
+import type { PageOptions, RangeOptions } from "./turn.js";
+import type { Answers, Collection, Position, Range } from "./wire.js";
+import { MAX_ENTRY_CHANGES } from "./writes.js";
+
+const MAX_PAGE_ENTRIES = 1000;
+
+export function checkPosition(collection: Collection, position: unknown): void {
+  if (collection === "map") checkKey("key", position);
+  else checkWhole("number", position, 1);
+}
+
+export function checkWhole(field: string, value: unknown, min: number, max = Number.MAX_SAFE_INTEGER): void {
+  if (Number.isInteger(value) && Number(value) >= min && Number(value) <= max) return;
+  const range = max === Number.MAX_SAFE_INTEGER ? `${min} or more` : `${min} to ${max}`;
+  throw new ObjectError(
+    "INVALID_FIELD",
+    `${field}: ${inspect(value)} is not accepted; expected a whole number, ${range}`,
+  );
+}
+
+export function oneEntry(collection: Collection, name: string, only: Position): Range {
+  checkPosition(collection, only);
+  return { [collection]: name, only };
+}
+
+export function pageRange(collection: Collection, name: string, options: PageOptions<Position>): Range {
+  checkOptionNames(options, ["after", "before", "limit", "reverse"]);
+  const { limit = 100, reverse } = options;
+  checkWhole("limit", limit, 1, MAX_PAGE_ENTRIES);
+  return { ...bounds(collection, name, options), limit, reverse: reverse ? true : undefined };
+}
+
+export function rangeToDelete(collection: Collection, name: string, options: RangeOptions<Position>): Range {
+  checkOptionNames(options, ["after", "before", "limit"]);
+  const { limit = 1000 } = options;
+  checkWhole("limit", limit, 1, MAX_ENTRY_CHANGES);
+  return { ...bounds(collection, name, options), limit };
+}
+
+export function decodeEntries<P, V>({ entries }: Answers["entries"]): [P, V][] {
+  return entries.map(([position, text]) => [position as P, decodeValue("entry", text ?? "null") as V]);
+}
+
+function bounds(collection: Collection, name: string, { after, before }: RangeOptions<Position>): Range {
+  // Every key comes after the empty string.
+  const from = collection === "map" && after === "" ? undefined : after;
+  return { [collection]: name, after: bound(collection, "after", from), before: bound(collection, "before", before) };
+}
+
+function bound(collection: Collection, field: "after" | "before", value: Position | undefined): Position | undefined {
+  if (value === undefined) return undefined;
+  if (collection === "map") {
+    checkKey(field, value);
+    return value;
+  }
+  // `log.last - 100` may be negative.
+  const number = Number.isInteger(value) ? Math.max(0, Number(value)) : value;
+  checkWhole(field, number, 0);
+  return number;
+}

@@ -1,0 +1,106 @@
+/** One object as any process sees it: through its owner, and without holding a shard (M7). */
+
+import type { Appended, CallOptions, FollowOptions, WatchOptions } from "./api.js";
+import { DEFAULT_TIMEOUT_MS } from "./caller.js";
+import { checkKey, checkName, checkOptionNames, checkSignal } from "./checks.js";
+import type { KindDefinition } from "./definition.js";
+import { stateIn } from "./encoding.js";
+import { noted } from "./errors.js";
+import { checkWhole, decodeEntries, oneEntry, pageRange } from "./ranges.js";
+import type { AnyEntries, EntryReader, PageOptions } from "./turn.js";
+import type { Collection, Follow, Position, Range, Target } from "./wire.js";
+
+/** A log, read through its object's owner. */
+export interface RemoteLog<V> extends EntryReader<number, V> {
+  /**
+   * Yields each committed append once and in order, through moves and crashes, until this process leaves. It yields no
+   * edits. Followers share what it yields, and must not change it.
+   * @throws CursorLost if it cannot go on without a gap.
+   */
+  follow(options?: FollowOptions): AsyncGenerator<Appended<V>, void, undefined>;
+}
+
+/** What {@link Kind.at} returns. Its reads show committed data, and may be used inside a turn. */
+export class RemoteObject<T, E = AnyEntries> {
+  /** The object's key. */
+  readonly key: string;
+  readonly #kind: KindDefinition<T>;
+  readonly #options: CallOptions;
+
+  /** @internal */
+  constructor(kind: KindDefinition<T>, key: string, options: CallOptions) {
+    this.key = key;
+    this.#kind = kind;
+    this.#options = options;
+  }
+
+  /** The committed state. */
+  read(): Promise<T> {
+    return notingErrors(async () => {
+      const { caller, encoding } = this.#kind.binding;
+      return encoding.decode(stateIn(await caller.read({ type: "read", ...this.#target() })));
+    });
+  }
+
+  /** The state now and after each change, through moves and crashes, until this process leaves. It may skip states. */
+  async *watch(options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+    checkSignal(options);
+    try {
+      const { caller, encoding } = this.#kind.binding;
+      yield* caller.states.watch({ type: "read", ...this.#target() }, encoding, options);
+    } catch (error) {
+      throw noted(error);
+    }
+  }
+
+  /** The object's log of that name. */
+  log<Name extends keyof E & string>(name: Name): RemoteLog<E[Name]> {
+    return { ...this.#entries("log", name), follow: (options = {}) => this.#follow(name, options) };
+  }
+
+  /** The object's map of that name. */
+  map<Name extends keyof E & string>(name: Name): EntryReader<string, E[Name]> {
+    return this.#entries("map", name);
+  }
+
+  /** Like {@link Method.call}, for a method that has no definition in this process. */
+  async call(method: string, ...args: unknown[]): Promise<unknown> {
+    return await this.#kind.binding.caller.call(this.#kind.name, this.key, method, args, this.#options);
+  }
+
+  #entries<P extends Position, V>(collection: Collection, name: string): EntryReader<P, V> {
+    const read = (range: () => Range): Promise<[P, V][]> =>
+      notingErrors(async () => {
+        checkName(collection, name);
+        return decodeEntries(await this.#kind.binding.caller.read({ type: "page", ...this.#target(), ...range() }));
+      });
+    return {
+      get: async (position) => (await read(() => oneEntry(collection, name, position)))[0]?.[1],
+      page: (options: PageOptions<P> = {}) => read(() => pageRange(collection, name, options)),
+    };
+  }
+
+  async *#follow<V>(log: string, options: FollowOptions): AsyncGenerator<Appended<V>, void, undefined> {
+    checkSignal(options);
+    checkOptionNames(options, ["after", "last", "signal"]);
+    try {
+      const { after, last, signal } = options;
+      const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
+      if (last !== undefined) checkWhole("last", last, 0);
+      if ((after ?? "") === "") start.last = last;
+      else start.cursor = checkKey("after", after);
+      yield* this.#kind.binding.caller.feeds.follow(start, signal) as AsyncGenerator<Appended<V>, void, undefined>;
+    } catch (error) {
+      throw noted(error);
+    }
+  }
+
+  #target(): Target {
+    const { timeoutMs = DEFAULT_TIMEOUT_MS } = this.#options;
+    return { kind: this.#kind.name, key: checkKey("key", this.key), timeout_ms: timeoutMs };
+  }
+}
+
+function notingErrors<R>(work: () => Promise<R>): Promise<R> {
+  return work().catch((error) => Promise.reject(noted(error)));
+}

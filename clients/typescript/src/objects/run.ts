@@ -1,0 +1,151 @@
+/** One call or message that the holder has asked this executor to run, from its `run` line to its `ran` line. */
+
+import { inspect } from "node:util";
+import { describe } from "../core/errors.js";
+import { inBlock } from "../core/scope.js";
+import type { Access } from "./access.js";
+import type { MethodDefinition } from "./definition.js";
+import { type Cause, Draft, type Effect } from "./draft.js";
+import { hasCode, ObjectError, Rejected } from "./errors.js";
+import type { LocalKind } from "./local.js";
+import type { TurnCounts } from "./metrics.js";
+import type { Row } from "./object.js";
+import type { RunTrace } from "./traces.js";
+import type { Refusal, RunLine, Verdict } from "./wire.js";
+
+const MAX_MESSAGE_LENGTH = 2000;
+/** These come from the turn's own statements, so they are no outcome of the method. */
+const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "OVERLOADED", "STORE_UNAVAILABLE", "TURN_CANCELLED"] as const;
+
+/** How the method ended. Nobody may learn of it before the commit. */
+export interface Attempt {
+  readonly verdict: Verdict;
+  /** Set if the method returned. */
+  readonly effect?: Effect;
+  /** What it threw, unless that was a rejection. */
+  readonly failure?: { readonly error: unknown };
+}
+
+export interface RunSetup {
+  readonly kind: LocalKind<unknown>;
+  readonly method: MethodDefinition;
+  readonly args: unknown[];
+  readonly trace: RunTrace | undefined;
+  /** Sends the `ran` line. */
+  readonly reply: (run: Run, verdict: Verdict) => void;
+}
+
+export class Run {
+  readonly line: RunLine;
+  readonly kind: LocalKind<unknown>;
+  readonly method: MethodDefinition;
+  readonly trace: RunTrace | undefined;
+  /** Set once its shard has admitted it. */
+  access: Access | undefined;
+  /** From `begun` on, only its batch answers it. */
+  stage: "waiting" | "begun" | "answered" = "waiting";
+  /** Whether a commit that it shared was refused. */
+  isAlone = false;
+  readonly #reply: RunSetup["reply"];
+  /** Unset once the method has had them, and may have changed them. */
+  #args: unknown[] | undefined;
+  #interruption: Refusal | undefined;
+
+  constructor(line: RunLine, { kind, method, args, trace, reply }: RunSetup) {
+    this.line = line;
+    this.kind = kind;
+    this.method = method;
+    this.trace = trace;
+    this.#args = args;
+    this.#reply = reply;
+  }
+
+  /** Refuses it if it waits. If it has begun, this counts only should it have to wait again. */
+  interrupt(refusal: Refusal): void {
+    this.#interruption ??= refusal;
+    if (this.stage === "waiting") this.answer(refusal, "refused");
+  }
+
+  /** Its attempt is forgotten, and it keeps its place in the queue. */
+  waitAgain(): void {
+    this.stage = "waiting";
+    this.trace?.step("wait");
+    if (this.#interruption) this.answer(this.#interruption, "refused");
+  }
+
+  answer(verdict: Verdict, outcome: keyof TurnCounts, failure?: Attempt["failure"]): void {
+    this.stage = "answered";
+    this.kind.turns[outcome]++;
+    this.#reply(this, verdict);
+    this.trace?.end(verdict, failure);
+    this.access?.end();
+    if (!failure || "code" in verdict) return;
+    const what = `${this.method.fullName} of ${JSON.stringify(this.line.key)}`;
+    this.kind.runtime.logger.error(`leasehold: ${what} failed: ${inspect(failure.error)}`);
+  }
+
+  /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
+  attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
+    const { line, method, trace } = this;
+    const args = this.#args ?? method.decodeArguments(line.args);
+    this.#args = undefined;
+    this.stage = "begun";
+    access.until = "half the grace";
+    trace?.step("method");
+    const cause: Cause = {
+      sharesCommit: !method.isAsync,
+      isMessage: Boolean(line.message),
+      due: line.due,
+      traceparent: trace?.traceparent,
+    };
+    let draft: Draft<unknown> | undefined;
+    try {
+      draft = new Draft(access, this.kind.encoding, row, cause);
+      const { held } = access.object.shard;
+      const body = (): unknown => method.body(draft, ...args);
+      held.addCost(1);
+      const value = inBlock(held, trace ? () => trace.within(body) : body);
+      if (method.isAsync) return this.#awaited(access, draft, value as Promise<unknown>);
+      if (!(value instanceof Promise)) return this.#returned(draft, value);
+      throw new TypeError(`${method.fullName} returned a promise; declare it async`);
+    } catch (error) {
+      draft?.close();
+      return thrown(error);
+    }
+  }
+
+  async #awaited(access: Access, draft: Draft<unknown>, running: Promise<unknown>): Promise<Attempt> {
+    try {
+      return this.#returned(draft, await access.wait(running));
+    } catch (error) {
+      draft.close();
+      return thrown(error);
+    }
+  }
+
+  #returned(draft: Draft<unknown>, value: unknown): Attempt {
+    return { effect: draft.finish(), verdict: { outcome: `{"result":${this.method.encodeResult(value)}}` } };
+  }
+}
+
+export function refusalFor(error: unknown): Refusal {
+  return { code: error instanceof ObjectError ? error.reason : "INVALID_STATE", message: messageOf(error) };
+}
+
+function thrown(error: unknown): Attempt {
+  if (hasCode(error, ...NOT_RUN)) return { verdict: refusalFor(error), failure: { error } };
+  const message = messageOf(error);
+  if (error instanceof Rejected) {
+    return { verdict: { outcome: JSON.stringify({ rejected: { code: error.code, message } }) } };
+  }
+  const name = cut(error instanceof Error ? String(error.name) : "Error");
+  return { verdict: { outcome: JSON.stringify({ error: { name, message } }) }, failure: { error } };
+}
+
+function messageOf(error: unknown): string {
+  return cut(error instanceof Error ? String(error.message) : describe(error));
+}
+
+function cut(text: string): string {
+  return text.slice(0, MAX_MESSAGE_LENGTH).toWellFormed();
+}

@@ -1,0 +1,100 @@
+/** Admits the holder's `run` lines, and queues each as a turn of its key. */
+
+import { unscoped } from "../core/scope.js";
+import { Batch } from "./batch.js";
+import type { KindDefinition } from "./definition.js";
+import { hasCode, NotRun } from "./errors.js";
+import type { LocalKind } from "./local.js";
+import { Run, refusalFor } from "./run.js";
+import type { Runtime } from "./runtime.js";
+import { traceRun } from "./traces.js";
+import type { Refusal, RunLine, Verdict } from "./wire.js";
+
+const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
+
+export class Runs {
+  readonly #runtime: Runtime;
+  readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
+  /** The unanswered runs of this connection. */
+  readonly #open = new Map<number, Run>();
+
+  constructor(runtime: Runtime) {
+    this.#runtime = runtime;
+  }
+
+  serve(definition: KindDefinition, kind: LocalKind<unknown>): void {
+    this.#kinds.set(definition.name, { definition, kind });
+  }
+
+  onRun(line: RunLine): void {
+    const { definition, kind } = this.#kinds.get(line.kind) ?? {};
+    const trace = traceRun(line);
+    try {
+      const method = definition?.methods.get(line.method);
+      if (!kind || !method) throw unknownMethod(line, definition);
+      const run = new Run(line, { kind, method, args: method.decodeArguments(line.args), trace, reply: this.#reply });
+      this.#open.set(line.run, run);
+      void unscoped(() => this.#queue(run));
+    } catch (error) {
+      const refusal = refusalFor(error);
+      if (kind) kind.turns.refused++;
+      trace?.end(refusal);
+      this.#runtime.store.tell({ type: "ran", run: line.run, ...refusal });
+    }
+  }
+
+  onWithdraw(run: number): void {
+    this.#open.get(run)?.interrupt(WITHDRAWN);
+  }
+
+  /** The next connection knows none of these runs, so they get no answer. */
+  onDisconnected(): void {
+    const runs = [...this.#open.values()];
+    this.#open.clear();
+    for (const run of runs.reverse()) run.interrupt(WITHDRAWN);
+  }
+
+  readonly #reply = (run: Run, verdict: Verdict): void => {
+    const id = run.line.run;
+    if (this.#open.get(id) !== run) return;
+    this.#open.delete(id);
+    this.#runtime.store.tell({ type: "ran", run: id, ...verdict });
+  };
+
+  async #queue(run: Run): Promise<void> {
+    const { stall } = this.#runtime;
+    try {
+      while (stall.mustWait()) await stall.decided;
+      if (run.stage !== "waiting") return;
+      const access = run.kind.admitRun(run);
+      if (!access) return run.interrupt(notMine(run, "it is not served here"));
+      run.access = access;
+      // Even a turn that is free is awaited, so that the lines which came with this one join its batch.
+      let row = await access.takeTurn();
+      while (isWaiting(run)) {
+        while (stall.mustWait()) await stall.decided;
+        if (!isWaiting(run)) return;
+        access.check();
+        await new Batch(access, row).run(run);
+        if (isWaiting(run)) row = await access.rowAfterWaiting();
+      }
+    } catch (error) {
+      run.interrupt(hasCode(error, "TURN_CANCELLED") ? notMine(run, "it is leaving") : refusalFor(error));
+    }
+  }
+}
+
+function isWaiting({ stage }: Run): boolean {
+  return stage === "waiting";
+}
+
+function notMine({ line }: Run, why: string): Refusal {
+  return { code: "NOT_MINE", message: `the shard of ${line.kind} ${JSON.stringify(line.key)} has not run it: ${why}` };
+}
+
+function unknownMethod({ kind, method }: RunLine, definition: KindDefinition | undefined): NotRun {
+  const why = definition
+    ? `the owner's kind "${kind}" has no such method`
+    : `the owner's kinds do not include "${kind}"`;
+  return new NotRun("UNKNOWN_METHOD", `${kind}.${method}: ${why}`);
+}

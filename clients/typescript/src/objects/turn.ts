@@ -1,0 +1,51 @@
+/** Logs, maps and timers, as the service sees them. */
+
+/** The logs and maps of a kind that does not list them: any name, with entries of an unknown type. */
+export type AnyEntries = Record<string, unknown>;
+
+/** Selects entries by their numbers or keys. */
+export interface RangeOptions<Position> {
+  /** Only entries after this one. */
+  after?: Position;
+  /** Only entries before this one. */
+  before?: Position;
+  /** The most entries. A page has 1 to 1,000, by default 100. `deleteRange` takes 1 to 10,000, by default 1,000. */
+  limit?: number;
+}
+
+/** The options of {@link EntryReader.page}. */
+export interface PageOptions<Position> extends RangeOptions<Position> {
+  /** Begins with the last entry of the range. Default: `false`. */
+  reverse?: boolean;
+}
+
+/** Reads a log by numbers, or a map by keys. */
+export interface EntryReader<Position, V> {
+  /** The entry's value, or `undefined` if there is none. */
+  get(position: Position): Promise<V | undefined>;
+  /** Entries in order. A page may be short, and is empty only at the end. */
+  page(options?: PageOptions<Position>): Promise<[Position, V][]>;
+}
+
+/** A map or a log during a turn. Reads see the turn's own changes, and need an `async` method. */
+export interface Entries<Position, V> extends EntryReader<Position, V> {
+  /** Stores a JSON value. A log takes only numbers that it has given out. */
+  put(position: Position, value: V): void;
+  /** Removes the entry, if there is one. */
+  delete(position: Position): void;
+  /** Removes the first entries of a range, and returns how many. Call it again until it returns 0. */
+  deleteRange(options?: RangeOptions<Position>): Promise<number>;
+}
+
+/** A log during a turn. Its entries are numbered from 1. */
+export interface Log<V> extends Entries<number, V> {
+  /** The number of the last append, even if that entry was deleted. It is 0 before the first. */
+  readonly last: number;
+  /** Adds a JSON value, and returns its number. */
+  append(value: V): number;
+}
+
+/** When a timer is due: at a time, or after a delay. A timer with a `name` replaces the object's timer of that name. */
+export type TimerOptions = ({ at: Date; afterMs?: undefined } | { afterMs: number; at?: undefined }) & {
+  name?: string;
+};

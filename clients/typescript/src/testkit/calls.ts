@@ -1,0 +1,74 @@
+/** Carries out the calls of the code under test: one effect each, through moves and unknown commits. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import type { HeldShard } from "../core/interface.js";
+import { within } from "../core/waiting.js";
+import type { Call, Verdict } from "../objects/wire.js";
+import { idOf, type TestDatabase } from "./database.js";
+import { isPassing, type Job, type Runner } from "./runner.js";
+
+/** How often a call looks for its shard, or for the end of its twin. */
+export const TRY_AGAIN_MS = 5;
+
+export interface CallsSetup {
+  readonly database: TestDatabase;
+  readonly runner: Runner;
+  readonly heldFor: (key: string) => HeldShard | undefined;
+  readonly isClosed: () => boolean;
+}
+
+export class Calls {
+  readonly #setup: CallsSetup;
+  /** The idempotency keys that have a run. */
+  readonly #running = new Set<string>();
+
+  constructor(setup: CallsSetup) {
+    this.#setup = setup;
+  }
+
+  async call(call: Call): Promise<Verdict> {
+    const { database, heldFor, isClosed } = this.#setup;
+    const { kind, key, method, args, holds, trace, idempotency_key } = call;
+    const id = idempotency_key && idOf(call, method, idempotency_key);
+    const deadline = performance.now() + call.timeout_ms;
+    let committed: string | undefined;
+    const job: Job = {
+      line: { kind, key, method, args, holds, trace, keep: Boolean(id) },
+      isWanted: () => true,
+      onCommitted(outcome) {
+        committed = outcome;
+        if (id) database.keep(id, outcome);
+      },
+    };
+    for (; ; await sleep(TRY_AGAIN_MS)) {
+      const outcome = id ? database.result(id) : committed;
+      if (outcome !== undefined) return { outcome };
+      const hasTwin = id !== undefined && this.#running.has(id);
+      if (performance.now() >= deadline || isClosed()) return hasTwin ? UNKNOWN : unreachable(key);
+      const held = heldFor(key);
+      if (!held || hasTwin) continue;
+      const verdict = await this.#attempt(job, held, id, deadline);
+      if (verdict === UNKNOWN || !isPassing(verdict)) return verdict;
+    }
+  }
+
+  async #attempt(job: Job, held: HeldShard, id: string | undefined, deadline: number): Promise<Verdict> {
+    const running = this.#setup.runner.start(job, held);
+    if (id) {
+      this.#running.add(id);
+      void running.verdict.then(() => this.#running.delete(id));
+    }
+    const verdict = await within(deadline - performance.now(), running.verdict);
+    if (verdict) return verdict;
+    running.withdraw();
+    const last = (await within(TRY_AGAIN_MS, running.verdict)) ?? UNKNOWN;
+    return "code" in last && last.code === "WITHDRAWN" ? WAITED : last;
+  }
+}
+
+const UNKNOWN: Verdict = { code: "OUTCOME_UNKNOWN", message: "the method was still running at the call's deadline" };
+const WAITED: Verdict = { code: "UNREACHABLE", message: "the call was still waiting for its turn at its deadline" };
+
+export function unreachable(key: string): { code: string; message: string } {
+  return { code: "UNREACHABLE", message: `the test has not assigned the shard of ${JSON.stringify(key)}` };
+}

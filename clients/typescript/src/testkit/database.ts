@@ -1,0 +1,78 @@
+/** The testkit's rows and results, in memory. */
+
+import type { Commit, WireState } from "../objects/wire.js";
+import { TestEntries } from "./entries.js";
+
+const KEEP_RESULTS_MS = 86_400_000;
+const FIRST_PAUSE_MS = 1000;
+const MAX_PAUSE_MS = 300_000;
+
+export interface Name {
+  readonly kind: string;
+  readonly key: string;
+}
+
+/** When something that has failed is tried again. */
+export interface Retry {
+  readonly at: number;
+  readonly pauseMs: number;
+}
+
+export interface Row extends Name {
+  /** Tells an object from an earlier one under its key. */
+  readonly life: number;
+  readonly entries: TestEntries;
+  version: number;
+  state: WireState;
+  alarm?: number;
+  /** Set once the alarm has failed. */
+  retry?: Retry;
+}
+
+export class TestDatabase {
+  /** Unix milliseconds. Only `advance` moves it. */
+  now = Date.now();
+  readonly #rows = new Map<string, Row>();
+  readonly #results = new Map<string, { result: string | undefined; until: number }>();
+  #lives = 0;
+
+  rows(): Iterable<Row> {
+    return this.#rows.values();
+  }
+
+  row(name: Name): Row | undefined {
+    return this.#rows.get(idOf(name));
+  }
+
+  result(id: string): string | undefined {
+    const stored = this.#results.get(id);
+    return stored && stored.until > this.now ? stored.result : undefined;
+  }
+
+  keep(id: string, result: string | undefined): void {
+    this.#results.set(id, { result, until: this.now + KEEP_RESULTS_MS });
+  }
+
+  retryAfter(last: Retry | undefined): Retry {
+    const pauseMs = last ? Math.min(last.pauseMs * 2, MAX_PAUSE_MS) : FIRST_PAUSE_MS;
+    return { at: this.now + pauseMs, pauseMs };
+  }
+
+  /** Returns the new version. */
+  apply(line: Commit): number {
+    const { kind, key, json, bytes, alarm, entries, idempotency_key, result } = line;
+    if (idempotency_key) this.keep(idOf(line, idempotency_key), result);
+    if (line.delete) this.#rows.delete(idOf(line));
+    const row = this.row(line) ?? { kind, key, life: ++this.#lives, entries: new TestEntries(), version: 0, state: {} };
+    if (json !== undefined || bytes !== undefined) row.state = { json, bytes };
+    else if (alarm === undefined && !entries) return row.version;
+    if (alarm !== undefined) row.alarm = alarm ?? undefined;
+    for (const change of entries ?? []) row.entries.apply(change);
+    this.#rows.set(idOf(line), row);
+    return ++row.version;
+  }
+}
+
+export function idOf({ kind, key }: Name, ...more: string[]): string {
+  return [kind, key, ...more].join("\0");
+}

@@ -1,0 +1,42 @@
+/** Answers reads and followers from the testkit's database, as an object's owner would. */
+
+import type { Failure } from "../core/wire.js";
+import type { Answer, Follow, Reading } from "../objects/wire.js";
+import type { Row } from "./database.js";
+
+const MAX_PAGE_ENTRIES = 1000;
+
+/** Gives nothing if a long poll must go on waiting. */
+export function answerReading(line: Reading, row: Row | undefined, to: number): Answer | Failure | undefined {
+  if (line.type === "follow") return answerFollower(line, row, to);
+  if (line.type === "page") return { type: "entries", to, entries: row?.entries.select(line) ?? [] };
+  const tag = `${row?.life}.${row?.version}`;
+  return tag === line.seen ? undefined : { type: "state", to, tag, ...row?.state };
+}
+
+/** A cursor is `LIFE.NUMBER`. One from before the object's first entry has the life 0, and fits any. */
+function answerFollower(line: Follow, row: Row | undefined, to: number): Answer | Failure | undefined {
+  const { log, cursor } = line;
+  const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
+  const last = row?.entries.logs.get(log) ?? 0;
+  let after = 0;
+  if (cursor === undefined) {
+    const [oldest] =
+      row?.entries.select({ log, limit: line.last ?? 1, reverse: line.last ? true : undefined }).slice(-1) ?? [];
+    after = oldest ? Number(oldest[0]) - 1 : last;
+  } else {
+    const [, life, number] = /^(\d+)\.(\d+)$/.exec(cursor) ?? [];
+    if (life === undefined) return fail("INVALID_FIELD", "after: it is not a cursor");
+    after = Number(number);
+    if (life !== "0" && Number(life) !== row?.life) return fail("OBJECT_DELETED", "the cursor's object was deleted");
+    if (after > last) return fail("LOG_REWOUND", `the log ends at ${last}, before the cursor`);
+    if (after < last && !row?.entries.has(log, after) && !row?.entries.has(log, after + 1)) {
+      return fail("LOG_TRIMMED", `the entries after ${after} were deleted`);
+    }
+  }
+  const found = row?.entries.select({ log, after, limit: MAX_PAGE_ENTRIES }) ?? [];
+  if (found.length === 0 && line.wait) return undefined;
+  const cursorAt = (number: number): string => `${row?.life ?? 0}.${number}`;
+  const entries = found.map(([at, text]): [string, number, string] => [cursorAt(Number(at)), Number(at), text ?? ""]);
+  return { type: "appended", to, cursor: entries.at(-1)?.[0] ?? cursorAt(after), entries };
+}

@@ -1,0 +1,105 @@
+/** Keeps a worker connected to a holder of its own, which joins nothing and only calls. */
+
+import { randomUUID } from "node:crypto";
+import { ChildHolder } from "./core/child.js";
+import { describe, LeaseholdError } from "./core/errors.js";
+import type { Logger } from "./core/service.js";
+import { Changes, Deferred } from "./core/waiting.js";
+import type { Failure } from "./core/wire.js";
+import { installAdvice, packagedBinary } from "./installed.js";
+import { Channel, type Endpoint } from "./objects/channel.js";
+import type { Store } from "./objects/store.js";
+import type { Answer } from "./objects/wire.js";
+import { inUserTerms } from "./options.js";
+
+const FIRST_PAUSE_MS = 10;
+const MAX_PAUSE_MS = 2000;
+/** How long a holder may take, beyond `joinTimeoutMs`, to say why it cannot connect. */
+const HELLO_MARGIN_MS = 5000;
+
+export class WorkerLink {
+  readonly #store: Store;
+  readonly #logger: Logger;
+  readonly #hello: object;
+  readonly #helloWithinMs: number;
+  readonly #holder = new ChildHolder({ packagedBinary, installAdvice });
+  readonly #wakeUp = new Changes();
+  /** Fulfilled when the first holder has answered, or with the reason why none will. */
+  readonly #started = new Deferred<Error | undefined>();
+  #running: Promise<void> | undefined;
+  #channel: Channel | undefined;
+  #hasConnected = false;
+  #lastProblem: string | undefined;
+  #pauseMs = FIRST_PAUSE_MS;
+
+  constructor(store: Store, logger: Logger, options: Record<string, unknown>, joinTimeoutMs = 60_000) {
+    this.#store = store;
+    this.#logger = logger;
+    this.#hello = { application: randomUUID(), pid: process.pid, channel: "calls", options };
+    this.#helloWithinMs = joinTimeoutMs + HELLO_MARGIN_MS;
+  }
+
+  /** Returns once a holder has answered. From then on, one that ends is replaced. */
+  async start(): Promise<void> {
+    this.#running = this.#run();
+    const failure = await this.#started.promise;
+    if (!failure) return;
+    await this.close();
+    throw failure;
+  }
+
+  async close(): Promise<void> {
+    this.#store.close();
+    this.#channel?.close();
+    this.#wakeUp.notify();
+    await this.#running;
+    await this.#holder.stop();
+  }
+
+  async #run(): Promise<void> {
+    const deadline = performance.now() + this.#helloWithinMs;
+    while (!this.#store.closed) {
+      const error = await this.#converse().catch((error: Error) => error);
+      this.#store.disconnect();
+      if (this.#store.closed) return;
+      const isStarting = (error as NodeJS.ErrnoException)?.syscall === "connect" && this.#holder.exit === undefined;
+      if (isStarting && (this.#hasConnected || performance.now() < deadline)) await this.#wakeUp.next(FIRST_PAUSE_MS);
+      else if (this.#hasConnected) await this.#pause(error);
+      else return this.#started.resolve(this.#startFailure(error));
+    }
+  }
+
+  /** Runs one connection to its end. */
+  async #converse(): Promise<Error | undefined> {
+    await this.#holder.start();
+    if (this.#store.closed) return undefined;
+    const endpoint: Endpoint = {
+      connect: (write, features) => {
+        this.#store.connect(write, features);
+        [this.#hasConnected, this.#lastProblem, this.#pauseMs] = [true, undefined, FIRST_PAUSE_MS];
+        this.#started.resolve(undefined);
+      },
+      receive: (line) => this.#store.receive(line as Answer | Failure),
+    };
+    this.#channel = new Channel(this.#holder.socket, this.#hello, this.#helloWithinMs, endpoint);
+    return this.#channel.closed;
+  }
+
+  async #pause(error: Error | undefined): Promise<void> {
+    const problem = this.#problem(error);
+    if (problem !== this.#lastProblem) this.#logger.warn(`leasehold: no holder, trying again: ${problem}`);
+    this.#lastProblem = problem;
+    await this.#wakeUp.next(this.#pauseMs);
+    this.#pauseMs = Math.min(this.#pauseMs * 2, MAX_PAUSE_MS);
+  }
+
+  #startFailure(error: Error | undefined): LeaseholdError {
+    if (error instanceof LeaseholdError) return new LeaseholdError(error.code, inUserTerms(error.message));
+    return new LeaseholdError("FAILED", `could not connect through the holder: ${this.#problem(error)}`);
+  }
+
+  #problem(error: Error | undefined): string {
+    const { exit } = this.#holder;
+    return exit ? `it ended with ${exit}` : describe(error ?? "it closed the connection");
+  }
+}

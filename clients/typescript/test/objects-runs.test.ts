@@ -1,0 +1,279 @@
+/** Runs, shared commits and long polls, line by line. */
+
+import assert from "node:assert/strict";
+import { setMaxListeners } from "node:events";
+import { type TestContext, test } from "node:test";
+import { Kind, OutcomeUnknown, Rejected, ShardMiddleware } from "leasehold";
+import { z } from "zod";
+import { FRAMEWORKS } from "./frameworks.js";
+import { listening, read, turns } from "./serving.js";
+import { gate, LONG_MS, recorder, ScriptedHolder, until } from "./support.js";
+
+const PATH = "/.well-known/leasehold-call";
+const COMMITTED = { type: "committed", version: 5 };
+const failure = (code: string) => ({ type: "error", code, message: "as scripted" });
+const result = (value: unknown): string => JSON.stringify({ result: value });
+
+async function scripted(t: TestContext, features = ["entries", "calls", "messages", "follow"]) {
+  const kind = new Kind("counter", { initial: () => 0 });
+  const add = kind.method("add", { result: z.number() }, (turn, amount: number) => {
+    turn.state += amount;
+    turn.log("sums").append(turn.state);
+    if (amount < 0) throw new Rejected("too little");
+    return turn.state;
+  });
+  kind.method("peek", (turn) => turn.state);
+  kind.method("peekLater", async (turn) => turn.state);
+  const holder = await new ScriptedHolder().listen(t);
+  const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger: recorder().logger, kinds: [kind] };
+  const shards = await holder.join(options);
+  await holder.answer({ own: { 0: 7 } });
+  const send = (...lines: object[]) =>
+    holder.objects.socket?.write(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  const expect = async (type: string, answer?: object) => {
+    const line = await until(() => holder.objects.lines.shift());
+    assert.equal(line.type, type, JSON.stringify(line));
+    if (answer) send({ ...answer, to: line.line });
+    return line;
+  };
+  const greet = () => expect("hello", { ...holder.greeting, features });
+  assert.equal((await greet()).runs, true);
+  await Promise.all([kind.read("a"), expect("load", { type: "object", version: 4, json: "0", logs: { sums: 10 } })]);
+  const run = (run: number, method: string, args: unknown[] = [], more: object = {}) => {
+    return { type: "run", run, kind: "counter", key: "a", epoch: 7, method, args: JSON.stringify(args), ...more };
+  };
+  /** The next `ran` lines, by run. */
+  const ran = async (count: number) => {
+    const verdicts: Record<number, string> = {};
+    for (let left = count; left > 0; left--) {
+      const { run, outcome, code } = await expect("ran");
+      verdicts[run] = outcome ?? code;
+    }
+    return verdicts;
+  };
+  const silent = async () => {
+    await turns();
+    assert.deepEqual(holder.objects.lines, []);
+  };
+  // A batch ends after 10 ms, which a busy machine must not decide.
+  const now = t.mock.method(
+    performance,
+    "now",
+    (
+      (frozen) => () =>
+        frozen
+    )(performance.now()),
+  );
+  return { kind, add, holder, shards, send, expect, greet, run, ran, silent, now };
+}
+
+test("M5: plain methods share a commit, one that throws leaves nothing, and nothing leaves before it is durable", async (t) => {
+  const { kind, send, expect, run, ran, silent } = await scripted(t);
+  send(run(1, "add", [1]), run(2, "add", [-5]), run(3, "peek"), run(4, "add", [2]), run(5, "peekLater"));
+  const { json, entries, runs, line } = await expect("commit");
+  const changes = [11, "1", 12, "3"];
+  assert.deepEqual([json, entries.length, entries[0].last, entries[0].changes.flat()], ["3", 1, 12, changes]);
+  assert.deepEqual(runs.flatMap(Object.values), [1, result(1), 4, result(3)]);
+  assert.equal(await kind.read("a"), 0);
+  await silent();
+  send({ ...COMMITTED, to: line });
+  const rejected = '{"rejected":{"code":"REJECTED","message":"too little"}}';
+  assert.deepEqual(await ran(5), { 1: result(1), 2: rejected, 3: result(1), 4: result(3), 5: result(3) });
+});
+
+test("M5: after a refused commit the turns run again one by one, and after an unknown one all are unknown", async (t) => {
+  const { send, expect, run, ran } = await scripted(t);
+  send(run(1, "add", [1]), run(2, "add", [2]), run(3, "add", [4]));
+  await expect("commit", failure("BACKLOG_FULL"));
+  assert.equal((await expect("commit", failure("BACKLOG_FULL"))).json, "1");
+  assert.deepEqual(await ran(1), { 1: "BACKLOG_FULL" });
+  for (const [id, sum] of [2, 6].entries()) {
+    assert.equal((await expect("commit", COMMITTED)).entries[0].last, 11 + id);
+    assert.deepEqual(await ran(1), { [id + 2]: result(sum) });
+  }
+  send(run(4, "add", [1]), run(5, "peek"));
+  await expect("commit", failure("OUTCOME_UNKNOWN"));
+  assert.deepEqual(await ran(2), { 4: "OUTCOME_UNKNOWN", 5: "OUTCOME_UNKNOWN" });
+});
+
+test("M5: a batch ends before a timer, after a delete, at a turn's limits, at 256 runs and after 10 ms", async (t) => {
+  const { kind, send, expect, run, ran, now } = await scripted(t);
+  kind.method("drop", (turn) => turn.delete());
+  kind.method("fill", (turn) => Array.from({ length: 6000 }, () => turn.log("many").append(0)).length);
+  kind.method("slow", (turn) => {
+    const later = performance.now() + 10;
+    now.mock.mockImplementation(() => later);
+    turn.state++;
+  });
+  const adds = Array.from({ length: 257 }, (_, at) => run(at + 10, "add", [1]));
+  const timer = run(2, "add", [1], { due: 1, message: true });
+  send(run(1, "add", [1]), timer, run(3, "drop"), run(4, "fill"), run(5, "fill"), run(6, "slow"), ...adds);
+  const commits = [];
+  for (const size of [1, 2, 1, 2, 256, 1]) {
+    commits.push(await expect("commit", COMMITTED));
+    assert.equal(commits.at(-1)?.runs.length, size);
+    await ran(size);
+  }
+  assert.deepEqual([commits[1]?.delete, commits[1]?.entries, commits[3]?.entries[0].last], [true, undefined, 12_000]);
+});
+
+test("M2, M9: an unchanged run is committed only to keep its outcome or consume its message", async (t) => {
+  const { kind, send, expect, run, ran } = await scripted(t);
+  kind.method("fail", () => assert.fail());
+  send(run(1, "peek"), run(2, "fail", [], { message: true }));
+  await ran(2);
+  send(
+    run(3, "fail", [], { keep: true }),
+    run(4, "add", [-1], { message: true }),
+    run(5, "peek", [], { message: true }),
+  );
+  const { runs, json, entries } = await expect("commit");
+  assert.deepEqual([runs.map(({ run }: { run: number }) => run), json, entries], [[3, 4, 5], undefined, undefined]);
+});
+
+test("M2: a run is refused under another epoch, or when it is withdrawn before it has begun", async (t) => {
+  const { send, expect, run, ran } = await scripted(t);
+  send(run(1, "add", [1], { epoch: 5 }), run(2, "add", [1]), run(3, "add", [1]));
+  assert.deepEqual(await ran(1), { 1: "NOT_MINE" });
+  const { line } = await expect("commit");
+  send(run(4, "add", [1]), { type: "withdraw", run: 3 }, { type: "withdraw", run: 4 });
+  assert.deepEqual(await ran(1), { 4: "WITHDRAWN" });
+  send({ ...failure("BACKLOG_FULL"), to: line });
+  assert.deepEqual(await ran(1), { 3: "WITHDRAWN" });
+  assert.equal((await expect("commit")).runs[0].run, 2);
+});
+
+test("M3: a hand-over refuses waiting runs, waits for a shared commit, and admits callers that hold a shard", async (t) => {
+  const { holder, send, expect, run, ran } = await scripted(t);
+  send(run(1, "add", [1]), run(2, "add", [1]), run(3, "peekLater"));
+  const { line } = await expect("commit");
+  await holder.answer({ leaving: { 0: LONG_MS } });
+  send(run(4, "peek"), run(5, "peek", [], { holds: true }));
+  assert.deepEqual(await ran(2), { 3: "NOT_MINE", 4: "NOT_MINE" });
+  send({ ...COMMITTED, to: line });
+  assert.deepEqual(await ran(3), { 1: result(1), 2: result(2), 5: result(2) });
+  await holder.line("claim", ({ have }) => !have[0]);
+});
+
+test("M2: when the connection breaks, a call is unknown, a read is sent again, and runs get no answer", async (t) => {
+  const { kind, add, holder, send, expect, greet, run, silent } = await scripted(t);
+  send(run(1, "add", [1]), run(2, "peekLater"));
+  await expect("commit");
+  const [call, state] = [assert.rejects(add.call("b", 1), OutcomeUnknown), kind.at("b").read()];
+  await expect("call");
+  await expect("read");
+  holder.objects.socket?.destroy();
+  await Promise.all([call, greet()]);
+  await expect("read", { type: "state", tag: "t", json: "9" });
+  assert.equal(await state, 9);
+  await silent();
+});
+
+test("M2: a result that only the caller refuses is not reported as an error that stored nothing", async (t) => {
+  const { add, expect } = await scripted(t);
+  const call = assert.rejects(add.call("a", 1), { name: "OutcomeUnknown", message: /has run, .* result: / });
+  await Promise.all([call, expect("call", { type: "outcome", outcome: result("one") })]);
+});
+
+test("M7: all followers of a log ask once, ask again after a passing error, and abandon with the last", async (t) => {
+  const { kind, expect, silent } = await scripted(t);
+  const stop = new AbortController();
+  setMaxListeners(0, stop.signal);
+  const followers = Array.from({ length: 100 }, () => kind.at("b").log("sums").follow({ signal: stop.signal }));
+  const next = () => Promise.all(followers.map((follower) => follower.next()));
+  const first = next();
+  assert.equal((await expect("follow", { type: "appended", cursor: "c0", entries: [] })).wait, undefined);
+  await expect("follow", failure("UNREACHABLE"));
+  await expect("follow", { type: "appended", cursor: "c0", entries: [] });
+  await expect("follow", { type: "appended", cursor: "c1", entries: [["c1", 1, "5"]] });
+  assert.deepEqual((await first)[99]?.value, { cursor: "c1", number: 1, value: 5 });
+  const second = next();
+  const { cursor, wait, line } = await expect("follow");
+  await silent();
+  stop.abort();
+  assert.deepEqual(
+    [cursor, wait, (await expect("abandon")).request, (await second)[0]?.done],
+    ["c1", true, line, true],
+  );
+});
+
+test("M11: what an older holder would ignore is refused, and not sent", async (t) => {
+  const { kind, add, silent } = await scripted(t, []);
+  const attempts = [
+    add.call("a", 1),
+    kind.at("a").read(),
+    kind.open("a", (turn) => turn.log("sums").append(1)),
+    kind.open("a", (turn) => turn.log("sums").page()),
+    kind.open("a", (turn) => turn.send(add, "b", 1)),
+  ];
+  await Promise.all(attempts.map((attempt) => assert.rejects(attempt, { code: "UNSUPPORTED" })));
+  await silent();
+});
+
+async function served(t: TestContext) {
+  const [kit, http] = [await scripted(t), await listening(t)];
+  new ShardMiddleware(kit.shards, { key: ({ url }) => (url === "/free" ? undefined : "a") }).attach(http.server);
+  return { ...kit, ...http };
+}
+
+const PROVEN = { method: "POST", headers: { "leasehold-proof": "p", "content-type": "application/json" } };
+
+for (const [name, mount] of Object.entries(FRAMEWORKS)) {
+  test(`M4: the reserved path goes to the holder, before ${name} and its body parser`, async (t) => {
+    const { server, call, expect } = await served(t);
+    await mount(server, () => assert.fail());
+    const answer = call(PATH, PROVEN, "{ zoë");
+    const { proof, body } = await expect("serve", { type: "served", status: 409, body: "naïve" });
+    const { status, headers, body: text } = await answer;
+    assert.deepEqual([proof, body], ["p", "{ zoë"]);
+    assert.deepEqual([status, headers["content-type"], text], [409, "application/x-leasehold", "naïve"]);
+  });
+
+  test(`M2: ${name} answers for a rejection that its handler does not catch`, async (t) => {
+    const { server, call, add, expect } = await served(t);
+    await mount(server, () => add.call("b", 1));
+    const answer = call("/", PROVEN, "{}");
+    await expect("call", { type: "outcome", outcome: '{"rejected":{"code":"too\\nlittle","message":"more"}}' });
+    const { status, body } = await answer;
+    const { reason, code, detail } = JSON.parse(body);
+    assert.deepEqual([status, reason, code, detail], [422, "REJECTED", "too\nlittle", "more"]);
+  });
+}
+
+test("M4: the reserved path refuses what has no proof, is too long, is no text, or is for another member", async (t) => {
+  const { call, begin, holder, expect, silent } = await served(t);
+  const statusOf = async (body: Buffer, headers = {}) => {
+    const { request, head } = begin(PATH, { ...PROVEN, headers: { ...PROVEN.headers, ...headers }, agent: false });
+    request.on("error", () => {}).write(body);
+    if (body.length < 10) request.end();
+    return (await read(head)).status;
+  };
+  assert.equal((await call(PATH, { method: "POST" }, "{}")).status, 403);
+  assert.equal(await statusOf(Buffer.alloc(4 * 2 ** 20 + 1)), 413);
+  assert.equal(await statusOf(Buffer.of(0xff)), 400);
+  await holder.answer({ own: { 0: 7 }, member: "this" });
+  assert.equal(await statusOf(Buffer.of(1), { "leasehold-member": "other" }), 421);
+  await silent();
+  const { request, head } = begin(PATH, { ...PROVEN, headers: { ...PROVEN.headers, expect: "100-continue" } });
+  request.on("continue", () => request.end("{}"));
+  await expect("serve");
+  holder.objects.socket?.destroy();
+  assert.equal((await read(head)).status, 504);
+});
+
+test("M3: a call says whether its request holds a shard, and that request cannot be refused afterwards", async (t) => {
+  const { server, call, kind, add, holder, expect } = await served(t);
+  const { opened, open } = gate();
+  server.on("request", async ({ url }, response) => {
+    await add.call("b", 1);
+    if (url === "/free") await opened.then(() => kind.read("a"));
+    response.end();
+  });
+  const outcome = { type: "outcome", outcome: result(1) };
+  assert.equal((await Promise.all([expect("call", outcome), call("/")]))[0].holds, true);
+  const refused = call("/free");
+  assert.equal((await expect("call", outcome)).holds, undefined);
+  await holder.answer({ own: {} });
+  open();
+  assert.equal((await refused).status, 500);
+});
