@@ -318,9 +318,17 @@ export class TestShards<State = undefined> {
   }
 }
 
+/** What {@link withoutManager} returns. */
+export interface TestApplication<App> {
+  /** The pretend cluster that the application has joined. */
+  readonly test: TestShards<unknown>;
+  /** What `start` returned. */
+  readonly app: App;
+}
+
 /**
  * Tests a whole application unchanged. While `start` runs, `join` or `connect` gets a pretend cluster with every shard
- * loaded. Returns that cluster, and what `start` returned.
+ * loaded.
  *
  * ```ts
  * const { test, app } = await withoutManager(() => import("../server.js"));
@@ -331,7 +339,7 @@ export class TestShards<State = undefined> {
 export async function withoutManager<App>(
   start: () => Awaitable<App>,
   options: { shardCount?: number } = {},
-): Promise<{ test: TestShards<unknown>; app: App }> {
+): Promise<TestApplication<App>> {
   if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
   let joined: { test: TestShards<unknown>; loaded: Promise<void> } | undefined;
   pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { join, Kind, MethodError, NotRun, type Objects, OutcomeUnknown, Rejected, type Turn } from "leasehold";
+import { connect, join, Kind, MethodError, NotRun, type Objects, OutcomeUnknown, Rejected, type Turn } from "leasehold";
 import { withoutManager } from "leasehold/testkit";
 import { z } from "zod";
 import { chat, DAY_MS, defineChat, occupy, running } from "./chat.js";
@@ -232,4 +232,23 @@ test("M13: withoutManager runs an application unchanged, and a process that has 
     withoutManager(() => {}),
     /has not called join/,
   );
+});
+
+test("M1: a worker's options are checked before its holder starts", async () => {
+  const { rooms, users, say } = defineChat();
+  const kinds = [rooms, users];
+  const cases: [RegExp, object][] = [
+    [/^store: expected either/, { kinds }],
+    [/^store: expected either/, { kinds, store: "sqlite:a", secretFile: "a" }],
+    [/^kinds: /, { secretFile: "a" }],
+    [/^kinds: /, { kinds: [say], secretFile: "a" }],
+    [/^address: there is no such option/, { kinds, secretFile: "a", address: "a:1" }],
+    [/did you mean secretFile/, { kinds, secret_file: "a" }],
+  ];
+  for (const [message, options] of cases) {
+    await assert.rejects(connect("m.invalid:1", options as never), { code: "INVALID_OPTION", message });
+  }
+  const { app } = await withoutManager(() => connect("m.invalid:1", { kinds, secretFile: "unused" }));
+  assert.equal(await say.call("a", "ann", "hi"), 1);
+  await app.close();
 });

@@ -87,8 +87,6 @@ export class Run {
   /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
   attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
     const { line, method, trace } = this;
-    const args = this.#args ?? method.decodeArguments(line.args);
-    this.#args = undefined;
     this.stage = "begun";
     access.until = "half the grace";
     trace?.step("method");
@@ -100,6 +98,8 @@ export class Run {
     };
     let draft: Draft<unknown> | undefined;
     try {
+      const args = this.#args ?? method.decodeArguments(line.args);
+      this.#args = undefined;
       draft = new Draft(access, this.kind.encoding, row, cause);
       const { held } = access.object.shard;
       const body = (): unknown => method.body(draft, ...args);
@@ -136,7 +136,7 @@ function thrown(error: unknown): Attempt {
   if (hasCode(error, ...NOT_RUN)) return { verdict: refusalFor(error), failure: { error } };
   const message = messageOf(error);
   if (error instanceof Rejected) {
-    return { verdict: { outcome: JSON.stringify({ rejected: { code: error.code, message } }) } };
+    return { verdict: { outcome: JSON.stringify({ rejected: { code: cut(error.code), message } }) } };
   }
   const name = cut(error instanceof Error ? String(error.name) : "Error");
   return { verdict: { outcome: JSON.stringify({ error: { name, message } }) }, failure: { error } };

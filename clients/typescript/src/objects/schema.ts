@@ -4,9 +4,12 @@
 export interface Schema<Input = unknown, Output = Input> {
   /** What the standard asks of a schema. */
   readonly "~standard": {
+    /** The version of the standard. */
     readonly version: 1;
+    /** Returns `{ value }` or `{ issues }`. */
     readonly validate: (value: unknown) => unknown;
-    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+    /** Only the compiler reads it. */
+    readonly types?: Readonly<Record<"input", Input> & Record<"output", Output>> | undefined;
   };
 }
 

@@ -45,7 +45,12 @@ export interface Log<V> extends Entries<number, V> {
   append(value: V): number;
 }
 
-/** When a timer is due: at a time, or after a delay. A timer with a `name` replaces the object's timer of that name. */
-export type TimerOptions = ({ at: Date; afterMs?: undefined } | { afterMs: number; at?: undefined }) & {
+/** When a timer is due. Set either `at` or `afterMs`. */
+export interface TimerOptions {
+  /** The time. One in the past is due at once. */
+  at?: Date;
+  /** The delay from now. */
+  afterMs?: number;
+  /** The timer replaces the object's timer of this name, and `cancel` takes it. It has 1 to 256 bytes. */
   name?: string;
-};
+}
