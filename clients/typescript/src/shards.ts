@@ -5,6 +5,7 @@ import { describe, LeaseholdError } from "./core/errors.js";
 import type { Member } from "./core/member.js";
 import type { Quotas } from "./core/quotas.js";
 import { type Owner, ownerIn } from "./core/refusal.js";
+import { holding } from "./core/scope.js";
 import type { Awaitable } from "./core/service.js";
 import type { Lease } from "./handler.js";
 import type { Served } from "./http/middleware.js";
@@ -197,7 +198,8 @@ export class Shards<State = unknown> implements AsyncDisposable {
   async #run<T>(shard: number, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
     const call = this.#admission.admit(shard) ?? (await this.#admission.admitLater(shard, options?.patienceMs));
     try {
-      return await work(call);
+      // Only calls to objects ask whether a shard is held, and a context slows every promise down.
+      return await (this.#objects?.makesCalls ? holding(() => work(call)) : work(call));
     } finally {
       call.release();
     }

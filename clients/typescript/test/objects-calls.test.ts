@@ -252,3 +252,12 @@ test("M1: a worker's options are checked before its holder starts", async () => 
   assert.equal(await say.call("a", "ann", "hi"), 1);
   await app.close();
 });
+
+test("M3: a call from within enter does not block its own shard's move", async () => {
+  const { award, shards, cluster } = await chat({ graceMs: 4000 });
+  const { opened, open } = gate();
+  const entered = shards.enter("ann", () => opened.then(() => award.with({ timeoutMs: 2000 }).call("ann", 1)));
+  const revoked = cluster.revoke(0);
+  open();
+  assert.deepEqual([await entered, await revoked], [1, "HANDED_OVER"]);
+});

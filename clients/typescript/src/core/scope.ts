@@ -20,6 +20,8 @@ const contexts = new AsyncLocalStorage<Context>();
 const BACKGROUND: Context = { scope: undefined };
 /** The same, for work that a hand-over waits for. */
 const HOLDING: Context = { scope: undefined };
+/** Such work without a context. It may belong to a request that has lost its own. */
+const STRAY_HOLDING: Context = { scope: undefined };
 
 /**
  * When this process last did each thing, in steps of `tick`. The callback of a shared connection runs without a context,
@@ -143,15 +145,17 @@ export function blockAssignment(): object | undefined {
   return contexts.getStore()?.blockAssignment;
 }
 
-/** Runs background work that a hand-over waits for. */
+/** Runs work that a hand-over waits for. A request's scope counts its entries itself. */
 export function holding<T>(work: () => T): T {
-  return contexts.run(HOLDING, work);
+  const context = contexts.getStore();
+  if (context?.scope || context?.blockAssignment) return work();
+  return contexts.run(isBackground(context) ? HOLDING : STRAY_HOLDING, work);
 }
 
 /** Whether a hand-over may be waiting for the caller. */
 export function holdsShard(): boolean {
   const context = contexts.getStore();
-  return context === HOLDING || Boolean(context?.scope?.holdsAny);
+  return context === HOLDING || context === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
 }
 
 /** Callbacks and tasks belong to no request or turn, even if one caused them. */

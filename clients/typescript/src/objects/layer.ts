@@ -21,6 +21,8 @@ export class ObjectsLayer implements Endpoint {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
+  /** Whether a `Kind` is bound, through which the service may call methods. */
+  makesCalls = false;
   readonly #runtime: Runtime;
   readonly #alarms: Alarms;
   readonly #runs: Runs;
@@ -51,6 +53,7 @@ export class ObjectsLayer implements Endpoint {
   /** Runs the kind's methods here, and sends this process's calls for it. */
   bind(definition: KindDefinition): void {
     const local = this.declare(definition.name, definition.options);
+    this.makesCalls = true;
     this.#runs.serve(definition, local);
     definition.bind({ caller: this.#caller, encoding: local.encoding, local });
   }
