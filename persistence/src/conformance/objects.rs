@@ -4,7 +4,7 @@
 use crate::objects::Written::{Applied, Conflict, OtherFence};
 use crate::objects::marks::{Entry, Marked, Scope, Survey, Work};
 use crate::objects::{
-    Acquired, Change, Commit, Encoded, Fence, Found, ObjectId, ObjectStore, Read, Row, Write, Written,
+    Acquired, Change, Commit, Encoded, Fence, Found, ObjectId, ObjectStore, Read, Row, Wanted, Write, Written,
 };
 
 /// Makes a tokio test of every conformance test. The argument gives an empty store, and what must live as long.
@@ -54,11 +54,11 @@ pub fn save(json: &str) -> Change {
 /// A write to shard 0 under epoch 5.
 #[must_use]
 pub fn commit(key: &str, version: u64, change: Change) -> Write {
-    (fence(0, 5), Commit { id: id(key), version, change, result: None })
+    (fence(0, 5), Commit::new(id(key), version, change))
 }
 
 fn ask(key: &str) -> Read {
-    Read { fence: fence(0, 5), id: id(key), idempotency_key: None, max_bytes: 100 }
+    Read { fence: fence(0, 5), id: id(key), wanted: Wanted::Row, max_bytes: 100 }
 }
 
 pub async fn acquire(store: &dyn ObjectStore, fence: Fence) -> Acquired {
@@ -74,7 +74,7 @@ async fn read(store: &dyn ObjectStore, read: Read) -> Found {
 }
 
 fn found(version: u64, json: &str) -> Found {
-    Found::Row(Row { version, state: Some(Encoded::Json(json.into())), alarm: None })
+    Found::Row(Row { version, state: Some(Encoded::Json(json.into())), ..Row::default() })
 }
 
 pub async fn k1_rows_come_back_as_they_were_written_and_namespaces_are_apart(store: &dyn ObjectStore) {
@@ -147,7 +147,7 @@ pub async fn k5_a_new_generation_rules_out_a_late_write_even_after_a_delete(stor
 
 pub async fn k6_a_result_is_stored_once_and_outlives_its_object(store: &dyn ObjectStore) {
     let once = |(fence, commit), json: &str| (fence, Commit { result: Some(("r".into(), json.into())), ..commit });
-    let result = |key| Read { idempotency_key: Some("r".into()), ..ask(key) };
+    let result = |key| Read { wanted: Wanted::Result("r".into()), ..ask(key) };
     acquire(store, fence(0, 5)).await;
     let writes = [commit("a", 0, save("1")), commit("b", 0, Change::Keep), commit("c", 1, Change::Keep)];
     assert_eq!(write(store, writes.map(|it| once(it, "7"))).await, [Applied, Applied, Conflict]);

@@ -6,9 +6,6 @@ use super::{Error, Fence};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-#[cfg(feature = "postgres")]
-pub use super::postgres::marks::script as postgres_script;
-
 /// How long a row is kept after its work was due, or was last marked.
 pub const MARKS_KEPT_MS: i64 = 7 * 24 * 3600 * 1000;
 /// The most marked keys in a [`Survey`].

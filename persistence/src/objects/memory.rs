@@ -1,10 +1,12 @@
 //! Objects in memory, for tests. It can lose answers and deliver writes late.
 
+mod effects;
 mod marks;
+mod messages;
 
 use super::{
-    Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row, Write,
-    Written,
+    Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row,
+    SecretChange, Wanted, Write, Written,
 };
 use async_trait::async_trait;
 use std::collections::BTreeMap;
@@ -34,6 +36,7 @@ struct Namespace {
     /// Each with the milliseconds that it is still kept.
     results: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
     marks: marks::Scopes,
+    effects: effects::Tables,
 }
 
 #[derive(Default)]
@@ -61,11 +64,12 @@ impl MemoryObjectStore {
         late.drain(..).map(|(namespace, write)| namespaces.entry(namespace).or_default().write(&write)).collect()
     }
 
-    /// Makes all results older, and removes those that expire. No other time passes here.
+    /// Makes all results and outcomes older, and removes those that expire. No other time passes here.
     pub fn age_results(&self, by_ms: i64) {
         for namespace in self.state().namespaces.values_mut() {
             namespace.results.values_mut().for_each(|(_, left)| *left = left.saturating_sub(by_ms));
             namespace.results.retain(|_, (_, left)| *left > 0);
+            namespace.effects.age_outcomes(by_ms);
         }
     }
 
@@ -89,12 +93,13 @@ impl Namespace {
         Acquired::Yes { writes }
     }
 
-    fn read(&self, Read { fence, id, idempotency_key, max_bytes }: &Read) -> Found {
+    fn read(&self, Read { fence, id, wanted, max_bytes }: &Read) -> Found {
         let result =
-            |(json, _): &(Arc<str>, _)| Row { version: 1, state: Some(Encoded::Json(json.clone())), alarm: None };
-        let row = match idempotency_key {
-            Some(key) => self.results.get(&(id.clone(), key.clone())).map(result),
-            None => self.objects.get(id).map(|stored| stored.row.clone()),
+            |(json, _): &(Arc<str>, _)| Row { version: 1, state: Some(Encoded::Json(json.clone())), ..Row::default() };
+        let row = match wanted {
+            Wanted::Result(key) => self.results.get(&(id.clone(), key.clone())).map(result),
+            Wanted::Outcome(call) => self.effects.outcomes.get(&(id.clone(), call.clone())).map(result),
+            Wanted::Row => self.objects.get(id).map(|stored| stored.row.clone()),
         };
         let row = row.unwrap_or_default();
         match row.state.as_ref().map_or(0, |state| state.as_bytes().len()) {
@@ -121,12 +126,16 @@ impl Namespace {
         if !commit.follows(row.version) || result.as_ref().is_some_and(|(key, _)| self.results.contains_key(key)) {
             return Written::Conflict;
         }
+        if let Some(refusal) = self.effects.refusal(fence.shard, commit) {
+            return refusal;
+        }
+        self.effects.apply(fence.shard, commit);
         let retry = match commit.change {
             Change::Postpone { until, failures } => (until, failures),
             Change::Save { alarm: Some(_), .. } => (0, 0),
             Change::Save { alarm: None, .. } | Change::Keep | Change::Delete => retry,
         };
-        match commit.change.applied_to(&row) {
+        match commit.applied_to(&row) {
             Row { version: 0, .. } => self.objects.remove(&commit.id),
             row => self.objects.insert(commit.id.clone(), Stored { shard: fence.shard, row, retry }),
         };
@@ -194,5 +203,22 @@ impl ObjectStore for MemoryObjectStore {
     /// [`Self::age_results`] has removed them.
     async fn remove_expired_results(&self, _: u32) -> Result<u64, Error> {
         Ok(0)
+    }
+
+    /// The same.
+    async fn remove_expired_outcomes(&self, _: u32) -> Result<u64, Error> {
+        Ok(0)
+    }
+
+    fn has_effects(&self) -> bool {
+        true
+    }
+
+    async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error> {
+        self.within(namespace, |it| match change {
+            SecretChange::None => it.effects.secret.clone(),
+            SecretChange::Create(new) => Some(it.effects.secret.get_or_insert_with(|| new.to_owned()).clone()),
+            SecretChange::Replace(new) => Some(it.effects.secret.insert(new.to_owned()).clone()),
+        })
     }
 }

@@ -5,16 +5,22 @@
 
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod columns;
+pub mod effects;
+pub mod entries;
 pub mod marks;
 mod memory;
+pub mod messages;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 
 pub use memory::{Fault, MemoryObjectStore};
+#[cfg(feature = "postgres")]
+pub use postgres::script as postgres_script;
 
 use async_trait::async_trait;
+use effects::Effects;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,17 +116,30 @@ pub struct Row {
     pub state: Option<Encoded>,
     /// When its alarm is due.
     pub alarm: Option<i64>,
+    /// The last number of each of its logs.
+    pub logs: entries::Logs,
 }
 
-/// Asks for an object, or for one of its results.
+/// What a [`Read`] asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Wanted {
+    /// The object's row.
+    Row,
+    /// The result under this idempotency key.
+    Result(Arc<str>),
+    /// The outcome of the call with this id.
+    Outcome(Arc<str>),
+}
+
+/// Asks for an object, or for one of its results or outcomes.
 #[derive(Debug, Clone)]
 pub struct Read {
     /// Who asks.
     pub fence: Fence,
     /// The object.
     pub id: ObjectId,
-    /// Asks for the result under this key instead.
-    pub idempotency_key: Option<Arc<str>>,
+    /// What is wanted of it.
+    pub wanted: Wanted,
     /// The most bytes that the answer may have.
     pub max_bytes: usize,
 }
@@ -128,7 +147,7 @@ pub struct Read {
 /// The answer to a [`Read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
-    /// The object. A result comes as the state of a row of version 1.
+    /// The object. A result or an outcome comes as the state of a row of version 1.
     Row(Row),
     /// It has so many bytes, which is more than was allowed.
     Larger(usize),
@@ -139,7 +158,7 @@ pub enum Found {
 /// What a write does to the object's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Nothing. Only a result is stored.
+    /// Nothing. Only a result or effects are stored.
     Keep,
     /// Raises the version, and stores what is given. A new row needs a state.
     Save {
@@ -170,6 +189,7 @@ impl Change {
                 version: row.version + 1,
                 state: state.clone().or_else(|| row.state.clone()),
                 alarm: alarm.unwrap_or(row.alarm),
+                logs: row.logs.clone(),
             },
         }
     }
@@ -198,13 +218,40 @@ pub struct Commit {
     pub change: Change,
     /// An idempotency key that has no result yet, and its result as JSON text.
     pub result: Option<(Arc<str>, Arc<str>)>,
+    /// What else it stores. Entries and timers need a row after the change.
+    pub effects: Option<Arc<Effects>>,
 }
 
 impl Commit {
-    /// The size of its state and result.
+    /// One that changes only the row.
+    #[must_use]
+    pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
+        Self { id, version, change, result: None, effects: None }
+    }
+
+    /// The size of its state, result and effects.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.change.state().map_or(0, |it| it.as_bytes().len()) + self.result.as_ref().map_or(0, |(_, it)| it.len())
+        let state = self.change.state().map_or(0, |it| it.as_bytes().len());
+        state + self.result.as_ref().map_or(0, |(_, it)| it.len()) + self.effects.as_deref().map_or(0, Effects::bytes)
+    }
+
+    /// The row's version after it; 0 if there is none.
+    #[must_use]
+    pub const fn version_after(&self) -> u64 {
+        match self.change {
+            Change::Keep | Change::Postpone { .. } => self.version,
+            Change::Save { .. } => self.version + 1,
+            Change::Delete => 0,
+        }
+    }
+
+    /// What `row` is after it.
+    #[must_use]
+    pub fn applied_to(&self, row: &Row) -> Row {
+        let mut row = self.change.applied_to(row);
+        row.logs.extend(self.effects.iter().flat_map(|effects| effects.logs()));
+        row
     }
 
     /// Whether it may be applied to a row of this version.
@@ -223,10 +270,14 @@ pub enum Written {
     Applied,
     /// The writer's fence is not the recorded one, has counted more, or is being replaced.
     OtherFence,
-    /// The row has another version, or the idempotency key has a result.
+    /// The row has another version, a result or an outcome is stored already, or a consumed message is gone.
     Conflict,
-    /// A transaction has the row locked.
+    /// A transaction has the row locked, or a message that it removes.
     Locked,
+    /// One of its outcomes has expired.
+    Expired,
+    /// The pair of the send with this index has too many messages.
+    Backlog(usize),
 }
 
 impl Written {
@@ -268,7 +319,7 @@ pub enum Error {
 
 /// See the module. Every call has a deadline.
 #[async_trait]
-pub trait ObjectStore: marks::MarkStore + Send + Sync + 'static {
+pub trait ObjectStore: marks::MarkStore + entries::EntryStore + messages::MessageStore + Send + Sync + 'static {
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
 
@@ -295,6 +346,27 @@ pub trait ObjectStore: marks::MarkStore + Send + Sync + 'static {
 
     /// Removes up to `limit` results of any namespace that have expired by the store's clock. Returns how many.
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error>;
+
+    /// The same for outcomes and receipts.
+    async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error>;
+
+    /// Whether the tables of [`effects`] were there at an acquisition, or have been used since. If not, no shard that this
+    /// store has acquired has any.
+    fn has_effects(&self) -> bool;
+
+    /// The secret of `namespace` (M4), after `change`.
+    async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error>;
+}
+
+/// What [`ObjectStore::secret`] stores.
+#[derive(Clone, Copy)]
+pub enum SecretChange<'a> {
+    /// Nothing, and it makes no tables.
+    None,
+    /// This one, unless there is one.
+    Create(&'a str),
+    /// This one.
+    Replace(&'a str),
 }
 
 /// Opens the store at `postgres://…` or `sqlite:FILE`, and creates its tables if there are none.

@@ -1,9 +1,13 @@
 //! Objects in one SQLite file, which the processes of one machine share. One transaction writes at a time.
 
+mod effects;
+mod entries;
 mod marks;
+mod messages;
 
 use super::{
-    Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, Write, Written, columns,
+    Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write,
+    Written, columns,
 };
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -16,6 +20,8 @@ use tokio::time::timeout;
 /// Marks the file as a store of objects: "LHOB".
 const APPLICATION_ID: i64 = 0x4C48_4F42;
 const FORMAT: i64 = 1;
+/// Of each group of tables that is made at its first use.
+const GROUP_VERSION: i64 = 1;
 /// How long a transaction waits for that of another process.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long a transaction is given up, with an unknown outcome.
@@ -69,6 +75,8 @@ pub(super) struct SqliteObjectStore {
     reader: Session,
     /// Set when the tables of crash marks are first used.
     marks_version: OnceCell<i64>,
+    /// Set when the tables of effects are first found or made.
+    effects_version: OnceCell<i64>,
 }
 
 impl SqliteObjectStore {
@@ -92,6 +100,7 @@ impl SqliteObjectStore {
             writer: session(options.clone(), "BEGIN IMMEDIATE"),
             reader: session(options, "BEGIN"),
             marks_version: OnceCell::new(),
+            effects_version: OnceCell::new(),
         })
     }
 }
@@ -104,6 +113,28 @@ async fn prepare(db: &mut SqliteConnection) -> sqlx::Result<(i64, i64)> {
         raw_sql(AssertSqlSafe(create)).execute(&mut *db).await?;
     }
     query_as("SELECT * FROM pragma_application_id, pragma_user_version").fetch_one(db).await
+}
+
+/// Makes a group of tables unless it is there. Returns the version that the table `versions` records.
+async fn prepare_group(db: &mut SqliteConnection, &(versions, tables): &(&str, &'static str)) -> sqlx::Result<i64> {
+    let create = format!("CREATE TABLE IF NOT EXISTS {versions} (version INTEGER PRIMARY KEY) STRICT");
+    raw_sql(AssertSqlSafe(create)).execute(&mut *db).await?;
+    let stored = query_scalar(AssertSqlSafe(format!("SELECT max(version) FROM {versions}")));
+    if let Some(version) = stored.fetch_one(&mut *db).await? {
+        return Ok(version);
+    }
+    raw_sql(tables).execute(db).await.map(|_| GROUP_VERSION)
+}
+
+impl SqliteObjectStore {
+    /// Makes or checks a group of tables at its first use. `known` remembers its version.
+    async fn prepare_group(&self, known: &OnceCell<i64>, group: (&str, &'static str)) -> Result<(), Error> {
+        let prepare = || self.writer.transaction(group, |db, group| Box::pin(prepare_group(db, group)));
+        match *known.get_or_try_init(prepare).await? {
+            GROUP_VERSION => Ok(()),
+            newer => Err(Error::Invalid(format!("the table {} has version {newer}; use a newer build", group.0))),
+        }
+    }
 }
 
 async fn recorded(db: &mut SqliteConnection, namespace: &str, shard: u32) -> sqlx::Result<Option<Fence>> {
@@ -128,19 +159,30 @@ async fn acquire(db: &mut SqliteConnection, namespace: &str, fences: &[&Fence]) 
     Ok(answers)
 }
 
-async fn read(db: &mut SqliteConnection, namespace: &str, reads: &[&Read]) -> sqlx::Result<Vec<Found>> {
-    const READ: &str = "SELECT ?6, version, size, iif(size <= ?5, state, NULL), iif(size <= ?5, bytes, NULL), alarm_at \
+async fn read(
+    db: &mut SqliteConnection,
+    &(namespace, reads, has_effects): &(&str, &[&Read], bool),
+) -> sqlx::Result<Vec<Found>> {
+    const READ: &str = "SELECT ?6, version, size, iif(size <= ?5, state, NULL), iif(size <= ?5, bytes, NULL), alarm_at, ?7 \
          FROM (SELECT 1) LEFT JOIN ( \
              SELECT version, octet_length(coalesce(state, bytes)) AS size, state, bytes, alarm_at FROM objects \
              WHERE ?4 IS NULL AND namespace = ?1 AND kind = ?2 AND key = ?3 \
              UNION ALL SELECT 1, octet_length(result), result, NULL, NULL FROM results \
              WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
     let mut answers = Vec::new();
-    for Read { fence, id, idempotency_key, max_bytes } in reads {
+    for Read { fence, id, wanted, max_bytes } in reads {
         let is_owner = fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref());
-        let select = query_as(READ).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(idempotency_key.as_deref());
-        let select = select.bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX)).bind(is_owner);
-        answers.push(columns::found(select.fetch_one(&mut *db).await?));
+        let (sql, key, logs) = match columns::wanted(wanted) {
+            (None, None) if has_effects => (READ, None, entries::life(db, namespace, id).await?.map(|(_, logs)| logs)),
+            (_, Some(call)) if has_effects => (effects::READ_OUTCOME, Some(call), None),
+            // No result has an empty key.
+            (_, Some(_)) => (READ, Some(""), None),
+            (key, None) => (READ, key, None),
+        };
+        let select = query_as(sql).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(key);
+        let select = select.bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX)).bind(is_owner).bind(logs);
+        let undecodable = |why| sqlx::Error::ColumnDecode { index: "lives.logs".to_owned(), source: Box::new(why) };
+        answers.push(columns::found(select.fetch_one(&mut *db).await?).map_err(undecodable)?);
     }
     Ok(answers)
 }
@@ -156,8 +198,11 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
             Written::OtherFence
         } else if has_result || !commit.follows(version) {
             Written::Conflict
+        } else if let Some(refusal) = effects::refusal(db, namespace, fence.shard, commit).await? {
+            refusal
         } else {
             apply(db, namespace, fence.shard, commit).await?;
+            effects::apply(db, namespace, fence.shard, commit).await?;
             Written::Applied
         });
     }
@@ -180,7 +225,7 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
         "UPDATE objects SET alarm_retry_at = ?4, alarm_failures = ?5 WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     const DELETE: &str = "DELETE FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     const REMEMBER: &str = "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, unixepoch() * 1000 + ?6)";
-    let Commit { id, version, change, result } = commit;
+    let Commit { id, version, change, result, .. } = commit;
     let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
     let change = match *change {
         Change::Keep => None,
@@ -235,14 +280,21 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
-        self.writer.transaction((namespace, fences), |db, it| Box::pin(acquire(db, it.0, it.1))).await
+        let answers = self.writer.transaction((namespace, fences), |db, it| Box::pin(acquire(db, it.0, it.1))).await?;
+        // Afterwards, so that it finds the tables that an earlier owner has written.
+        self.look_for_effects().await?;
+        Ok(answers)
     }
 
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error> {
-        self.reader.transaction((namespace, reads), |db, it| Box::pin(read(db, it.0, it.1))).await
+        let has_effects = self.can_use_effects().await?;
+        self.reader.transaction((namespace, reads, has_effects), |db, it| Box::pin(read(db, it))).await
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        if writes.iter().any(|(_, commit)| commit.effects.is_some()) {
+            self.prepare_effects().await?;
+        }
         self.writer.transaction((namespace, writes), |db, it| Box::pin(write(db, it.0, it.1))).await
     }
 
@@ -263,5 +315,17 @@ impl ObjectStore for SqliteObjectStore {
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM results WHERE rowid IN (SELECT rowid FROM results WHERE expires_at < unixepoch() * 1000 LIMIT ?)";
         Ok(self.writer.transaction((), |db, ()| Box::pin(query(REMOVE).bind(limit).execute(db))).await?.rows_affected())
+    }
+
+    async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error> {
+        self.remove_outcomes(limit).await
+    }
+
+    fn has_effects(&self) -> bool {
+        self.effects_version.initialized()
+    }
+
+    async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error> {
+        self.change_secret(namespace, change).await
     }
 }

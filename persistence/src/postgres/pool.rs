@@ -43,7 +43,10 @@ impl Purpose {
         let own = match self {
             Self::Reads | Self::Inspection => "SET enable_nestloop = on".to_owned(),
             Self::Writes => format!("SET enable_nestloop = off; SET lock_timeout = {}", WRITERS_WAIT.as_millis()),
-            Self::Lookups => "SET enable_nestloop = on; SET plan_cache_mode = force_generic_plan".to_owned(),
+            Self::Lookups => {
+                "SET enable_nestloop = on; SET enable_bitmapscan = off; SET plan_cache_mode = force_generic_plan"
+                    .to_owned()
+            }
         };
         format!("SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_hashjoin = on; SET jit = off; {own}")
     }

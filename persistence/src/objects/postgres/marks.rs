@@ -1,59 +1,22 @@
 //! Crash marks in PostgreSQL.
 
-use super::{PostgresObjectStore, SCHEMA, Statement, each, fenced};
+use super::late::LateGroup;
+use super::{PostgresObjectStore, each, fenced};
 use crate::objects::Error;
 use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey};
-use crate::postgres::{Pool, TableGroup};
+use crate::postgres::TableGroup;
 use async_trait::async_trait;
-use sqlx::postgres::PgRow;
-use sqlx::{FromRow, query_as};
-use std::sync::atomic::Ordering;
+use sqlx::query_as;
 
-const TABLES: TableGroup = TableGroup::new(
-    "crash_marks_versions",
-    &[(1, "crash marks", include_str!("../../../migrations/objects_postgres/marks_0001.sql"))],
-);
-
-/// The SQL by which an administrator adds the tables of crash marks. It may be run again.
-#[must_use]
-pub fn script() -> String {
-    TABLES.script(&SCHEMA, include_str!("grant_marks.sql"))
-}
-
-impl PostgresObjectStore {
-    /// Whether this login may use the tables, and whether it may create them.
-    async fn mark_privileges(&self) -> Result<(bool, bool), Error> {
-        const ASK: &str = "SELECT bool_and(coalesce(has_table_privilege(to_regclass(name), privilege), false)) \
-                 AND coalesce(has_table_privilege(to_regclass('crash_marks_versions'), 'SELECT'), false), \
-             to_regclass('crash_marks_versions') IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \
-             FROM unnest('{begun_work,crash_marks}'::text[]) name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) privilege";
-        Ok(self.run(&self.readers, query_as(ASK).bind(SCHEMA.name)).await?.pop().unwrap_or_default())
-    }
-
-    async fn prepare_marks(&self) -> Result<(), Error> {
-        if self.mark_privileges().await? == (false, false) {
-            return Err(Error::Invalid(format!(
-                "this login may not create or write the tables begun_work and crash_marks in the schema {}; \
-                 let an administrator run the SQL that `shard-manager objects schema` prints",
-                SCHEMA.name
-            )));
-        }
-        Ok(self.writers.prepare(&TABLES).await?)
-    }
-
-    /// The tables are checked before the first statement and after each failure, since a restore may have removed them.
-    async fn run_on_marks<T>(&self, sessions: &Pool, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
-        if !self.has_marks.load(Ordering::Relaxed) {
-            self.prepare_marks().await?;
-        }
-        let rows = self.run(sessions, statement).await;
-        self.has_marks.store(rows.is_ok(), Ordering::Relaxed);
-        rows
-    }
-}
+pub(super) const TABLES: LateGroup = LateGroup {
+    group: TableGroup::new(
+        "crash_marks_versions",
+        &[(1, "crash marks", include_str!("../../../migrations/objects_postgres/marks_0001.sql"))],
+    ),
+    tables: &["begun_work", "crash_marks"],
+    views: &[],
+    has_trigger: false,
+};
 
 /// The action and marks of write_marks.sql.
 const fn action(entry: &Entry) -> (&'static str, i32) {
@@ -78,7 +41,7 @@ impl MarkStore for PostgresObjectStore {
             let marks = keys.into_iter().zip(marks).map(|(key, marks)| (key.into(), marks.unsigned_abs()));
             Survey { is_begun, is_watched, marks: marks.collect() }
         };
-        Ok(self.run_on_marks(&self.readers, statement).await?.into_iter().map(survey).collect())
+        Ok(self.run_on(&self.marks, &self.readers, statement, 0).await?.into_iter().map(survey).collect())
     }
 
     async fn watch_alarms(
@@ -98,7 +61,7 @@ impl MarkStore for PostgresObjectStore {
             .bind(key)
             .bind(i64::from(limit))
             .bind(MARKS_KEPT_MS);
-        Ok(self.run_on_marks(&self.writers, statement).await?.pop().map(|(due, key)| Cursor { due, key }))
+        Ok(self.run_on(&self.marks, &self.writers, statement, 0).await?.pop().map(|(due, key)| Cursor { due, key }))
     }
 
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error> {
@@ -114,13 +77,13 @@ impl MarkStore for PostgresObjectStore {
             (true, false) => Marked::NotWatched,
             (true, true) => Marked::Applied,
         };
-        Ok(self.run_on_marks(&self.writers, statement).await?.into_iter().map(marked).collect())
+        Ok(self.run_on(&self.marks, &self.writers, statement, 0).await?.into_iter().map(marked).collect())
     }
 
     async fn remove_expired_marks(&self, below: u32, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM crash_marks WHERE ctid = ANY (ARRAY(SELECT ctid FROM crash_marks \
              WHERE expires_at < now() AND marks < $1 ORDER BY expires_at LIMIT $2 FOR UPDATE SKIP LOCKED)) RETURNING 1";
         let statement = query_as(REMOVE).bind(below.cast_signed()).bind(i64::from(limit));
-        Ok(self.run_on_marks::<()>(&self.writers, statement).await?.len() as u64)
+        Ok(self.run_on::<()>(&self.marks, &self.writers, statement, 0).await?.len() as u64)
     }
 }

@@ -1,21 +1,26 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
 
-pub(super) mod marks;
+mod effects;
+mod entries;
+mod late;
+mod marks;
+mod messages;
 
 use super::{
-    Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, Write, Written, columns,
+    Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write, Written,
+    columns,
 };
 use crate::postgres::error::{code, is_rolled_back};
 use crate::postgres::server::Keepalives;
 use crate::postgres::unsettled::Unsettled;
 use crate::postgres::{self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability};
 use async_trait::async_trait;
+use late::LateTables;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 const SCHEMA: Schema = Schema { name: "leasehold_objects", lock: "leasehold object schema" };
@@ -37,6 +42,29 @@ const TIMEOUTS: Timeouts = Timeouts {
 const WRITERS: usize = 3;
 const READERS: usize = 2;
 
+/// A read without the tables of effects, and with them.
+static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
+    const LOGS: &str = "(SELECT logs::text FROM lives WHERE g.idempotency_key IS NULL AND g.call IS NULL \
+         AND namespace = $1 AND kind = g.kind AND key = g.key)";
+    const OUTCOMES: &str = "UNION ALL SELECT 1, octet_length(outcome::text), outcome, NULL, NULL FROM outcomes \
+         WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.call";
+    [("NULL::text", ""), (LOGS, OUTCOMES)]
+        .map(|(logs, outcomes)| include_str!("read.sql").replace("{logs}", logs).replace("{outcomes}", outcomes))
+});
+const WRITE: &str = concat!(
+    include_str!("write_checks.sql"),
+    ", judged AS NOT MATERIALIZED (SELECT *, verdict AS outcome FROM checked)\n",
+    include_str!("write_rows.sql")
+);
+const WRITE_WITH_EFFECTS: &str =
+    concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
+
+/// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
+#[must_use]
+pub fn script() -> String {
+    [marks::TABLES.script(), effects::TABLES.script()].join("\n\n")
+}
+
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 
 pub(super) struct PostgresObjectStore {
@@ -44,8 +72,8 @@ pub(super) struct PostgresObjectStore {
     readers: Pool,
     /// It needs no keys, because a new generation of the fence rules a lost write out.
     unsettled: Arc<Unsettled<()>>,
-    /// Whether the last statement on the tables of crash marks has worked.
-    has_marks: AtomicBool,
+    marks: LateTables,
+    effects: LateTables,
 }
 
 impl PostgresObjectStore {
@@ -60,7 +88,8 @@ impl PostgresObjectStore {
         let readers = Pool::open(&server, READERS, Purpose::Lookups, second).await?;
         writers.prepare(&TABLES).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(Self { writers, readers, has_marks: false.into(), unsettled: Unsettled::new() })
+        let (marks, effects) = (LateTables::new(&marks::TABLES), LateTables::new(&effects::TABLES));
+        Ok(Self { writers, readers, marks, effects, unsettled: Unsettled::new() })
     }
 
     /// Runs a statement that carries no states.
@@ -138,7 +167,7 @@ fn of_shards<'a, T: for<'r> FromRow<'r, PgRow>>(
     query_as(sql).bind(namespace).bind(kind).bind(shards).bind(limits)
 }
 
-/// The action, time and failures of write.sql.
+/// The action, time and failures of write_checks.sql.
 const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
     match *change {
         Change::Keep => ("keep", None, 0),
@@ -162,6 +191,8 @@ impl ObjectStore for PostgresObjectStore {
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
         let rows = self.run(&self.writers, fenced(include_str!("acquire.sql"), namespace, fences)).await?;
+        // Afterwards, so that it finds the tables that an earlier owner has written.
+        self.look_for(&self.effects).await?;
         let judge = |(fence, (taken, epoch, writer, generation)): (&&Fence, (Option<i64>, i64, String, i64))| {
             let stored = columns::fence(fence.shard, (epoch, writer, generation));
             match taken {
@@ -174,18 +205,27 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error> {
-        let statement = fenced(include_str!("read.sql"), namespace, &each(reads, |it| &it.fence))
+        let has_effects = self.is_there(&self.effects).await?;
+        let statement = fenced(&READ[usize::from(has_effects)], namespace, &each(reads, |it| &it.fence))
             .bind(each(reads, |it| &*it.id.kind))
             .bind(each(reads, |it| &*it.id.key))
-            .bind(each(reads, |it| it.idempotency_key.as_deref()))
-            .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
+            .bind(each(reads, |it| columns::wanted(&it.wanted).0))
+            .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)))
+            .bind(each(reads, |it| columns::wanted(&it.wanted).1));
         let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
-        Ok(self.transfer(&self.readers, statement, bytes).await?.into_iter().map(columns::found).collect())
+        let rows = match has_effects {
+            true => self.run_on(&self.effects, &self.readers, statement, bytes).await?,
+            false => self.transfer(&self.readers, statement, bytes).await?,
+        };
+        let found = rows.into_iter().map(columns::found).collect::<Result<_, _>>();
+        found.map_err(|why| Error::Invalid(format!("lives.logs: {why}")))
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
-        let statement = fenced(include_str!("write.sql"), namespace, &each(writes, |(fence, _)| fence))
+        let has_effects = commits.iter().any(|commit| commit.effects.is_some());
+        let sql = if has_effects { WRITE_WITH_EFFECTS } else { WRITE };
+        let statement = fenced(sql, namespace, &each(writes, |(fence, _)| fence))
             .bind(each(&commits, |it| &*it.id.kind))
             .bind(each(&commits, |it| &*it.id.key))
             .bind(each(&commits, |it| it.version.cast_signed()))
@@ -202,10 +242,18 @@ impl ObjectStore for PostgresObjectStore {
             "applied" => Written::Applied,
             "conflict" => Written::Conflict,
             "locked" => Written::Locked,
-            _ => Written::OtherFence,
+            "expired" => Written::Expired,
+            other => other
+                .strip_prefix("backlog ")
+                .and_then(|at| at.parse().ok())
+                .map_or(Written::OtherFence, Written::Backlog),
         };
         let bytes = commits.iter().map(|it| it.bytes()).sum();
-        Ok(self.transfer(&self.writers, statement, bytes).await?.into_iter().map(written).collect())
+        let rows = match has_effects {
+            true => self.run_on(&self.effects, &self.writers, effects::bind(statement, &commits), bytes).await?,
+            false => self.transfer(&self.writers, statement, bytes).await?,
+        };
+        Ok(rows.into_iter().map(written).collect())
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
@@ -234,5 +282,17 @@ impl ObjectStore for PostgresObjectStore {
         const REMOVE: &str = "DELETE FROM results WHERE ctid = ANY (ARRAY( \
              SELECT ctid FROM results WHERE expires_at < now() ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING 1";
         Ok(self.run::<()>(&self.writers, query_as(REMOVE).bind(i64::from(limit))).await?.len() as u64)
+    }
+
+    async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error> {
+        self.remove_outcomes(limit).await
+    }
+
+    fn has_effects(&self) -> bool {
+        self.effects.was_seen()
+    }
+
+    async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error> {
+        self.change_secret(namespace, change).await
     }
 }

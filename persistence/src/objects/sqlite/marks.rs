@@ -6,21 +6,7 @@ use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStor
 use async_trait::async_trait;
 use sqlx::query::Query;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection};
-use sqlx::{Row, Sqlite, query, query_scalar, raw_sql};
-
-const VERSION: i64 = 1;
-
-/// Makes the tables unless they are there. Returns their version.
-async fn prepare(db: &mut SqliteConnection) -> sqlx::Result<i64> {
-    query("CREATE TABLE IF NOT EXISTS crash_marks_versions (version INTEGER PRIMARY KEY) STRICT")
-        .execute(&mut *db)
-        .await?;
-    let stored: Option<i64> = query_scalar("SELECT max(version) FROM crash_marks_versions").fetch_one(&mut *db).await?;
-    if stored.is_none() {
-        raw_sql(include_str!("../../../migrations/objects/marks_0001.sql")).execute(db).await?;
-    }
-    Ok(stored.unwrap_or(VERSION))
-}
+use sqlx::{Row, Sqlite, query};
 
 /// A statement whose first four parameters are the namespace, work, kind and shard.
 fn scoped(sql: &'static str, namespace: &str, scope: &Scope) -> Query<'static, Sqlite, SqliteArguments> {
@@ -98,11 +84,8 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&MarkWrite]
 
 impl SqliteObjectStore {
     async fn prepare_marks(&self) -> Result<(), Error> {
-        let prepare = || self.writer.transaction((), |db, ()| Box::pin(prepare(db)));
-        match *self.marks_version.get_or_try_init(prepare).await? {
-            VERSION => Ok(()),
-            newer => Err(Error::Invalid(format!("the table crash_marks has version {newer}; use a newer build"))),
-        }
+        let tables = include_str!("../../../migrations/objects/marks_0001.sql");
+        self.prepare_group(&self.marks_version, ("crash_marks_versions", tables)).await
     }
 }
 

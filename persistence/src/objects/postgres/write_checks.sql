@@ -1,3 +1,5 @@
+-- The first part of a write. `judged` follows, with the outcome of each, and then write_rows.sql.
+--
 -- Each write first locks its shard's record, on the condition that it is the writer's. So the next owner's acquisition comes
 -- wholly before it or wholly after it. Nothing waits for a lock, so one key cannot hold up the others.
 -- The low 40 bits of `generation` count writes.
@@ -9,7 +11,7 @@ WITH given AS (
                 $10::text[], $11::bytea[], $12::bool[], $13::bigint[], $14::int[], $15::text[], $16::text[])
          WITH ORDINALITY AS g (shard, epoch, writer, generation, kind, key, version, action,
                                state, bytes, sets_alarm, time_ms, failures, idempotency_key, result, n)
-), judged AS MATERIALIZED (
+), checked AS MATERIALIZED (
     SELECT g.*, o.place, CASE
         WHEN (
             SELECT true FROM shards s WHERE s.namespace = $1 AND s.shard = g.shard
@@ -23,35 +25,8 @@ WITH given AS (
         -- A row that changed since this statement began has another ctid.
         WHEN o.place IS DISTINCT FROM (SELECT ctid FROM objects WHERE ctid = o.place FOR UPDATE SKIP LOCKED) THEN 'locked'
         ELSE 'applied'
-    END AS outcome
+    END AS verdict
     FROM given g LEFT JOIN LATERAL (
         SELECT ctid AS place, version FROM objects WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1
     ) o ON true
-), counted AS (
-    UPDATE shards SET generation = generation + 1
-    WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
-), created AS (
-    INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
-    SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged
-    WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
-), saved AS (
-    UPDATE objects o SET
-        version = o.version + 1,
-        shard = j.shard,
-        state = CASE WHEN j.bytes IS NULL THEN coalesce(j.state::json, o.state) END,
-        bytes = CASE WHEN j.state IS NULL THEN coalesce(j.bytes, o.bytes) END,
-        alarm_at = CASE WHEN j.sets_alarm THEN j.at ELSE o.alarm_at END,
-        alarm_failures = CASE WHEN j.sets_alarm THEN 0 ELSE o.alarm_failures END,
-        alarm_retry_at = CASE WHEN NOT j.sets_alarm THEN o.alarm_retry_at END
-    FROM judged j WHERE j.outcome = 'applied' AND j.action = 'save' AND o.ctid = j.place
-), postponed AS (
-    UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
-    FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
-), deleted AS (
-    DELETE FROM objects o USING judged j WHERE j.outcome = 'applied' AND j.action = 'delete' AND o.ctid = j.place
-), remembered AS (
-    INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
-    SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged
-    WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
 )
-SELECT outcome FROM judged ORDER BY n

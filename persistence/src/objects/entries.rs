@@ -1,0 +1,139 @@
+//! The logs and maps of objects (M6). They belong to one life of an object, which ends when its row is deleted.
+
+use super::effects::Receipt;
+use super::{Error, Fence, ObjectId};
+use async_trait::async_trait;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The last number of each log of an object.
+pub type Logs = BTreeMap<Arc<str>, u64>;
+
+/// One log or map of an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Collection {
+    /// A log and a map may have the same name.
+    pub is_log: bool,
+    /// Its name.
+    pub name: Arc<str>,
+}
+
+/// Where an entry is in its log or map. Places sort as numbers do in a log, and by their bytes in a map.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Place(pub(super) String);
+
+impl Place {
+    /// In a log. `number` is at most `i64::MAX`.
+    #[must_use]
+    pub fn number(number: u64) -> Self {
+        Self(format!("l{number:019}"))
+    }
+
+    /// In a map. `key` has no NUL character.
+    #[must_use]
+    pub fn key(key: &str) -> Self {
+        Self(format!("m{key}"))
+    }
+
+    /// Its number, if it is in a log.
+    #[must_use]
+    pub fn as_number(&self) -> Option<u64> {
+        self.0.strip_prefix('l')?.parse().ok()
+    }
+
+    /// Its key, if it is in a map.
+    #[must_use]
+    pub fn as_key(&self) -> Option<&str> {
+        self.0.strip_prefix('m')
+    }
+
+    /// The least bound that is above it.
+    #[must_use]
+    pub fn next(&self) -> Self {
+        Self(format!("{}\u{1}", self.0))
+    }
+}
+
+impl Collection {
+    /// Bounds around all its places.
+    #[must_use]
+    pub fn all(&self) -> std::ops::Range<Place> {
+        let (start, end) = if self.is_log { ("l", "m") } else { ("m", "n") };
+        Place(start.to_owned())..Place(end.to_owned())
+    }
+}
+
+/// What a commit changes in one log or map.
+#[derive(Debug, Clone)]
+pub struct EntryChanges {
+    /// Which one.
+    pub of: Collection,
+    /// The last number of a log afterwards.
+    pub last: u64,
+    /// JSON text to put there, or `None` to delete the entry.
+    pub changes: BTreeMap<Place, Option<Arc<str>>>,
+}
+
+impl EntryChanges {
+    /// The size of its keys and values.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let bytes = |(place, value): (&Place, &Option<Arc<str>>)| {
+            place.as_key().map_or(0, str::len) + value.as_deref().map_or(0, str::len)
+        };
+        self.changes.iter().map(bytes).sum()
+    }
+}
+
+/// Asks for the first entries of a range, or for the last.
+#[derive(Debug, Clone)]
+pub struct PageRead {
+    /// Who asks.
+    pub fence: Fence,
+    /// The object.
+    pub id: ObjectId,
+    /// Its log or map.
+    pub of: Collection,
+    /// The range.
+    pub places: std::ops::Range<Place>,
+    /// Whether the last comes first.
+    pub reverse: bool,
+    /// The most entries.
+    pub limit: u32,
+    /// Values are left out once they would add up to more than this.
+    pub max_bytes: usize,
+}
+
+/// One entry of a [`Page`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// Where it is.
+    pub place: Place,
+    /// Of the commit that added it. Replacing its value does not change this.
+    pub receipt: Receipt,
+    /// The size of its value.
+    pub bytes: usize,
+    /// JSON text, unless it was left out.
+    pub value: Option<Arc<str>>,
+}
+
+/// The answer to a [`PageRead`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The object's life, or 0 if it has had no entry or timer.
+    pub life: Receipt,
+    /// The last number of a log.
+    pub last: u64,
+    /// In the order that was asked for.
+    pub entries: Vec<Entry>,
+}
+
+/// See the module.
+#[async_trait]
+pub trait EntryStore {
+    /// Reads each page together with its shard's fence. `None` if that is not the recorded one.
+    async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error>;
+
+    /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left.
+    async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error>;
+}

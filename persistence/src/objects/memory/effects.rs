@@ -1,0 +1,120 @@
+//! The effects of commits in memory.
+
+use super::MemoryObjectStore;
+use super::messages::Messages;
+use crate::objects::effects::{Effects, Expiry, Receipt};
+use crate::objects::entries::{Collection, Entry, EntryStore, Page, PageRead, Place};
+use crate::objects::{Change, Commit, Error, ObjectId, Written};
+use async_trait::async_trait;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+#[derive(Default)]
+struct Life {
+    id: Receipt,
+    entries: BTreeMap<Collection, BTreeMap<Place, (Receipt, Arc<str>)>>,
+}
+
+/// The end of a life removes its entries and timers at once.
+#[derive(Default)]
+pub(super) struct Tables {
+    lives: BTreeMap<ObjectId, Life>,
+    pub messages: Messages,
+    /// Each with the milliseconds that it is still kept.
+    pub outcomes: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
+    pub secret: Option<String>,
+}
+
+fn kept_ms(expiry: Expiry) -> i64 {
+    let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis());
+    match expiry {
+        Expiry::At(at) => at.saturating_sub(now.try_into().unwrap_or(i64::MAX)),
+        Expiry::After(kept) => kept,
+    }
+}
+
+impl Tables {
+    pub fn age_outcomes(&mut self, by_ms: i64) {
+        self.outcomes.values_mut().for_each(|(_, left)| *left = left.saturating_sub(by_ms));
+        self.outcomes.retain(|_, (_, left)| *left > 0);
+    }
+
+    pub fn refusal(&self, shard: u32, Commit { id, effects, .. }: &Commit) -> Option<Written> {
+        let effects = effects.as_deref()?;
+        if effects.stored_outcomes().any(|it| self.outcomes.contains_key(&(id.clone(), it.id))) {
+            return Some(Written::Conflict);
+        }
+        if effects.outcomes.iter().any(|it| kept_ms(it.expiry) < 0) {
+            return Some(Written::Expired);
+        }
+        self.messages.refusal(shard, id, effects)
+    }
+
+    pub fn apply(&mut self, shard: u32, Commit { id, change, effects, .. }: &Commit) {
+        if *change == Change::Delete {
+            self.lives.remove(id);
+            self.messages.cancel_timers(id, |_| true);
+        }
+        let Some(effects) = effects.as_deref() else { return };
+        if effects.needs_life() {
+            self.lives
+                .entry(id.clone())
+                .or_insert_with(|| Life { id: effects.receipt, ..Life::default() })
+                .apply(effects);
+        }
+        self.messages.apply(shard, id, effects);
+        self.outcomes
+            .extend(effects.stored_outcomes().map(|it| ((id.clone(), it.id), (it.outcome, kept_ms(it.expiry)))));
+    }
+}
+
+impl Life {
+    fn apply(&mut self, effects: &Effects) {
+        for changed in &effects.entries {
+            let entries = self.entries.entry(changed.of.clone()).or_default();
+            for (place, value) in &changed.changes {
+                let receipt = entries.remove(place).map_or(effects.receipt, |(receipt, _)| receipt);
+                entries.extend(value.clone().map(|value| (place.clone(), (receipt, value))));
+            }
+        }
+    }
+
+    fn read(&self, PageRead { of, places, reverse, limit, max_bytes, .. }: &PageRead) -> Vec<Entry> {
+        let Some(entries) = self.entries.get(of).filter(|_| !places.is_empty()) else { return Vec::new() };
+        let (mut range, mut total) = (entries.range(places.clone()), 0);
+        let entry = |(place, (receipt, value)): (&Place, &(Receipt, Arc<str>))| {
+            total += value.len();
+            Entry {
+                place: place.clone(),
+                receipt: *receipt,
+                bytes: value.len(),
+                value: (total <= *max_bytes).then(|| value.clone()),
+            }
+        };
+        std::iter::from_fn(|| if *reverse { range.next_back() } else { range.next() })
+            .take(*limit as usize)
+            .map(entry)
+            .collect()
+    }
+}
+
+#[async_trait]
+impl EntryStore for MemoryObjectStore {
+    async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
+        self.within(namespace, |it| {
+            let page = |read: &PageRead| {
+                let Some(life) = it.effects.lives.get(&read.id) else { return Page::default() };
+                let last = it.objects.get(&read.id).and_then(|object| object.row.logs.get(&read.of.name));
+                Page { life: life.id, last: last.copied().unwrap_or(0), entries: life.read(read) }
+            };
+            let is_owner = |read: &PageRead| read.fence.is_confirmed_by(it.fences.get(&read.fence.shard));
+            reads.iter().map(|read| is_owner(read).then(|| page(read))).collect()
+        })
+    }
+
+    /// Nothing is left of them.
+    async fn remove_ended_lives(&self, _: u32) -> Result<bool, Error> {
+        Ok(false)
+    }
+}

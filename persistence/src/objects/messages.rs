@@ -1,0 +1,141 @@
+//! Messages and timers (M8 to M10). A commit of the sender stores one, and a commit of the receiver removes it.
+//!
+//! Nothing here is fenced: what a stale owner reads or notes can delay a message, and never lose or double it.
+
+use super::{Error, ObjectId};
+use async_trait::async_trait;
+use std::sync::Arc;
+
+/// It is random, from 1 to `i64::MAX`, so that a database which has gone back does not use it again.
+pub type MessageId = i64;
+
+/// A message or a timer, as a commit sends it.
+#[derive(Debug, Clone)]
+pub struct NewMessage {
+    /// Its id.
+    pub id: MessageId,
+    /// The receiver.
+    pub to: ObjectId,
+    /// The method to run.
+    pub method: Arc<str>,
+    /// A JSON array, as text.
+    pub args: Arc<str>,
+    /// The time of a timer. For a message, when it was sent.
+    pub due: i64,
+    /// A timer has no order, and ends with its sender.
+    pub is_timer: bool,
+    /// The name of a timer.
+    pub name: Option<Arc<str>>,
+    /// A W3C `traceparent`.
+    pub trace: Option<Arc<str>>,
+    /// The commit is refused if the pair would have more messages than this.
+    pub max_backlog: u32,
+}
+
+/// A sender and a receiver. Their messages keep their order.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Pair {
+    /// The sender's shard.
+    pub shard: u32,
+    /// The sender.
+    pub from: ObjectId,
+    /// The receiver.
+    pub to: ObjectId,
+}
+
+/// What the sender's owner needs to know of a message or a timer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Waiting {
+    /// Its id.
+    pub id: MessageId,
+    /// Who has sent it, and to whom.
+    pub pair: Pair,
+    /// The method to run.
+    pub method: Arc<str>,
+    /// As [`NewMessage::due`].
+    pub due: i64,
+    /// Whether it is a timer.
+    pub is_timer: bool,
+    /// Whether it is a timer whose sender was deleted.
+    pub is_cancelled: bool,
+    /// When its pause ends.
+    pub retry_at: Option<i64>,
+    /// How often it has failed.
+    pub failures: u32,
+    /// Why it failed last.
+    pub error: Option<String>,
+    /// How many messages its pair has from this one on. It is 1 for a timer.
+    pub backlog: u64,
+}
+
+/// What the receiver's owner needs to know of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    /// Who has sent it, and to whom.
+    pub pair: Pair,
+    /// The method to run.
+    pub method: Arc<str>,
+    /// `Err` has their size, if that is more than was allowed.
+    pub args: Result<Arc<str>, usize>,
+    /// As [`NewMessage::due`].
+    pub due: i64,
+    /// Whether it is a timer.
+    pub is_timer: bool,
+    /// The name of a timer.
+    pub name: Option<Arc<str>>,
+    /// A W3C `traceparent`.
+    pub trace: Option<Arc<str>>,
+    /// How many of its runs began and did not end (K7).
+    pub marks: u32,
+}
+
+/// Asks for a [`Message`].
+#[derive(Debug, Clone, Copy)]
+pub struct MessageRead {
+    /// Its id.
+    pub id: MessageId,
+    /// The most bytes that its arguments may have.
+    pub max_bytes: usize,
+}
+
+/// A change of one message. Repeating it does no harm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Note {
+    /// It pauses.
+    Postpone {
+        /// Until when.
+        until: i64,
+        /// How often it has failed.
+        failures: u32,
+        /// Why. `None` keeps the last reason.
+        error: Option<String>,
+    },
+    /// Sets its crash marks.
+    Marks(u32),
+    /// Ends its pause, and lowers its marks to at most so many.
+    Retry(u32),
+    /// Removes it.
+    Discard,
+}
+
+/// See the module. Without the tables, there are no messages.
+#[async_trait]
+pub trait MessageStore {
+    /// For each shard, so many of its timers and postponed messages as are due first, in that order.
+    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error>;
+
+    /// For each shard, its first `limit` pairs with messages, or those after the given one. A backlog costs nothing here.
+    async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error>;
+
+    /// The oldest message of each pair.
+    async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error>;
+
+    /// Up to `limit` messages and timers of these shards that have failed, the oldest first.
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error>;
+
+    /// Reads each message, unless it is gone or cancelled.
+    async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;
+
+    /// Changes different messages in one transaction. Says of each whether it was there, and not locked.
+    async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error>;
+}

@@ -1,0 +1,46 @@
+//! Entries in PostgreSQL.
+
+use super::{PostgresObjectStore, each, fenced};
+use crate::objects::Error;
+use crate::objects::entries::{Entry, EntryStore, Page, PageRead, Place};
+use async_trait::async_trait;
+use sqlx::query_as;
+
+/// Whether the fence is the reader's, the life and the last number; then the places, receipts, sizes and values.
+type PageColumns = (bool, i64, i64, Vec<String>, Vec<i64>, Vec<i32>, Vec<Option<String>>);
+
+fn page((is_owner, life, last, places, receipts, sizes, values): PageColumns) -> Option<Page> {
+    let entry = |(((place, receipt), size), value): (((String, i64), i32), Option<String>)| Entry {
+        place: Place(place),
+        receipt,
+        bytes: size.unsigned_abs() as usize,
+        value: value.map(Into::into),
+    };
+    let entries = places.into_iter().zip(receipts).zip(sizes).zip(values).map(entry).collect();
+    is_owner.then_some(Page { life, last: last.unsigned_abs(), entries })
+}
+
+#[async_trait]
+impl EntryStore for PostgresObjectStore {
+    async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
+        let statement = fenced(include_str!("pages.sql"), namespace, &each(reads, |it| &it.fence))
+            .bind(each(reads, |it| &*it.id.kind))
+            .bind(each(reads, |it| &*it.id.key))
+            .bind(each(reads, |it| &*it.of.name))
+            .bind(each(reads, |it| it.places.start.0.as_str()))
+            .bind(each(reads, |it| it.places.end.0.as_str()))
+            .bind(each(reads, |it| it.reverse))
+            .bind(each(reads, |it| i64::from(it.limit)))
+            .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
+        let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
+        Ok(self.run_on(&self.effects, &self.readers, statement, bytes).await?.into_iter().map(page).collect())
+    }
+
+    async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error> {
+        if !self.is_there(&self.effects).await? {
+            return Ok(false);
+        }
+        let statement = query_as(include_str!("remove_lives.sql")).bind(i64::from(limit));
+        Ok(self.run_on(&self.effects, &self.writers, statement, 0).await?.pop() == Some((true,)))
+    }
+}

@@ -1,0 +1,110 @@
+//! Groups of tables that are made at their first use, so that older builds can run beside this one (M11).
+
+use super::{PostgresObjectStore, SCHEMA, Statement};
+use crate::objects::Error;
+use crate::postgres::{Pool, TableGroup};
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, FromRow, query_as};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub(super) struct LateGroup {
+    pub group: TableGroup,
+    pub tables: &'static [&'static str],
+    pub views: &'static [&'static str],
+    /// Whether it adds a trigger to the table `objects`.
+    pub has_trigger: bool,
+}
+
+impl LateGroup {
+    /// The SQL by which an administrator adds it.
+    pub fn script(&self) -> String {
+        self.group.script(&SCHEMA, &self.grant())
+    }
+
+    fn grant(&self) -> String {
+        let names = [self.tables, self.views, &[self.group.versions]].concat();
+        include_str!("grant.sql").replace("{tables}", &names.join(", "))
+    }
+}
+
+/// What one process knows of a group.
+pub(super) struct LateTables {
+    group: &'static LateGroup,
+    /// Whether it was there at the last look.
+    was_seen: AtomicBool,
+    /// Whether the last statement on it has worked. After a failure it is checked again, since a restore may have removed it.
+    works: AtomicBool,
+}
+
+impl LateTables {
+    pub const fn new(group: &'static LateGroup) -> Self {
+        Self { group, was_seen: AtomicBool::new(false), works: AtomicBool::new(false) }
+    }
+
+    pub fn was_seen(&self) -> bool {
+        self.works.load(Ordering::Acquire) || self.was_seen.load(Ordering::Acquire)
+    }
+}
+
+impl PostgresObjectStore {
+    /// Whether the group is there. It asks the database, unless the last statement on it has worked.
+    pub(super) async fn look_for(&self, late: &LateTables) -> Result<bool, Error> {
+        if !late.works.load(Ordering::Acquire) {
+            let ask = query_as("SELECT to_regclass($1) IS NOT NULL").bind(late.group.tables[0]);
+            let is_there = self.run(&self.readers, ask).await?.pop() == Some((true,));
+            late.was_seen.store(is_there, Ordering::Release);
+        }
+        Ok(late.was_seen())
+    }
+
+    /// The same for a group that was seen. Of any other it says no, without asking.
+    pub(super) async fn is_there(&self, late: &LateTables) -> Result<bool, Error> {
+        Ok(late.was_seen() && self.look_for(late).await?)
+    }
+
+    /// Runs a statement that needs the group, and makes that first if need be.
+    pub(super) async fn run_on<T>(
+        &self,
+        late: &LateTables,
+        sessions: &Pool,
+        statement: Statement<'_, T>,
+        bytes: usize,
+    ) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        if !late.works.load(Ordering::Acquire) {
+            self.prepare(late.group).await?;
+            late.works.store(true, Ordering::Release);
+        }
+        let rows = self.transfer(sessions, statement, bytes).await;
+        rows.inspect_err(|_| {
+            late.was_seen.store(true, Ordering::Release);
+            late.works.store(false, Ordering::Release);
+        })
+    }
+
+    async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {
+        const ASK: &str = "SELECT bool_and(coalesce(has_table_privilege(to_regclass(name), privilege), false)) \
+                 AND coalesce(has_table_privilege(to_regclass($2), 'SELECT'), false), \
+             to_regclass(($3::text[])[1]) IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \
+                 AND (NOT $4 OR has_table_privilege('objects', 'TRIGGER')) \
+             FROM unnest($3::text[]) name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) privilege";
+        let ask = query_as(ASK).bind(SCHEMA.name).bind(late.group.versions).bind(late.tables).bind(late.has_trigger);
+        let (may_use, may_create): (bool, bool) = self.run(&self.readers, ask).await?.pop().unwrap_or_default();
+        if !may_use && !may_create {
+            let (last, others) = late.tables.split_last().expect("a group has tables");
+            return Err(Error::Invalid(format!(
+                "this login may not create or write the tables {} and {last} in the schema {}; \
+                 let an administrator run the SQL that `shard-manager objects schema` prints",
+                others.join(", "),
+                SCHEMA.name
+            )));
+        }
+        self.writers.prepare(&late.group).await?;
+        if may_create {
+            self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
+        }
+        Ok(())
+    }
+}

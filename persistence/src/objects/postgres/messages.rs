@@ -1,0 +1,126 @@
+//! Messages and timers in PostgreSQL.
+
+use super::{PostgresObjectStore, Statement, each};
+use crate::objects::messages::{Message, MessageId, MessageRead, MessageStore, Note, Pair, Waiting};
+use crate::objects::{Error, columns};
+use async_trait::async_trait;
+use sqlx::postgres::PgRow;
+use sqlx::{FromRow, query_as};
+use std::collections::{HashMap, HashSet};
+
+/// Selects [`columns::WaitingColumns`] from the messages `m`.
+macro_rules! waiting {
+    ($from:literal) => {
+        concat!(
+            "SELECT m.shard, m.kind, m.key, m.to_kind, m.to_key, m.id, m.method, (extract(epoch FROM m.due_at) * 1000)::bigint, \
+                 m.life IS NOT NULL, m.life IS NOT NULL AND (SELECT true FROM lives WHERE life = m.life) IS NULL, \
+                 (extract(epoch FROM m.retry_at) * 1000)::bigint, m.failures, m.error, \
+                 CASE WHEN m.number IS NULL THEN 1 ELSE 1 - m.number + (SELECT number FROM messages WHERE number IS NOT NULL \
+                     AND (namespace, shard, kind, key, to_kind, to_key) = ($1, m.shard, m.kind, m.key, m.to_kind, m.to_key) \
+                     ORDER BY number DESC LIMIT 1) END ",
+            $from
+        )
+    };
+}
+
+/// A statement whose first six parameters are the namespace and the pairs.
+fn of_pairs<'a, T: for<'r> FromRow<'r, PgRow>>(
+    sql: &'static str,
+    namespace: &'a str,
+    pairs: &[(u32, Option<&'a Pair>)],
+) -> Statement<'a, T> {
+    let texts = |text: fn(&Pair) -> &str| Vec::from_iter(pairs.iter().map(|(_, pair)| pair.map_or("", text)));
+    query_as(sql)
+        .bind(namespace)
+        .bind(Vec::from_iter(pairs.iter().map(|(shard, _)| shard.cast_signed())))
+        .bind(texts(|it| &it.from.kind))
+        .bind(texts(|it| &it.from.key))
+        .bind(texts(|it| &it.to.kind))
+        .bind(texts(|it| &it.to.key))
+}
+
+impl PostgresObjectStore {
+    async fn read_messages<T>(&self, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        match self.is_there(&self.effects).await? {
+            true => self.run_on(&self.effects, &self.readers, statement, 0).await,
+            false => Ok(Vec::new()),
+        }
+    }
+}
+
+#[async_trait]
+impl MessageStore for PostgresObjectStore {
+    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
+        const TIMED: &str = waiting!(
+            "FROM unnest($2::int[], $3::int[]) WITH ORDINALITY AS g (shard, most, n), LATERAL ( \
+                 SELECT * FROM messages WHERE namespace = $1 AND shard = g.shard AND (life IS NOT NULL OR retry_at IS NOT NULL) \
+                 ORDER BY coalesce(retry_at, due_at) LIMIT g.most \
+             ) m ORDER BY n, coalesce(m.retry_at, m.due_at)"
+        );
+        let (shards, limits): (Vec<_>, Vec<_>) =
+            shards.iter().map(|it| (it.0.cast_signed(), it.1.cast_signed())).unzip();
+        let rows = self.read_messages(query_as(TIMED).bind(namespace).bind(shards).bind(limits)).await?;
+        Ok(rows.into_iter().map(columns::waiting).collect())
+    }
+
+    async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error> {
+        let after = Vec::from_iter(shards.iter().map(|(shard, after)| (*shard, after.as_ref())));
+        let statement = of_pairs(include_str!("pairs.sql"), namespace, &after).bind(i64::from(limit));
+        Ok(self.read_messages(statement).await?.into_iter().map(columns::pair).collect())
+    }
+
+    async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
+        const FIRST: &str = waiting!(
+            "FROM unnest($2::int[], $3::text[], $4::text[], $5::text[], $6::text[]) AS g (shard, kind, key, to_kind, to_key), LATERAL ( \
+                 SELECT * FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key) \
+                     = ($1, g.shard, g.kind, g.key, g.to_kind, g.to_key) ORDER BY number LIMIT 1 \
+             ) m"
+        );
+        let rows = self.read_messages(of_pairs(FIRST, namespace, &each(pairs, |it| (it.shard, Some(it))))).await?;
+        let found: HashMap<_, _> = rows.into_iter().map(columns::waiting).map(|it| (it.pair.clone(), it)).collect();
+        Ok(each(pairs, |pair| found.get(pair).cloned()))
+    }
+
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
+        const FAILING: &str = waiting!(
+            "FROM (SELECT f.* FROM unnest($2::int[]) AS g (shard), LATERAL ( \
+                 SELECT * FROM messages WHERE namespace = $1 AND shard = g.shard AND failures > 0 ORDER BY due_at LIMIT $3 \
+             ) f ORDER BY due_at LIMIT $3) m ORDER BY m.due_at"
+        );
+        let shards = Vec::from_iter(shards.iter().map(|shard| shard.cast_signed()));
+        let rows = self.read_messages(query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit))).await?;
+        Ok(rows.into_iter().map(columns::waiting).collect())
+    }
+
+    async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
+        const READ: &str = "SELECT shard, kind, key, to_kind, to_key, m.id, method, size, \
+                 CASE WHEN size <= g.max_bytes THEN args::text END, (extract(epoch FROM due_at) * 1000)::bigint, \
+                 life IS NOT NULL, name, trace, marks \
+             FROM unnest($2::bigint[], $3::bigint[]) AS g (id, max_bytes), LATERAL ( \
+                 SELECT *, octet_length(args::text) AS size FROM messages WHERE id = g.id LIMIT 1 \
+             ) m WHERE namespace = $1 AND (m.life IS NULL OR (SELECT true FROM lives WHERE life = m.life))";
+        let statement = query_as(READ).bind(namespace).bind(each(reads, |it| it.id));
+        let statement = statement.bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
+        let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
+        // Another process may have made the tables.
+        let rows = self.run_on(&self.effects, &self.readers, statement, bytes).await?;
+        let found: HashMap<_, _> = rows.into_iter().map(columns::message).collect();
+        Ok(each(reads, |read| found.get(&read.id).cloned()))
+    }
+
+    async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {
+        let statement = query_as(include_str!("note.sql"))
+            .bind(namespace)
+            .bind(each(notes, |(id, _)| *id))
+            .bind(each(notes, |(_, note)| columns::note(note).0))
+            .bind(each(notes, |(_, note)| columns::note(note).1))
+            .bind(each(notes, |(_, note)| columns::note(note).2))
+            .bind(each(notes, |(_, note)| columns::note(note).3));
+        let changed =
+            HashSet::<(MessageId,)>::from_iter(self.run_on(&self.effects, &self.writers, statement, 0).await?);
+        Ok(each(notes, |(id, _)| changed.contains(&(*id,))))
+    }
+}

@@ -1,0 +1,18 @@
+-- A life is forgotten by a later step, which finds nothing left of it.
+WITH chosen AS MATERIALIZED (
+    SELECT life FROM ended_lives ORDER BY life LIMIT $1 FOR UPDATE SKIP LOCKED
+), entries AS (
+    DELETE FROM stored_entries WHERE ctid = ANY (ARRAY(
+        SELECT e.ctid FROM chosen c, LATERAL (SELECT ctid FROM stored_entries WHERE life = c.life LIMIT $1) e LIMIT $1
+    )) RETURNING 1
+), timers AS (
+    DELETE FROM messages WHERE ctid = ANY (ARRAY(
+        SELECT m.ctid FROM chosen c, LATERAL (SELECT ctid FROM messages WHERE life = c.life LIMIT $1 FOR UPDATE SKIP LOCKED) m LIMIT $1
+    )) RETURNING 1
+), forgotten AS (
+    DELETE FROM ended_lives WHERE life = ANY (ARRAY(
+        SELECT life FROM chosen c WHERE (SELECT true FROM stored_entries WHERE life = c.life LIMIT 1) IS NULL
+            AND (SELECT true FROM messages WHERE life = c.life LIMIT 1) IS NULL
+    )) RETURNING 1
+)
+SELECT EXISTS (TABLE entries) OR EXISTS (TABLE timers) OR EXISTS (TABLE forgotten)

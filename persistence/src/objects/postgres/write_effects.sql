@@ -1,0 +1,84 @@
+-- The middle part of a write with effects. `n` is the number of a commit. Its values are taken from arrays by that number,
+-- because a join of two lists could take quadratic time.
+, living AS MATERIALIZED (
+    SELECT c.n, l.place, coalesce(l.life, c.receipt) AS life
+    FROM unnest($6::text[], $7::text[], $18::bigint[]) WITH ORDINALITY AS c (kind, key, receipt, n) LEFT JOIN LATERAL (
+        SELECT ctid AS place, life FROM lives WHERE c.receipt <> 0 AND namespace = $1 AND kind = c.kind AND key = c.key LIMIT 1
+    ) l ON true
+), life_of AS MATERIALIZED (
+    SELECT array_agg(life ORDER BY n) AS lives FROM living
+), sends AS MATERIALIZED (
+    SELECT s.*, coalesce(p.newest, 0) AS newest, coalesce(p.newest - p.oldest + 1, 0) AS backlog
+    FROM unnest($25::int[], $26::bigint[], $27::text[], $28::text[], $29::text[], $30::text[], $31::bigint[], $32::int[],
+                $33::text[], $34::text[], $35::int[])
+         WITH ORDINALITY AS s (n, id, to_kind, to_key, method, args, due_ms, nth, name, trace, max_backlog, at)
+    LEFT JOIN LATERAL (
+        SELECT (
+            SELECT number FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key)
+                = ($1, ($2::int[])[s.n], ($6::text[])[s.n], ($7::text[])[s.n], s.to_kind, s.to_key) ORDER BY number LIMIT 1
+        ) AS oldest, (
+            SELECT number FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key)
+                = ($1, ($2::int[])[s.n], ($6::text[])[s.n], ($7::text[])[s.n], s.to_kind, s.to_key) ORDER BY number DESC LIMIT 1
+        ) AS newest WHERE s.nth > 0 LIMIT 1
+    ) p ON true
+), removals AS MATERIALIZED (
+    -- The lock on a timer's life makes the deletion of its sender come wholly before this or wholly after it.
+    SELECT r.n, r.place, CASE
+        WHEN r.place IS NULL THEN 'conflict'
+        WHEN r.life IS NOT NULL AND (SELECT true FROM lives WHERE life = r.life) IS NULL THEN 'conflict'
+        WHEN r.life IS NOT NULL AND (SELECT true FROM lives WHERE life = r.life FOR KEY SHARE SKIP LOCKED) IS NULL THEN 'locked'
+        WHEN r.place IS DISTINCT FROM (SELECT ctid FROM messages WHERE ctid = r.place FOR UPDATE SKIP LOCKED) THEN 'locked'
+    END AS why FROM (
+        SELECT c.n, m.place, m.life FROM unnest($43::int[], $44::bigint[]) AS c (n, id)
+        LEFT JOIN LATERAL (SELECT ctid AS place, life FROM messages WHERE id = c.id LIMIT 1) m ON true
+        UNION ALL
+        SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) AS c (n, name),
+        LATERAL (SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name = c.name LIMIT 1) m
+    ) r
+), given_outcomes AS MATERIALIZED (
+    SELECT n, ($6::text[])[n] AS kind, ($7::text[])[n] AS key, id, outcome,
+           coalesce('epoch'::timestamptz + at_ms * interval '1 ms', now() + kept_ms * interval '1 ms') AS expires_at
+    FROM unnest($38::int[], $39::text[], $40::text[], $41::bigint[], $42::bigint[]) AS o (n, id, outcome, at_ms, kept_ms)
+), refusals AS MATERIALIZED (
+    SELECT n, 'conflict' AS why FROM given_outcomes g
+    WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
+    UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()
+    UNION ALL SELECT n, why FROM removals WHERE why IS NOT NULL
+    UNION ALL SELECT n, 'backlog ' || (min(at) - array_position($25::int[], n)) FROM sends
+    WHERE nth > 0 AND backlog + nth > max_backlog GROUP BY n
+), judged AS MATERIALIZED (
+    SELECT c.*, CASE WHEN verdict <> 'applied' THEN verdict
+        ELSE coalesce((SELECT why FROM refusals WHERE n = c.n LIMIT 1), 'applied') END AS outcome
+    FROM checked c
+), outcome_of AS MATERIALIZED (
+    SELECT array_agg(outcome = 'applied' ORDER BY n) AS applied FROM judged
+), begun AS (
+    INSERT INTO lives (namespace, kind, key, life, logs)
+    SELECT $1, ($6::text[])[n], ($7::text[])[n], life, coalesce(($20::text[])[n], '{}')::jsonb FROM outcome_of, living
+    WHERE applied[n] AND ($19::bool[])[n] AND place IS NULL
+), numbered AS (
+    UPDATE lives o SET logs = o.logs || ($20::text[])[n]::jsonb FROM outcome_of, living l
+    WHERE applied[n] AND ($20::text[])[n] IS NOT NULL AND o.ctid = l.place
+), changes AS MATERIALIZED (
+    SELECT lives[n] AS life, ($18::bigint[])[n] AS receipt, name, place, value
+    FROM outcome_of, life_of, unnest($21::int[], $22::text[], $23::text[], $24::text[]) AS e (n, name, place, value) WHERE applied[n]
+), put AS (
+    INSERT INTO stored_entries (life, receipt, bytes, name, place, value)
+    SELECT life, receipt, octet_length(value), name, place, value::json FROM changes WHERE value IS NOT NULL
+    ON CONFLICT (life, name, place) DO UPDATE SET bytes = excluded.bytes, value = excluded.value
+), erased AS (
+    DELETE FROM stored_entries WHERE ctid = ANY (ARRAY(
+        SELECT (SELECT ctid FROM stored_entries WHERE (life, name, place) = (c.life, c.name, c.place)) FROM changes c WHERE value IS NULL
+    ))
+), removed AS (
+    DELETE FROM messages WHERE ctid = ANY (ARRAY(SELECT place FROM outcome_of, removals WHERE applied[n]))
+), sent AS (
+    INSERT INTO messages (id, namespace, shard, kind, key, to_kind, to_key, method, args, due_at, number, life, name, trace)
+    SELECT id, $1, ($2::int[])[n], ($6::text[])[n], ($7::text[])[n], to_kind, to_key, method, args::json,
+           'epoch'::timestamptz + due_ms * interval '1 ms', CASE WHEN nth > 0 THEN newest + nth END,
+           CASE WHEN nth = 0 THEN lives[n] END, name, trace
+    FROM outcome_of, life_of, sends WHERE applied[n]
+), ended AS (
+    INSERT INTO outcomes (namespace, kind, key, id, outcome, expires_at)
+    SELECT $1, kind, key, id, outcome::json, expires_at FROM outcome_of, given_outcomes WHERE applied[n]
+)

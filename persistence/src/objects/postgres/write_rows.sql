@@ -1,0 +1,29 @@
+-- The last part of a write.
+, counted AS (
+    UPDATE shards SET generation = generation + 1
+    WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
+), created AS (
+    INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
+    SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged
+    WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
+), saved AS (
+    UPDATE objects o SET
+        version = o.version + 1,
+        shard = j.shard,
+        state = CASE WHEN j.bytes IS NULL THEN coalesce(j.state::json, o.state) END,
+        bytes = CASE WHEN j.state IS NULL THEN coalesce(j.bytes, o.bytes) END,
+        alarm_at = CASE WHEN j.sets_alarm THEN j.at ELSE o.alarm_at END,
+        alarm_failures = CASE WHEN j.sets_alarm THEN 0 ELSE o.alarm_failures END,
+        alarm_retry_at = CASE WHEN NOT j.sets_alarm THEN o.alarm_retry_at END
+    FROM judged j WHERE j.outcome = 'applied' AND j.action = 'save' AND o.ctid = j.place
+), postponed AS (
+    UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
+    FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
+), deleted AS (
+    DELETE FROM objects o USING judged j WHERE j.outcome = 'applied' AND j.action = 'delete' AND o.ctid = j.place
+), remembered AS (
+    INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
+    SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged
+    WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
+)
+SELECT outcome FROM judged ORDER BY n

@@ -1,0 +1,107 @@
+//! The effects of commits in SQLite, and the secret.
+
+use super::SqliteObjectStore;
+use super::{entries, messages};
+use crate::objects::effects::EXPIRY_MARGIN_MS;
+use crate::objects::{Commit, Error, SecretChange, Written, columns};
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{query, query_as, query_scalar};
+
+/// It has the parameters and the columns of the read of a row.
+pub(super) const READ_OUTCOME: &str = "SELECT ?6, version, size, iif(size <= ?5, outcome, NULL), NULL, NULL, ?7 \
+     FROM (SELECT 1) LEFT JOIN (SELECT 1 AS version, octet_length(outcome) AS size, outcome FROM outcomes \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id = ?4)";
+
+/// Why the effects of `commit` may not be stored.
+pub(super) async fn refusal(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    shard: u32,
+    Commit { id, effects, .. }: &Commit,
+) -> sqlx::Result<Option<Written>> {
+    const OUTCOME: &str = "SELECT EXISTS (SELECT 1 FROM outcomes WHERE (namespace, kind, key, id) = (?1, ?2, ?3, ?4)), \
+         coalesce(?5 < unixepoch() * 1000, false)";
+    let Some(effects) = effects else { return Ok(None) };
+    for outcome in effects.stored_outcomes() {
+        let select = query_as(OUTCOME).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*outcome.id);
+        match select.bind(columns::expiry(outcome.expiry).0).fetch_one(&mut *db).await? {
+            (true, _) => return Ok(Some(Written::Conflict)),
+            (_, true) => return Ok(Some(Written::Expired)),
+            (false, false) => {}
+        }
+    }
+    messages::refusal(db, namespace, (shard, id), effects).await
+}
+
+/// Comes after the change of the row, whose deletion has ended its life.
+pub(super) async fn apply(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    shard: u32,
+    Commit { id, effects, .. }: &Commit,
+) -> sqlx::Result<()> {
+    const OUTCOME: &str = "INSERT INTO outcomes VALUES (?, ?, ?, ?, ?, coalesce(?, unixepoch() * 1000 + ?))";
+    let Some(effects) = effects else { return Ok(()) };
+    let life = entries::apply(db, namespace, id, effects).await?;
+    messages::apply(db, namespace, (shard, id), life, effects).await?;
+    for outcome in effects.stored_outcomes() {
+        let (at, kept) = columns::expiry(outcome.expiry);
+        let insert = query(OUTCOME).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*outcome.id);
+        insert.bind(&*outcome.outcome).bind(at).bind(kept).execute(&mut *db).await?;
+    }
+    Ok(())
+}
+
+impl SqliteObjectStore {
+    pub(super) async fn prepare_effects(&self) -> Result<(), Error> {
+        let tables = include_str!("../../../migrations/objects/calls_0001.sql");
+        self.prepare_group(&self.effects_version, ("calls_versions", tables)).await
+    }
+
+    /// Whether the tables are there. It asks the database, unless they were seen.
+    pub(super) async fn look_for_effects(&self) -> Result<bool, Error> {
+        let ask = || query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'calls_versions')");
+        let is_there = self.effects_version.initialized()
+            || self.reader.transaction((), |db, ()| Box::pin(ask().fetch_one(db))).await?;
+        if is_there {
+            self.prepare_effects().await?;
+        }
+        Ok(is_there)
+    }
+
+    /// The same for tables that were seen. Otherwise it says no, without asking.
+    pub(super) async fn can_use_effects(&self) -> Result<bool, Error> {
+        Ok(self.effects_version.initialized() && self.look_for_effects().await?)
+    }
+
+    pub(super) async fn remove_outcomes(&self, limit: u32) -> Result<u64, Error> {
+        const REMOVE: &str = "DELETE FROM outcomes WHERE rowid IN \
+             (SELECT rowid FROM outcomes WHERE expires_at < unixepoch() * 1000 - ? LIMIT ?)";
+        if !self.can_use_effects().await? {
+            return Ok(0);
+        }
+        let remove = query(REMOVE).bind(EXPIRY_MARGIN_MS).bind(limit);
+        Ok(self.writer.transaction((), |db, ()| Box::pin(remove.execute(db))).await?.rows_affected())
+    }
+
+    pub(super) async fn change_secret(
+        &self,
+        namespace: &str,
+        change: SecretChange<'_>,
+    ) -> Result<Option<String>, Error> {
+        const READ: &str = "SELECT secret FROM secrets WHERE namespace = ?";
+        const STORE: &str = "INSERT INTO secrets VALUES (?1, ?2) ON CONFLICT DO UPDATE SET secret = iif(?3, ?2, secret) RETURNING secret";
+        let (session, statement) = match change {
+            SecretChange::None if !self.look_for_effects().await? => return Ok(None),
+            SecretChange::None => (&self.reader, query_scalar(READ).bind(namespace.to_owned())),
+            SecretChange::Create(new) => {
+                (&self.writer, query_scalar(STORE).bind(namespace.to_owned()).bind(new.to_owned()).bind(false))
+            }
+            SecretChange::Replace(new) => {
+                (&self.writer, query_scalar(STORE).bind(namespace.to_owned()).bind(new.to_owned()).bind(true))
+            }
+        };
+        self.prepare_effects().await?;
+        session.transaction((), |db, ()| Box::pin(statement.fetch_optional(db))).await
+    }
+}

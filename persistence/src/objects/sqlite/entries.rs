@@ -1,0 +1,122 @@
+//! Entries in SQLite.
+
+use super::{SqliteObjectStore, recorded};
+use crate::objects::effects::{Effects, Receipt};
+use crate::objects::entries::{Entry, EntryStore, Page, PageRead, Place};
+use crate::objects::{Error, ObjectId, columns};
+use async_trait::async_trait;
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{query, query_as, query_scalar};
+
+/// The life of an object, and its logs as JSON text.
+pub(super) async fn life(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    id: &ObjectId,
+) -> sqlx::Result<Option<(Receipt, String)>> {
+    let select = query_as("SELECT life, logs FROM lives WHERE (namespace, kind, key) = (?, ?, ?)");
+    select.bind(namespace).bind(&*id.kind).bind(&*id.key).fetch_optional(db).await
+}
+
+/// Stores the entries of a commit. Returns the object's life, if it has one.
+pub(super) async fn apply(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    id: &ObjectId,
+    effects: &Effects,
+) -> sqlx::Result<Option<Receipt>> {
+    const LIVE: &str = "INSERT INTO lives VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE SET logs = json_patch(logs, ?5) RETURNING life";
+    const PUT: &str = "INSERT INTO stored_entries VALUES (?1, ?4, octet_length(?5), ?2, ?3, ?5) \
+         ON CONFLICT DO UPDATE SET bytes = excluded.bytes, value = excluded.value";
+    const DELETE: &str = "DELETE FROM stored_entries WHERE (life, name, place) = (?1, ?2, ?3)";
+    if !effects.needs_life() {
+        return Ok(life(db, namespace, id).await?.map(|(life, _)| life));
+    }
+    let live = query_scalar(LIVE).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(effects.receipt);
+    let life = live.bind(columns::logs(&effects.logs())).fetch_one(&mut *db).await?;
+    for entries in &effects.entries {
+        for (place, value) in &entries.changes {
+            let at = |sql| query(sql).bind(life).bind(&*entries.of.name).bind(&place.0);
+            let change = value.as_deref().map_or_else(|| at(DELETE), |value| at(PUT).bind(effects.receipt).bind(value));
+            change.execute(&mut *db).await?;
+        }
+    }
+    Ok(Some(life))
+}
+
+async fn page(db: &mut SqliteConnection, namespace: &str, read: &PageRead) -> sqlx::Result<Page> {
+    const HEAD: &str = "SELECT life, coalesce((SELECT value FROM json_each(logs) WHERE key = ?4), 0) FROM lives \
+         WHERE (namespace, kind, key) = (?1, ?2, ?3)";
+    macro_rules! range {
+        ($columns:literal, $order:literal) => {
+            concat!(
+                "SELECT ",
+                $columns,
+                " FROM stored_entries WHERE life = ? AND name = ? AND place >= ? AND place < ? ORDER BY place ",
+                $order,
+                " LIMIT ?"
+            )
+        };
+    }
+    let PageRead { id, of, places, reverse, limit, max_bytes, .. } = read;
+    let head = query_as(HEAD).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*of.name);
+    let Some((life, last)) = head.fetch_optional(&mut *db).await? else { return Ok(Page::default()) };
+    let (sizes, values) = match reverse {
+        false => (range!("place, receipt, bytes", "ASC"), range!("value", "ASC")),
+        true => (range!("place, receipt, bytes", "DESC"), range!("value", "DESC")),
+    };
+    let sizes = query_as(sizes).bind(life).bind(&*of.name).bind(&places.start.0).bind(&places.end.0).bind(limit);
+    let entry = |(place, receipt, bytes): (String, i64, u32)| Entry {
+        place: Place(place),
+        receipt,
+        bytes: bytes as usize,
+        value: None,
+    };
+    let mut entries = Vec::from_iter(sizes.fetch_all(&mut *db).await?.into_iter().map(entry));
+    let totals = entries.iter().scan(0, |total, entry| {
+        *total += entry.bytes;
+        Some(*total)
+    });
+    let fitting = i64::try_from(totals.take_while(|total| total <= max_bytes).count()).unwrap_or(0);
+    let values =
+        query_scalar(values).bind(life).bind(&*of.name).bind(&places.start.0).bind(&places.end.0).bind(fitting);
+    let values: Vec<String> = values.fetch_all(db).await?;
+    entries.iter_mut().zip(values).for_each(|(entry, value)| entry.value = Some(value.into()));
+    Ok(Page { life, last, entries })
+}
+
+async fn pages(db: &mut SqliteConnection, namespace: &str, reads: &[&PageRead]) -> sqlx::Result<Vec<Option<Page>>> {
+    let mut pages = Vec::new();
+    for read in reads {
+        let is_owner = read.fence.is_confirmed_by(recorded(db, namespace, read.fence.shard).await?.as_ref());
+        pages.push(if is_owner { Some(page(db, namespace, read).await?) } else { None });
+    }
+    Ok(pages)
+}
+
+async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<bool> {
+    const STEPS: [&str; 3] = [
+        "DELETE FROM stored_entries WHERE rowid IN (SELECT e.rowid FROM ended_lives CROSS JOIN stored_entries e USING (life) LIMIT ?)",
+        "DELETE FROM messages WHERE id IN (SELECT id FROM ended_lives CROSS JOIN messages USING (life) LIMIT ?)",
+        "DELETE FROM ended_lives AS l WHERE life IN (SELECT life FROM ended_lives LIMIT ?) \
+         AND NOT EXISTS (SELECT 1 FROM stored_entries WHERE life = l.life) AND NOT EXISTS (SELECT 1 FROM messages WHERE life = l.life)",
+    ];
+    let mut removed = 0;
+    for step in STEPS {
+        removed += query(step).bind(limit).execute(&mut *db).await?.rows_affected();
+    }
+    Ok(removed > 0)
+}
+
+#[async_trait]
+impl EntryStore for SqliteObjectStore {
+    async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
+        self.prepare_effects().await?;
+        self.reader.transaction((namespace, reads), |db, it| Box::pin(pages(db, it.0, it.1))).await
+    }
+
+    async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error> {
+        Ok(self.can_use_effects().await?
+            && self.writer.transaction((), |db, ()| Box::pin(remove_ended(db, limit))).await?)
+    }
+}

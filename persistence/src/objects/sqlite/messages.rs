@@ -1,0 +1,241 @@
+//! Messages and timers in SQLite.
+
+use super::SqliteObjectStore;
+use crate::objects::effects::{Effects, Receipt};
+use crate::objects::messages::{Message, MessageId, MessageRead, MessageStore, Note, Pair, Waiting};
+use crate::objects::{Error, ObjectId, Written, columns};
+use async_trait::async_trait;
+use sqlx::query::QueryAs;
+use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
+use sqlx::{FromRow, Sqlite, query, query_as, query_scalar};
+
+/// The messages of the pair in the first six parameters.
+macro_rules! of_pair {
+    () => {
+        "messages m INDEXED BY messages_pairs WHERE number IS NOT NULL \
+         AND (namespace, shard, kind, key, to_kind, to_key) = (?1, ?2, ?3, ?4, ?5, ?6)"
+    };
+}
+
+/// Selects [`columns::WaitingColumns`] from the messages `m`.
+macro_rules! waiting {
+    ($($from:expr),*) => {
+        concat!(
+            "SELECT shard, kind, key, to_kind, to_key, id, method, due_at, life IS NOT NULL, \
+                 life IS NOT NULL AND NOT EXISTS (SELECT 1 FROM lives WHERE life = m.life), retry_at, failures, error, \
+                 iif(number IS NULL, 1, 1 - number + (SELECT max(number) FROM messages WHERE number IS NOT NULL \
+                     AND (namespace, shard, kind, key, to_kind, to_key) = (?1, m.shard, m.kind, m.key, m.to_kind, m.to_key))) FROM ",
+            $($from),*
+        )
+    };
+}
+
+fn about_pair<'a, T: for<'r> FromRow<'r, SqliteRow>>(
+    sql: &'static str,
+    namespace: &'a str,
+    (shard, from): (u32, &'a ObjectId),
+    to: &'a ObjectId,
+) -> QueryAs<'a, Sqlite, T, SqliteArguments> {
+    query_as(sql).bind(namespace).bind(shard).bind(&*from.kind).bind(&*from.key).bind(&*to.kind).bind(&*to.key)
+}
+
+/// Why a commit of `sender` may not consume or send its messages.
+pub(super) async fn refusal(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    sender: (u32, &ObjectId),
+    effects: &Effects,
+) -> sqlx::Result<Option<Written>> {
+    const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM messages m WHERE id = ? \
+         AND (life IS NULL OR EXISTS (SELECT 1 FROM lives WHERE life = m.life)))";
+    const BACKLOG: &str = concat!(
+        "SELECT coalesce((SELECT max(number) FROM ",
+        of_pair!(),
+        ") - (SELECT min(number) FROM ",
+        of_pair!(),
+        ") + 1, 0)"
+    );
+    for id in &effects.consumes {
+        if !query_scalar::<_, bool>(IS_THERE).bind(id).fetch_one(&mut *db).await? {
+            return Ok(Some(Written::Conflict));
+        }
+    }
+    for (at, (send, nth)) in effects.counted_sends().enumerate().filter(|(_, (send, _))| !send.is_timer) {
+        let (backlog,): (u64,) = about_pair(BACKLOG, namespace, sender, &send.to).fetch_one(&mut *db).await?;
+        if backlog + u64::from(nth) > send.max_backlog.into() {
+            return Ok(Some(Written::Backlog(at)));
+        }
+    }
+    Ok(None)
+}
+
+/// Removes what a commit consumes or cancels, and stores what it sends.
+pub(super) async fn apply(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    sender: (u32, &ObjectId),
+    life: Option<Receipt>,
+    effects: &Effects,
+) -> sqlx::Result<()> {
+    const SEND: &str = concat!(
+        "INSERT INTO messages (namespace, shard, kind, key, to_kind, to_key, id, method, args, due_at, life, name, trace, number) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, iif(?11 IS NULL, 1 + coalesce((SELECT max(number) FROM ",
+        of_pair!(),
+        "), 0), NULL))"
+    );
+    for id in &effects.consumes {
+        query("DELETE FROM messages WHERE id = ?").bind(id).execute(&mut *db).await?;
+    }
+    for name in effects.ended_timers() {
+        query("DELETE FROM messages WHERE life = ? AND name = ?").bind(life).bind(&**name).execute(&mut *db).await?;
+    }
+    for send in &effects.sends {
+        let insert = about_pair::<()>(SEND, namespace, sender, &send.to).bind(send.id).bind(&*send.method);
+        let insert = insert.bind(&*send.args).bind(send.due).bind(life.filter(|_| send.is_timer));
+        insert.bind(send.name.as_deref()).bind(send.trace.as_deref()).fetch_all(&mut *db).await?;
+    }
+    Ok(())
+}
+
+async fn of_shards(
+    db: &mut SqliteConnection,
+    &(sql, namespace, shards): &(&'static str, &str, &[(u32, u32)]),
+) -> sqlx::Result<Vec<Waiting>> {
+    let mut found = Vec::new();
+    for (shard, limit) in shards {
+        let rows = query_as(sql).bind(namespace).bind(shard).bind(limit).fetch_all(&mut *db).await?;
+        found.extend(rows.into_iter().map(columns::waiting));
+    }
+    Ok(found)
+}
+
+async fn pairs(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    shards: &[(u32, Option<Pair>)],
+    limit: u32,
+) -> sqlx::Result<Vec<Pair>> {
+    const NEXT: &str = "SELECT shard, kind, key, to_kind, to_key FROM messages INDEXED BY messages_pairs \
+         WHERE number IS NOT NULL AND namespace = ?1 AND shard = ?2 \
+         AND (kind, key, to_kind, to_key, number) > (?3, ?4, ?5, ?6, 9223372036854775807) ORDER BY kind, key, to_kind, to_key LIMIT 1";
+    let (mut found, nobody) = (Vec::new(), ObjectId { kind: "".into(), key: "".into() });
+    for (shard, after) in shards {
+        let mut last =
+            after.clone().unwrap_or_else(|| Pair { shard: *shard, from: nobody.clone(), to: nobody.clone() });
+        for _ in 0..limit {
+            let next = about_pair(NEXT, namespace, (*shard, &last.from), &last.to).fetch_optional(&mut *db).await?;
+            let Some(next) = next else { break };
+            last = columns::pair(next);
+            found.push(last.clone());
+        }
+    }
+    Ok(found)
+}
+
+async fn first_messages(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    pairs: &[&Pair],
+) -> sqlx::Result<Vec<Option<Waiting>>> {
+    const FIRST: &str = waiting!(of_pair!(), " ORDER BY number LIMIT 1");
+    let mut found = Vec::new();
+    for Pair { shard, from, to } in pairs {
+        let row = about_pair(FIRST, namespace, (*shard, from), to).fetch_optional(&mut *db).await?;
+        found.push(row.map(columns::waiting));
+    }
+    Ok(found)
+}
+
+async fn messages(
+    db: &mut SqliteConnection,
+    namespace: &str,
+    reads: &[&MessageRead],
+) -> sqlx::Result<Vec<Option<Message>>> {
+    const READ: &str = "SELECT shard, kind, key, to_kind, to_key, id, method, octet_length(args), \
+             iif(octet_length(args) <= ?3, args, NULL), due_at, life IS NOT NULL, name, trace, marks \
+         FROM messages m WHERE namespace = ?1 AND id = ?2 AND (life IS NULL OR EXISTS (SELECT 1 FROM lives WHERE life = m.life))";
+    let mut found = Vec::new();
+    for MessageRead { id, max_bytes } in reads {
+        let select = query_as(READ).bind(namespace).bind(id).bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX));
+        found.push(select.fetch_optional(&mut *db).await?.map(|row| columns::message(row).1));
+    }
+    Ok(found)
+}
+
+async fn note(db: &mut SqliteConnection, namespace: &str, notes: &[&(MessageId, Note)]) -> sqlx::Result<Vec<bool>> {
+    const CHANGE: &str = "UPDATE messages SET retry_at = CASE ?3 WHEN 'postpone' THEN ?4 WHEN 'retry' THEN due_at ELSE retry_at END, \
+             failures = iif(?3 = 'postpone', ?5, failures), error = coalesce(?6, error), \
+             marks = CASE ?3 WHEN 'marks' THEN ?5 WHEN 'retry' THEN min(marks, ?5) ELSE marks END \
+         WHERE namespace = ?1 AND id = ?2";
+    let mut answers = Vec::new();
+    for (id, note) in notes {
+        let statement = match columns::note(note) {
+            _ if *note == Note::Discard => {
+                query("DELETE FROM messages WHERE namespace = ? AND id = ?").bind(namespace).bind(id)
+            }
+            (action, time, count, error) => {
+                query(CHANGE).bind(namespace).bind(id).bind(action).bind(time).bind(count).bind(error)
+            }
+        };
+        answers.push(statement.execute(&mut *db).await?.rows_affected() > 0);
+    }
+    Ok(answers)
+}
+
+impl SqliteObjectStore {
+    async fn waiting(&self, sql: &'static str, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
+        match self.can_use_effects().await? {
+            true => self.reader.transaction((sql, namespace, shards), |db, it| Box::pin(of_shards(db, it))).await,
+            false => Ok(Vec::new()),
+        }
+    }
+}
+
+#[async_trait]
+impl MessageStore for SqliteObjectStore {
+    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
+        const TIMED: &str = waiting!(
+            "messages m INDEXED BY messages_timed WHERE namespace = ?1 AND shard = ?2 \
+             AND (life IS NOT NULL OR retry_at IS NOT NULL) ORDER BY coalesce(retry_at, due_at) LIMIT ?3"
+        );
+        self.waiting(TIMED, namespace, shards).await
+    }
+
+    async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error> {
+        match self.can_use_effects().await? {
+            true => self.reader.transaction((namespace, shards), |db, it| Box::pin(pairs(db, it.0, it.1, limit))).await,
+            false => Ok(Vec::new()),
+        }
+    }
+
+    async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
+        match self.can_use_effects().await? {
+            true => {
+                self.reader.transaction((namespace, pairs), |db, it| Box::pin(first_messages(db, it.0, it.1))).await
+            }
+            false => Ok(vec![None; pairs.len()]),
+        }
+    }
+
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
+        const FAILING: &str = waiting!(
+            "messages m INDEXED BY messages_failing WHERE namespace = ?1 AND shard = ?2 AND failures > 0 ORDER BY due_at LIMIT ?3"
+        );
+        let shards = Vec::from_iter(shards.iter().map(|shard| (*shard, limit)));
+        let mut failing = self.waiting(FAILING, namespace, &shards).await?;
+        failing.sort_by_key(|it| it.due);
+        failing.truncate(limit as usize);
+        Ok(failing)
+    }
+
+    async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
+        // Another process may have made the tables.
+        self.prepare_effects().await?;
+        self.reader.transaction((namespace, reads), |db, it| Box::pin(messages(db, it.0, it.1))).await
+    }
+
+    async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {
+        self.prepare_effects().await?;
+        self.writer.transaction((namespace, notes), |db, it| Box::pin(note(db, it.0, it.1))).await
+    }
+}
