@@ -4,8 +4,9 @@
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use leasehold_model::ShardId;
 use leasehold_model::problem::Problem;
+use leasehold_model::{Address, ClusterName, ShardId};
+use leasehold_rpc::channel::Dialer;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
 use std::sync::MutexGuard;
@@ -14,12 +15,28 @@ use std::time::Instant;
 /// An admitted call, without the type of the shard's state. A hand-over waits until it is dropped.
 pub type AnyEntry = Box<dyn Send + Sync>;
 
+/// How a process reaches its cluster.
+#[derive(Clone)]
+pub struct Reach {
+    /// The cluster's name.
+    pub cluster: ClusterName,
+    /// What to dial for the managers, and how.
+    pub managers: (Dialer, Vec<Address>),
+    /// Reaches gateways.
+    pub gateways: Dialer,
+    /// Reaches the HTTP servers of executors.
+    pub services: Dialer,
+}
+
 /// The shards of a process, without the type of its handler. It does not keep the process in the cluster.
 ///
 /// `L` is the library's lease, and `R` its refusal.
 pub trait Membership<L, R>: Send + Sync {
     /// The cluster's name.
     fn cluster(&self) -> &str;
+
+    /// How other processes are reached. `None` in a testkit.
+    fn reach(&self) -> Option<Reach>;
 
     /// How many shards the cluster has.
     fn shard_count(&self) -> u32;
@@ -35,6 +52,13 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// Admits one call.
     fn enter(&self, shard: u32) -> Result<AnyEntry, R>;
+
+    /// Like [`enter`](Self::enter), and also while `shard` is leaving and still waits for entered calls, for half the grace (M3).
+    /// The call belongs to no request.
+    fn enter_leaving(&self, shard: u32) -> Result<AnyEntry, R>;
+
+    /// Lets the current request count as entered, because it makes a call. Returns whether it holds a shard.
+    fn note_call(&self) -> bool;
 
     /// The refusal of a call that has not run.
     fn refusal(&self, shard: u32) -> R;
@@ -104,4 +128,10 @@ pub trait BuilderExt {
     /// The process that listens on the address, if it is known. Default: this one.
     #[must_use]
     fn served_by(self, server: Option<u32>) -> Self;
+
+    /// How a process with these options reaches the cluster, without joining it.
+    ///
+    /// # Errors
+    /// Which option is wrong.
+    fn reach(&self) -> Result<Reach, String>;
 }

@@ -11,7 +11,7 @@ mod presence;
 pub mod problem;
 mod reachability;
 pub mod reservations;
-mod retry;
+pub mod retry;
 pub mod router;
 #[cfg(test)]
 mod tests;

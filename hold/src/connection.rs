@@ -93,7 +93,7 @@ async fn write(socket: OwnedWriteHalf, mut unsent: mpsc::Receiver<Reply>) -> io:
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');
         timeout(WRITE_PATIENCE, socket.write_all(&line)).await??;
-        if unsent.is_empty() && matches!(reply, Reply::Object { .. } | Reply::Result { .. } | Reply::Committed { .. }) {
+        if unsent.is_empty() && reply.comes_in_batches() {
             // The other answers of its batch are about to come, and can share the system call.
             tokio::task::yield_now().await;
         }

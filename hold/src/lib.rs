@@ -8,9 +8,11 @@
 //!                                    ├ reservations  what it has reserved
 //!                                    ├ objects       its second connection, and the database
 //!                                    └ membership    waits for a predecessor, joins, leaves
+//!                              └───▶ worker ─ calls of a process that holds no shards
 //! ```
 
 mod assignments;
+mod calls;
 mod connection;
 mod identity_folder;
 mod listener;
@@ -24,6 +26,7 @@ mod relay;
 mod reservations;
 mod session;
 mod supervisor;
+mod worker;
 
 pub use leasehold_shards::Error;
 
@@ -80,6 +83,12 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
         if greeted.hello.is_for_objects() {
             tokio::spawn(greeted.connection.refuse("SHARDING_NOT_READY", session::NOT_JOINED.to_owned()));
             continue;
+        }
+        if greeted.hello.is_of_worker() {
+            tokio::select! {
+                () = stop.clone() => return Ok(()),
+                () = worker::serve(greeted) => continue,
+            }
         }
         match (session::run(greeted, &mut listener, stop.clone()).await, mode) {
             (result, Mode::Child) => return result,

@@ -3,7 +3,9 @@
 use crate::listener::Listener;
 use crate::protocol::shortened;
 use crate::{Error, Mode, supervisor};
+use leasehold_actors::extension::BuilderExt;
 use leasehold_model::InvalidValue;
+use leasehold_objects_calls::{Client, SecretSource};
 use leasehold_objects_storage::Settings;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::{Builder, join, join_via};
@@ -45,6 +47,8 @@ struct Given {
     store: Option<String>,
     namespace: Option<String>,
     store_timeout_ms: Option<u64>,
+    calls_over_https: Option<bool>,
+    secret_file: Option<PathBuf>,
 }
 
 /// What an application has asked for. The library checks its own options when it starts.
@@ -66,8 +70,10 @@ pub(crate) struct Options {
 
 impl Options {
     pub(crate) fn read(given: serde_json::Value, listener: &Listener) -> Result<Self, Error> {
-        let given: Given = serde_path_to_error::deserialize(given)
-            .map_err(|error| Error::InvalidOption(shortened(error.to_string())))?;
+        let given = Given::read(given)?;
+        if given.secret_file.is_some() {
+            return Err(Error::InvalidOption("secret_file: only a worker has one; an executor has store".to_owned()));
+        }
         let stall_ms = given.stall_timeout_ms.unwrap_or(DEFAULT_MS);
         if !STALL_TIMEOUTS_MS.contains(&stall_ms) {
             return Err(invalid("stall_timeout", format!("{stall_ms}ms"), "100 ms to 1 h"));
@@ -92,7 +98,26 @@ impl Options {
     }
 }
 
+/// The client that a worker's options ask for.
+pub(crate) async fn worker_client(given: serde_json::Value) -> Result<Client, Error> {
+    let given = Given::read(given)?;
+    let secret = match (given.secret_file.clone(), Settings::new(given.store.clone().unwrap_or_default())) {
+        (Some(file), _) if given.store.is_none() => SecretSource::File(file),
+        (None, mut store) if given.store.is_some() => {
+            store.namespace.clone_from(&given.namespace);
+            SecretSource::Store(store)
+        }
+        _ => return Err(Error::InvalidOption("store: a worker needs either this or secret_file".to_owned())),
+    };
+    let reach = given.builder()?.reach().map_err(Error::InvalidOption)?;
+    Client::for_worker(reach, secret).await.map_err(|error| Error::InvalidOption(error.to_string()))
+}
+
 impl Given {
+    fn read(given: serde_json::Value) -> Result<Self, Error> {
+        serde_path_to_error::deserialize(given).map_err(|error| Error::InvalidOption(shortened(error.to_string())))
+    }
+
     /// It includes the managers, so that a lease key is never sent to those of another cluster.
     fn member_key(&self) -> Option<String> {
         let mut managers = Vec::from_iter(self.managers.as_ref().or(self.via.as_ref())?.split(',').map(str::trim));
@@ -142,6 +167,7 @@ impl Given {
         builder = ms(self.call_timeout_ms).into_iter().fold(builder, Builder::call_timeout);
         builder = self.clock_allowance_ppm.into_iter().fold(builder, Builder::clock_allowance_ppm);
         builder = self.proxy_from_env.into_iter().fold(builder, Builder::proxy_from_env);
+        builder = self.calls_over_https.into_iter().fold(builder, Builder::calls_over_https);
         builder = self.join_token_file.into_iter().fold(builder, Builder::join_token_file);
         builder = self.tls_ca_file.into_iter().fold(builder, Builder::tls_ca_file);
         Ok(self.tls_server_name.into_iter().fold(builder, Builder::tls_server_name))

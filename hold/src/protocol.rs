@@ -1,11 +1,15 @@
 //! The lines on the socket.
 
+use leasehold_objects_calls::{Appended, State};
+use leasehold_objects_storage::entries::{Listing, Logs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
+/// An older holder ignores the fields and lines of these, so a client checks that they are listed.
+pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow"];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.
@@ -38,8 +42,11 @@ pub struct Hello {
     #[serde(default)]
     pub(crate) application: String,
     pub(crate) pid: Option<i32>,
-    /// `objects` on the second connection.
+    /// `objects` on the second connection, and `calls` on that of a worker.
     pub(crate) channel: Option<String>,
+    /// Whether the application runs methods.
+    #[serde(default)]
+    pub(crate) runs: bool,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
 }
@@ -47,6 +54,10 @@ pub struct Hello {
 impl Hello {
     pub(crate) fn is_for_objects(&self) -> bool {
         self.channel.as_deref() == Some("objects")
+    }
+
+    pub(crate) fn is_of_worker(&self) -> bool {
+        self.channel.as_deref() == Some("calls")
     }
 }
 
@@ -165,6 +176,7 @@ pub(crate) enum Reply {
         grace_ms: u64,
         /// It answers [`Claim::resume`].
         resumes: bool,
+        features: &'static [&'static str],
     },
     Shards(Box<Answer>),
     Location {
@@ -195,6 +207,8 @@ pub(crate) enum Reply {
         bytes: Option<String>,
         #[serde(skip_serializing_if = "Option::is_none")]
         alarm: Option<i64>,
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        logs: Logs,
     },
     Result {
         to: u64,
@@ -211,6 +225,33 @@ pub(crate) enum Reply {
         epoch: u64,
         alarm: i64,
     },
+    Entries {
+        to: u64,
+        entries: Listing,
+    },
+    Outcome {
+        to: u64,
+        outcome: Arc<str>,
+    },
+    State {
+        to: u64,
+        #[serde(flatten)]
+        state: State,
+    },
+    Appended {
+        to: u64,
+        #[serde(flatten)]
+        appended: Appended,
+    },
+    Served {
+        to: u64,
+        status: u16,
+        body: String,
+    },
+    Run(Box<RunLine>),
+    Withdraw {
+        run: u64,
+    },
     DropCache {
         drop: u64,
     },
@@ -225,10 +266,44 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// Whether others like it are usually made at the same moment, by one batch of the database.
+    pub(crate) const fn comes_in_batches(&self) -> bool {
+        matches!(
+            self,
+            Self::Object { .. }
+                | Self::Result { .. }
+                | Self::Committed { .. }
+                | Self::Run(_)
+                | Self::Outcome { .. }
+                | Self::Served { .. }
+        )
+    }
+
     /// The refusal of the request `to`.
     pub(crate) fn refusal(to: u64, code: &'static str, message: impl Into<String>) -> Self {
         Self::Error { to: Some(to), code, message: message.into(), retry_after_ms: None }
     }
+}
+
+/// Asks the application to run a method.
+#[derive(Debug, Serialize)]
+pub(crate) struct RunLine {
+    pub(crate) run: u64,
+    pub(crate) kind: Arc<str>,
+    pub(crate) key: Arc<str>,
+    pub(crate) epoch: u64,
+    pub(crate) method: Arc<str>,
+    pub(crate) args: Arc<str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) keep: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) message: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) holds: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) due: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trace: Option<Arc<str>>,
 }
 
 /// The whole truth, in answer to a claim.

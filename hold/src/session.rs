@@ -5,7 +5,7 @@ use crate::connection::Connection;
 use crate::listener::{Greeted, Listener};
 use crate::membership::Membership;
 use crate::options::Options;
-use crate::protocol::{Answer, Claim, Locate, Numbered, Reply, Request, Status, VERSION, millis};
+use crate::protocol::{Answer, Claim, FEATURES, Locate, Numbered, Reply, Request, Status, VERSION, millis};
 use crate::relay::{Callback, Relay};
 use crate::reservations::Reservations;
 use crate::{Error, Mode};
@@ -147,10 +147,14 @@ impl<'a> Session<'a> {
     }
 
     fn greet(&mut self, Greeted { connection, hello, .. }: Greeted, mode: Mode) {
-        if hello.application == self.application && self.health != Health::Gone {
-            return if hello.is_for_objects() { self.connect_objects(connection) } else { self.connect(connection) };
+        if hello.application == self.application && !hello.is_of_worker() && self.health != Health::Gone {
+            return if hello.is_for_objects() {
+                self.connect_objects(connection, hello.runs)
+            } else {
+                self.connect(connection)
+            };
         }
-        if mode == Mode::Sidecar && self.health == Health::Silent && !hello.is_for_objects() {
+        if mode == Mode::Sidecar && self.health == Health::Silent && hello.channel.is_none() {
             self.abandon("another application has taken the place of a silent one");
         }
         tokio::spawn(connection.refuse("BUSY", "another application uses this holder".to_owned()));
@@ -162,9 +166,9 @@ impl<'a> Session<'a> {
         self.send(self.hello());
     }
 
-    fn connect_objects(&self, connection: Connection) {
+    fn connect_objects(&self, connection: Connection, runs: bool) {
         let (code, why) = match (self.membership.objects.get(), self.shards()) {
-            (Some(objects), _) => return objects.accept(connection, self.hello()),
+            (Some(objects), _) => return objects.accept(connection, self.hello(), runs),
             (None, Some(_)) => ("INVALID_OPTION", "store: objects need this option in the first hello"),
             (None, None) => ("SHARDING_NOT_READY", NOT_JOINED),
         };
@@ -172,7 +176,13 @@ impl<'a> Session<'a> {
     }
 
     fn hello(&self) -> Reply {
-        Reply::Hello { version: VERSION, holder: self.id.clone(), grace_ms: millis(self.grace), resumes: true }
+        Reply::Hello {
+            version: VERSION,
+            holder: self.id.clone(),
+            grace_ms: millis(self.grace),
+            resumes: true,
+            features: FEATURES,
+        }
     }
 
     /// The end of a connection proves nothing, so it releases nothing.

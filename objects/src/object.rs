@@ -163,7 +163,7 @@ impl Object {
         change: Change,
         result: Option<(Arc<str>, Arc<str>)>,
     ) -> Result<(), Error> {
-        let commit = Commit { id: self.id.clone(), version: row.version, change, result };
+        let commit = Commit { id: self.id.clone(), version: row.version, change, result, effects: None };
         let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
         let outcome = self.noted(self.storage.commit(&self.lease, &commit, deadline).await);
         match outcome {

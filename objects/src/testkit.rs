@@ -69,7 +69,7 @@ impl TestStore {
         self.rows.age_results(by_ms);
         for shard in 0..shards.shard_count() {
             until(|| shards.check(shard).is_err() || cache.storage.served(shard).is_some()).await;
-            cache.storage.look_for_alarms(shard);
+            cache.storage.look_for_work(shard);
         }
         until(|| !cache.storage.has_due_alarms()).await;
     }

@@ -13,6 +13,10 @@ pub const EXPECT: HeaderName = HeaderName::from_static("leasehold-expect");
 
 /// Middleware answers a GET of this path itself, with 204 and [`MEMBER`].
 pub const PROBE_PATH: &str = "/.well-known/leasehold-member";
+/// Middleware passes a POST of this path to the objects of its process. Gateways refuse it from callers.
+pub const CALL_PATH: &str = "/.well-known/leasehold-call";
+/// Shows that a request at [`CALL_PATH`] comes from a process that knows the namespace's secret.
+pub const PROOF: HeaderName = HeaderName::from_static("leasehold-proof");
 
 /// In [`MEMBER`], the process has not joined. In [`SHARD`], it has no shard for a new key.
 pub const NONE: &str = "none";

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use leasehold_actors::clock::{HolderClock, SharedClock};
 use leasehold_actors::expiry;
-use leasehold_actors::extension::BuilderExt;
+use leasehold_actors::extension::{BuilderExt, Reach};
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
@@ -40,6 +40,7 @@ pub fn join(managers: impl Display) -> Builder {
         gateways: None,
         via: false,
         proxy_from_env: false,
+        calls_over_https: false,
         address: None,
         server: Some(std::process::id()),
         name: None,
@@ -89,6 +90,7 @@ pub struct Builder {
     /// Whether the gateways carry the connections to the managers.
     via: bool,
     proxy_from_env: bool,
+    calls_over_https: bool,
     address: Option<String>,
     /// The process that listens on `address`, if it is known.
     server: Option<u32>,
@@ -112,6 +114,11 @@ impl BuilderExt for Builder {
     fn served_by(self, server: Option<u32>) -> Self {
         Self { server, ..self }
     }
+
+    fn reach(&self) -> Result<Reach, String> {
+        let dialer = self.dialer().map_err(|error| error.to_string())?;
+        self.reach_by(dialer).map_err(|error| error.to_string())
+    }
 }
 
 impl Builder {
@@ -120,6 +127,11 @@ impl Builder {
     /// A process without callers may leave it out, and is then listed at `NAME.invalid:1`.
     pub fn address(self, address: impl Display) -> Self {
         Self { address: Some(address.to_string()), ..self }
+    }
+
+    /// Whether executors serve HTTPS at their addresses. Calls of methods then use this process's TLS options. Default: `false`.
+    pub fn calls_over_https(self, calls_over_https: bool) -> Self {
+        Self { calls_over_https, ..self }
     }
 
     /// Where [`start_tunnelled`](Self::start_tunnelled) opens its tunnel: the gateways' tunnel addresses as `host:port`,
@@ -313,7 +325,8 @@ impl Builder {
         clock: SharedClock,
         life: CurrentLife,
     ) -> Result<LeaseThread<H>, Error> {
-        let (dialer, managers) = self.manager_link(dialer).map_err(Error::invalid)?;
+        let reach = self.reach_by(dialer).map_err(Error::invalid)?;
+        let (dialer, managers) = reach.managers.clone();
         let identity = self.identity().map_err(Error::invalid)?;
         let settings = self.settings().map_err(Error::invalid)?;
         let server = self.server.filter(|_| self.address.is_some());
@@ -326,7 +339,9 @@ impl Builder {
             None => None,
         };
         let keeper = FenceKeeper::new();
-        let host = Host::new(handler, Member::new(identity, keeper.fence(), clock, life), self.grace, self.preparing);
+        let mut member = Member::new(identity, keeper.fence(), clock, life);
+        member.reach = Some(reach);
+        let host = Host::new(handler, member, self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence })
@@ -346,6 +361,15 @@ impl Builder {
             tracing::warn!("{warning}");
         }
         Ok(security)
+    }
+
+    fn reach_by(&self, dialer: Dialer) -> Result<Reach, InvalidValue> {
+        if self.calls_over_https && self.security.ca_file.is_none() {
+            return Err(InvalidValue::new("tls_ca_file", "", "a file, since calls_over_https is set"));
+        }
+        let services = if self.calls_over_https { Dialer::tcp().secured(dialer.security()) } else { Dialer::tcp() };
+        let (cluster, managers) = (ClusterName::new(&self.cluster)?, self.manager_link(dialer.clone())?);
+        Ok(Reach { cluster, managers, gateways: dialer, services })
     }
 
     /// How to reach the leader, and what to dial.

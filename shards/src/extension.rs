@@ -7,7 +7,7 @@ use crate::{Handler, Lease, NotMine, Shards, lock};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, ShardsExt};
+use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
 use leasehold_model::ShardId;
 use leasehold_model::problem::Problem;
 use prometheus_client::registry::Registry;
@@ -50,6 +50,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         self.0.host.member.identity.cluster.as_str()
     }
 
+    fn reach(&self) -> Option<Reach> {
+        self.0.host.member.reach.clone()
+    }
+
     fn shard_count(&self) -> u32 {
         self.0.shard_count()
     }
@@ -71,6 +75,16 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn enter(&self, shard: u32) -> Result<AnyEntry, NotMine> {
         Ok(Box::new(self.0.enter_shard(shard)?))
+    }
+
+    fn enter_leaving(&self, shard: u32) -> Result<AnyEntry, NotMine> {
+        let Shards { host, count, .. } = &self.0;
+        let entry = host.enter(ShardId(shard)).or_else(|| host.slots.enter_leaving(ShardId(shard)));
+        Ok(Box::new(entry.ok_or_else(|| NotMine::new(&host.member, ShardId(shard), *count))?))
+    }
+
+    fn note_call(&self) -> bool {
+        Scope::current(&self.0.request).is_some_and(|request| request.record_call())
     }
 
     fn refusal(&self, shard: u32) -> NotMine {

@@ -6,7 +6,7 @@ use crate::table_copy::TableCopy;
 use crate::{Error, Lease, Quotas, Refusal, lock};
 use futures::channel::mpsc::UnboundedSender;
 use leasehold_actors::clock::SharedClock;
-use leasehold_actors::extension::Failure;
+use leasehold_actors::extension::{Failure, Reach};
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::holder::meter::LoadMeter;
 use leasehold_actors::quotas::QuotasExt;
@@ -33,6 +33,8 @@ const FAILURES_KEPT: Duration = Duration::from_secs(60);
 /// This process as a member of the cluster.
 pub(crate) struct Member {
     pub(crate) identity: Identity,
+    /// `None` in a testkit.
+    pub(crate) reach: Option<Reach>,
     pub(crate) life: CurrentLife,
     pub(crate) fence: Fence,
     pub(crate) clock: SharedClock,
@@ -103,6 +105,7 @@ impl Member {
         metrics.register("leasehold_executor_unflushed_handovers", help, unflushed.clone());
         Self {
             identity,
+            reach: None,
             life,
             fence,
             quotas: Quotas::new(clock.clone()),

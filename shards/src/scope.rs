@@ -23,6 +23,7 @@ pub(crate) struct Scope {
     /// The shards of the keys that `new_key` has made.
     new_keys: Mutex<BTreeSet<ShardId>>,
     was_refused: AtomicBool,
+    has_called: AtomicBool,
 }
 
 impl Scope {
@@ -52,7 +53,13 @@ impl Scope {
     }
 
     pub(crate) fn has_entered(&self) -> bool {
-        !lock(&self.entered).is_empty()
+        self.has_called.load(Ordering::SeqCst) || !lock(&self.entered).is_empty()
+    }
+
+    /// Notes that the request calls a method (M3). Returns whether it holds an entry now.
+    pub(crate) fn record_call(&self) -> bool {
+        self.has_called.store(true, Ordering::SeqCst);
+        lock(&self.entered).values().any(|entry| entry.strong_count() > 0)
     }
 
     pub(crate) fn record_refusal(&self) {

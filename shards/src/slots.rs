@@ -4,8 +4,9 @@ use crate::Lease;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// One call's access to a shard. It dereferences to the shard's [`State`](crate::Handler::State).
 ///
@@ -76,7 +77,13 @@ impl<S> fmt::Debug for Entry<S> {
     }
 }
 
-type Slot<S> = RwLock<Option<Arc<Loaded<S>>>>;
+type Slot<S> = RwLock<Lent<S>>;
+
+struct Lent<S> {
+    current: Option<Arc<Loaded<S>>>,
+    /// What was taken back last. It lives for as long as calls have it entered.
+    last: Weak<Loaded<S>>,
+}
 
 /// One slot per shard. No code of the service, not even a destructor, runs while a slot is locked.
 pub(crate) struct Slots<S>(OnceLock<Box<[Slot<S>]>>);
@@ -89,29 +96,44 @@ impl<S> Slots<S> {
     /// An entry, if the shard is loaded and neither revoked nor lost.
     pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<S>> {
         let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
-        slot.as_ref().filter(|loaded| loaded.lease.admits()).map(|loaded| Entry(Access::Direct(Arc::clone(loaded))))
+        slot.current
+            .as_ref()
+            .filter(|loaded| loaded.lease.admits())
+            .map(|loaded| Entry(Access::Direct(Arc::clone(loaded))))
+    }
+
+    /// An entry of a shard that is being handed over, while other calls have it entered, for half the grace.
+    pub(crate) fn enter_leaving(&self, shard: ShardId) -> Option<Entry<S>> {
+        let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
+        let loaded = slot.current.clone().or_else(|| slot.last.upgrade());
+        drop(slot);
+        let is_early =
+            |lease: &Lease| lease.0.revoked.get().is_some_and(|end| Instant::now() < *end - lease.0.grace / 2);
+        loaded.filter(|it| it.lease.is_valid() && is_early(&it.lease)).map(|loaded| Entry(Access::Direct(loaded)))
     }
 
     /// Whether [`Self::enter`] would give an entry. It makes none, whose drop could run the service's code.
     pub(crate) fn is_loaded(&self, shard: ShardId) -> bool {
         let slot = self.0.get().and_then(|slots| slots.get(shard.index()));
         slot.is_some_and(|slot| {
-            slot.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|it| it.lease.admits())
+            slot.read().unwrap_or_else(PoisonError::into_inner).current.as_ref().is_some_and(|it| it.lease.admits())
         })
     }
 
     /// Lends `state` to callers until the loan is dropped. The receiver gets it back after the last call.
     pub(crate) fn lend(&self, count: ShardCount, lease: &Lease, state: S) -> (Loan<'_, S>, oneshot::Receiver<S>) {
-        let slots = self.0.get_or_init(|| count.shards().map(|_| RwLock::new(None)).collect());
+        let slots = self
+            .0
+            .get_or_init(|| count.shards().map(|_| RwLock::new(Lent { current: None, last: Weak::new() })).collect());
         let slot = &slots[lease.0.shard.index()];
         let (owner, returned) = oneshot::channel();
         let mut entry = Some(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) }));
-        let mut current = slot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut lent = slot.write().unwrap_or_else(PoisonError::into_inner);
         // A load that returns late must not replace the state of a later assignment.
         if lease.admits() {
-            std::mem::swap(&mut *current, &mut entry);
+            std::mem::swap(&mut lent.current, &mut entry);
         }
-        drop(current);
+        drop(lent);
         (Loan { slot, lease: lease.clone() }, returned)
     }
 }
@@ -125,7 +147,10 @@ pub(crate) struct Loan<'a, S> {
 impl<S> Drop for Loan<'_, S> {
     fn drop(&mut self) {
         let mut slot = self.slot.write().unwrap_or_else(PoisonError::into_inner);
-        let entry = slot.take_if(|entry| Arc::ptr_eq(&entry.lease.0, &self.lease.0));
+        let entry = slot.current.take_if(|entry| Arc::ptr_eq(&entry.lease.0, &self.lease.0));
+        if let Some(entry) = &entry {
+            slot.last = Arc::downgrade(entry);
+        }
         drop(slot);
         drop(entry);
     }

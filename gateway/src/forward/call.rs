@@ -18,9 +18,6 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a request stays away from a host that has failed under it. The host may lose its shards in several commits.
-const AVOID_FAILED: Duration = Duration::from_secs(3);
-
 pub(super) struct Forwarded<'a> {
     forwarder: &'a Forwarder,
     port: Port,
@@ -58,12 +55,7 @@ impl<'a> Forwarded<'a> {
             None => owners.any(&self.forwarder.retrier.places, tried)?,
         };
         self.owner = Some(owner.executor);
-        let (host, revision) = (self.forwarder.router.host(owner.executor), owners.routing.table.revision);
-        let avoids = self.failed.is_some_and(|(id, at)| id == owner.executor && at.elapsed() < AVOID_FAILED);
-        if avoids || host.has_failed_since(revision) {
-            return Err(CallError::Unreachable(format!("{} has lapsed or crashed", owner.name)));
-        }
-        Ok(Destination { owner: owner.clone(), has_tunnel: owners.has_tunnel(owner), host, revision })
+        owners.destination(&self.forwarder.router, owner, self.failed)
     }
 
     /// Sets `sent` before anything of the request can leave.

@@ -10,6 +10,7 @@
 
 mod access_log;
 mod call;
+pub mod direct;
 mod download;
 mod head;
 mod hop;
@@ -48,7 +49,7 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::forwarding::{Keyless, Settings};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
-use leasehold_rpc::middleware::MEMBER;
+use leasehold_rpc::middleware::{CALL_PATH, MEMBER};
 use leasehold_rpc::security::HeldTokens;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
@@ -123,6 +124,12 @@ struct Answer {
     from: Option<Destination>,
     /// How long its caller may read nothing. `None` if the caller is a gateway, which watches its own.
     patience: Option<Duration>,
+}
+
+/// Also under a root path, and however it is escaped.
+fn is_method_call(head: &axum::http::request::Parts) -> bool {
+    let path = std::borrow::Cow::from(percent_encoding::percent_decode_str(head.uri.path()));
+    path.ends_with(CALL_PATH.as_bytes())
 }
 
 impl Forwarder {
@@ -222,6 +229,7 @@ impl Forwarder {
         let (mut head, body) = request.into_parts();
         let mut visit = Visit::begin(&self.settings, peer, &head);
         let (rule, from_gateway) = match port {
+            Port::Tunnels { from_gateway } if is_method_call(&head) => (Rule::Member, from_gateway),
             Port::Http => (Rule::Caller, false),
             Port::Tunnels { from_gateway } => (self.access.at_tunnel_port(Rule::Caller, from_gateway), from_gateway),
         };
@@ -264,6 +272,11 @@ impl Forwarder {
         visit: &mut Visit,
     ) -> Result<Answer, Problem> {
         let (mut head, mut body) = request.into_parts();
+        // M4: only an executor or a worker sends it, and that names the owner at the port for tunnels.
+        if is_method_call(&head) && (port == Port::Http || !head.headers.contains_key(EXECUTOR)) {
+            let what = "methods are not public; call a route of the service".to_owned();
+            return Err(Problem::refused(&Refusal::UnknownMethod { what }).may_have_run(false));
+        }
         let given = within(&head.headers)?.map(Deadline::after);
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
         let waits = head::lists(&head.headers, header::EXPECT, "100-continue");

@@ -1,7 +1,8 @@
 //! Chooses the host for a forwarded request.
 
-use super::hop;
+use super::hop::{self, Destination};
 use crate::retry::Places;
+use crate::router::Router;
 use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::ExecutorKind;
@@ -9,7 +10,11 @@ use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, Route};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorId, ShardCount, ShardId};
+use std::time::Duration;
+use tokio::time::Instant;
 
+/// How long a request stays away from an executor that has failed under it. That may lose its shards in several commits.
+const AVOID_FAILED: Duration = Duration::from_secs(3);
 /// Of how many random shards the owners are compared for a request without a key.
 const CANDIDATES: usize = 8;
 
@@ -48,6 +53,27 @@ impl Owners {
             None if table.routes[shard.index()] == Route::Unassigned => Refusal::ShardUnassigned { shard, why: why() },
             None => Refusal::HandoffInProgress { shard, why: why() },
         }))
+    }
+
+    /// The executor that is handing `shard` over.
+    pub(super) fn leaving(&self, shard: ShardId) -> Option<&Owner> {
+        let table = &self.routing.table;
+        if let Route::Releasing(at) = table.routes[shard.index()] { table.owners.get(at as usize) } else { None }
+    }
+
+    /// Where an attempt for `owner` goes. `failed` says who has failed under this request, and when.
+    pub(super) fn destination(
+        &self,
+        router: &Router,
+        owner: &Owner,
+        failed: Option<(ExecutorId, Instant)>,
+    ) -> Result<Destination, CallError> {
+        let (host, revision) = (router.host(owner.executor), self.routing.table.revision);
+        let avoids = failed.is_some_and(|(id, at)| id == owner.executor && at.elapsed() < AVOID_FAILED);
+        if avoids || host.has_failed_since(revision) {
+            return Err(CallError::Unreachable(format!("{} has lapsed or crashed", owner.name)));
+        }
+        Ok(Destination { owner: owner.clone(), has_tunnel: self.has_tunnel(owner), host, revision })
     }
 
     /// F8: a host that serves shards, so one that has joined and is fit. Those with a backlog come last, and so does the

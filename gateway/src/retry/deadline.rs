@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) struct Deadline {
+/// See the module.
+pub struct Deadline {
     within: Duration,
     began: Instant,
     /// When the call last made progress, if that puts the deadline off.
@@ -12,7 +13,9 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    pub(crate) fn after(within: Duration) -> Self {
+    /// One that counts from now.
+    #[must_use]
+    pub fn after(within: Duration) -> Self {
         Self { within, began: Instant::now(), progress: None }
     }
 
@@ -23,16 +26,19 @@ impl Deadline {
     }
 
     /// The whole time that the call was given.
-    pub(crate) const fn within(&self) -> Duration {
+    #[must_use]
+    pub const fn within(&self) -> Duration {
         self.within
     }
 
-    pub(crate) fn remaining(&self) -> Duration {
+    /// The time that is left.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
         self.end().saturating_duration_since(Instant::now())
     }
 
     /// `None` if the deadline comes first.
-    pub(crate) async fn limit<T>(&self, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
+    pub async fn limit<T>(&self, mut work: impl Future<Output = T> + Unpin) -> Option<T> {
         loop {
             let result = timeout_at(self.end(), &mut work).await.ok();
             if result.is_some() || self.remaining().is_zero() {

@@ -1,4 +1,4 @@
-//! The one retry policy of agent calls, forwarded requests and reservations (F3).
+//! The one retry policy of agent calls, forwarded requests, reservations and calls of methods (F3).
 //!
 //! ```text
 //! locate ─▶ take a place ─▶ attempt ─▶ answer
@@ -11,8 +11,9 @@
 mod deadline;
 mod places;
 
-pub(crate) use deadline::Deadline;
-pub(crate) use places::{Places, Target};
+pub use deadline::Deadline;
+pub(crate) use places::Places;
+pub use places::Target;
 
 use crate::router::policy::{self, Outcome};
 use crate::router::{Attempts, RouterSettings};
@@ -26,9 +27,10 @@ const MAX_SLACK: Duration = Duration::from_millis(500);
 const MIN_SLACK: Duration = Duration::from_millis(100);
 
 /// One request of any kind.
-pub(crate) trait Call {
+pub trait Call {
     /// What [`Self::attempt`] needs to reach the target.
     type Way;
+    /// What ends it.
     type Answer;
 
     /// How often it may be sent again after an unknown outcome.
@@ -38,7 +40,7 @@ pub(crate) trait Call {
     fn locate(&mut self) -> (Target, Result<Self::Way, Outcome>);
 
     /// Makes one attempt, which ends by the deadline.
-    async fn attempt(&mut self, way: Self::Way, deadline: &Deadline) -> Result<Self::Answer, Outcome>;
+    fn attempt(&mut self, way: Self::Way, deadline: &Deadline) -> impl Future<Output = Result<Self::Answer, Outcome>>;
 
     /// Whether `outcome` proves for this kind of call that no earlier attempt has run.
     fn is_settled_by(&self, _outcome: &Outcome) -> bool {
@@ -49,7 +51,7 @@ pub(crate) trait Call {
     fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, remaining: Duration) -> Repeat;
 
     /// Resolves when the next attempt would go elsewhere. That ends a pause.
-    async fn rerouted(&self);
+    fn rerouted(&self) -> impl Future<Output = ()>;
 
     /// Another attempt follows `outcome`.
     fn repeating(&mut self, _outcome: &Outcome) {}
@@ -57,11 +59,12 @@ pub(crate) trait Call {
 
 /// What a [`Call`] wants after an attempt without an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub enum Repeat {
     /// The outcome is final.
     Never,
     /// Too little time is left.
     TooLate,
+    /// Without a pause.
     AtOnce,
     /// After the back-off, and no sooner than this.
     After(Duration),
@@ -69,15 +72,19 @@ pub(crate) enum Repeat {
 
 /// Why a call has no answer.
 #[derive(Debug)]
-pub(crate) struct Unanswered {
-    pub(crate) last: Outcome,
-    pub(crate) out_of_time: bool,
-    pub(crate) attempts: Attempts,
+pub struct Unanswered {
+    /// How its last attempt ended.
+    pub last: Outcome,
+    /// Whether it would have gone on with more time.
+    pub out_of_time: bool,
+    /// What was tried.
+    pub attempts: Attempts,
 }
 
 impl Unanswered {
     /// How the last attempt ended.
-    pub(crate) fn error(&self) -> CallError {
+    #[must_use]
+    pub fn error(&self) -> CallError {
         match self.last.clone() {
             Outcome::Refused(refusal) => refusal.into(),
             Outcome::Unreachable(why) => CallError::Unreachable(why),
@@ -93,7 +100,7 @@ impl Unanswered {
 }
 
 /// Runs the calls of one kind.
-pub(crate) struct Retrier {
+pub struct Retrier {
     pub(crate) places: Places,
     first_pause: Duration,
     longest_pause: Duration,
@@ -114,13 +121,17 @@ struct History {
 
 impl Retrier {
     /// `resource` names these calls in an `OVERLOADED`.
-    pub(crate) fn new(resource: &'static str, settings: &RouterSettings) -> Self {
+    #[must_use]
+    pub fn new(resource: &'static str, settings: &RouterSettings) -> Self {
         let places = Places::new(resource, settings.calls_most, settings.waiting_most);
         Self { places, first_pause: settings.back_off_first, longest_pause: settings.back_off_most }
     }
 
     /// Tries until there is an answer, repeating is useless or unsafe, or the time is up.
-    pub(crate) async fn run<C: Call>(&self, call: &mut C, deadline: &Deadline) -> Result<C::Answer, Unanswered> {
+    ///
+    /// # Errors
+    /// Why there is no answer, and whether the call may have run.
+    pub async fn run<C: Call>(&self, call: &mut C, deadline: &Deadline) -> Result<C::Answer, Unanswered> {
         let (mut target, mut way) = call.locate();
         let mut place = self.places.take(&target).map_err(|full| Unanswered::overloaded(full, Attempts::default()))?;
         let mut history = History::default();

@@ -13,12 +13,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Whom a call waits for.
 #[derive(Debug, Default)]
-pub(crate) struct Target {
-    pub(crate) shard: Option<ShardId>,
-    pub(crate) owner: Option<Owner>,
+pub struct Target {
+    /// The shard of its key.
+    pub shard: Option<ShardId>,
+    /// That shard's owner.
+    pub owner: Option<Owner>,
     /// Whether the backlog counts only once an attempt has failed. That suits calls whose attempts are short, and
     /// an owner that has no other beside it.
-    pub(crate) may_burst: bool,
+    pub may_burst: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

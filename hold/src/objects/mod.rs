@@ -3,15 +3,15 @@
 
 mod drops;
 mod order;
-mod protocol;
+pub(crate) mod protocol;
+mod runs;
 mod server;
 
 use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
 use leasehold_objects_storage::{AnyShards, Database, Settings};
-use server::Server;
-use std::os::unix::net::UnixStream;
+use server::{Arrival, Server};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
@@ -67,17 +67,17 @@ impl Connected {
 
 /// Serves until it is dropped.
 pub(crate) struct Objects {
-    connections: mpsc::Sender<(UnixStream, Reply)>,
+    connections: mpsc::Sender<Arrival>,
     _thread: Thread,
 }
 
 impl Objects {
     /// Moves a connection to the thread, which answers with `hello`. If that fails, the application connects again.
-    pub(crate) fn accept(&self, connection: Connection, hello: Reply) {
+    pub(crate) fn accept(&self, connection: Connection, hello: Reply, runs: bool) {
         let connections = self.connections.clone();
         tokio::spawn(async move {
             match connection.into_stream().await {
-                Ok(stream) => drop(connections.try_send((stream, hello))),
+                Ok(stream) => drop(connections.try_send(Arrival { stream, hello, runs })),
                 Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
             }
         });

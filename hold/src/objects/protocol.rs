@@ -2,16 +2,19 @@
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use leasehold_objects_storage::{Change, Commit, Encoded, ObjectId, Row};
+use leasehold_objects_calls::{Call as MethodCall, Follow, Query};
+use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
+use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, ObjectId, Outgoing, Row};
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes of one line without its end. A state and a result fit, however they are escaped.
-pub(super) const MAX_LINE: usize = 32 << 20;
+pub(crate) const MAX_LINE: usize = 32 << 20;
 
 /// A line of the application.
 #[derive(Debug)]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// A call of the store, under an epoch.
     Call(ObjectId, u64, Call),
     Alarms {
@@ -27,15 +30,51 @@ pub(super) enum Request {
     },
     /// Confirms the `drop_cache` with this number.
     CacheDropped(u64),
+    /// For the owner of an object, wherever that is.
+    Ask(Ask),
+    /// Takes back the `Ask` of this line, if it only reads.
+    Abandon(u64),
+    /// An HTTP request of another process.
+    Serve {
+        proof: String,
+        body: String,
+    },
+    /// How the run with this number has ended.
+    Ran(u64, Result<Arc<str>, Error>),
     /// From a later version of a client.
     Unknown,
 }
 
 #[derive(Debug)]
-pub(super) enum Call {
+pub(crate) enum Ask {
+    Call(MethodCall),
+    Query(ObjectId, Query, Duration),
+}
+
+#[derive(Debug)]
+pub(crate) enum Call {
     Load,
     Result(Arc<str>),
-    Commit(Commit),
+    Entries(Range, Changes),
+    /// With the runs that it completes, and their outcomes.
+    Commit(Commit, Draft, Vec<(u64, Arc<str>)>),
+}
+
+type ChangeList = Vec<(Position, Option<Arc<str>>)>;
+
+#[derive(Deserialize)]
+struct ChangedEntries {
+    log: Option<Arc<str>>,
+    map: Option<Arc<str>>,
+    #[serde(default)]
+    last: u64,
+    changes: ChangeList,
+}
+
+#[derive(Deserialize)]
+struct Completed {
+    run: u64,
+    outcome: Arc<str>,
 }
 
 #[derive(Deserialize)]
@@ -47,6 +86,14 @@ enum Type {
     Alarms,
     AlarmDone,
     CacheDropped,
+    Entries,
+    Call,
+    Read,
+    Page,
+    Follow,
+    Abandon,
+    Serve,
+    Ran,
     #[serde(other)]
     Unknown,
 }
@@ -74,6 +121,35 @@ struct Fields {
     #[serde(default)]
     failed: bool,
     finished: Option<bool>,
+    entries: Option<Vec<ChangedEntries>>,
+    sends: Option<Vec<Outgoing>>,
+    cancels: Option<Vec<Arc<str>>>,
+    runs: Option<Vec<Completed>>,
+    log: Option<Arc<str>>,
+    map: Option<Arc<str>>,
+    only: Option<Position>,
+    after: Option<Position>,
+    before: Option<Position>,
+    reverse: Option<bool>,
+    limit: Option<u32>,
+    keys_only: Option<bool>,
+    changes: Option<ChangeList>,
+    method: Option<Arc<str>>,
+    args: Option<Arc<str>>,
+    timeout_ms: Option<u64>,
+    holds: Option<bool>,
+    trace: Option<Arc<str>>,
+    seen: Option<String>,
+    cursor: Option<String>,
+    last: Option<u32>,
+    wait: Option<bool>,
+    request: Option<u64>,
+    proof: Option<String>,
+    body: Option<String>,
+    run: Option<u64>,
+    outcome: Option<Arc<str>>,
+    code: Option<String>,
+    message: Option<String>,
 }
 
 /// Tells `null` from a field that is left out.
@@ -86,7 +162,7 @@ fn required<T>(field: &str, value: Option<T>) -> Result<T, String> {
 }
 
 /// Reads a line and its number. What is wrong with a line that has a number fails only that request.
-pub(super) fn parse(line: &[u8]) -> (Option<u64>, Result<Request, String>) {
+pub(crate) fn parse(line: &[u8]) -> (Option<u64>, Result<Request, String>) {
     match read::<Fields>(line) {
         Ok(fields) => (fields.line, fields.request()),
         Err(why) => (read::<Numbered>(line).ok().map(|it| it.line), Err(why)),
@@ -94,9 +170,10 @@ pub(super) fn parse(line: &[u8]) -> (Option<u64>, Result<Request, String>) {
 }
 
 impl Fields {
-    fn request(self) -> Result<Request, String> {
+    fn request(mut self) -> Result<Request, String> {
         let id = required("key", self.key.clone()).map(|key| ObjectId { kind: self.kind.clone(), key });
         let (line, epoch) = (required("line", self.line), required("epoch", self.epoch));
+        let timeout = line.clone().and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => {
@@ -104,11 +181,77 @@ impl Fields {
             }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
+            Type::Call => return Ok(Request::Ask(Ask::Call(self.call(id?, timeout?)?))),
+            Type::Read => return Ok(Request::Ask(Ask::Query(id?, Query::State { seen: self.seen }, timeout?))),
+            Type::Page => return Ok(Request::Ask(Ask::Query(id?, Query::Page(self.range()), timeout?))),
+            Type::Follow => {
+                let (log, wait) = (required("log", self.log)?, self.wait.unwrap_or(false));
+                let follow = Follow { log, cursor: self.cursor, last: self.last, wait };
+                return Ok(Request::Ask(Ask::Query(id?, Query::Follow(follow), timeout?)));
+            }
+            Type::Abandon => return Ok(Request::Abandon(required("request", self.request)?)),
+            Type::Serve => {
+                return line.and(Ok(Request::Serve {
+                    proof: required("proof", self.proof)?,
+                    body: required("body", self.body)?,
+                }));
+            }
+            Type::Ran => {
+                let ended = match (self.outcome, self.code) {
+                    (Some(outcome), _) => Ok(outcome),
+                    (None, code) => {
+                        Err(Error::from_code(&required("outcome", code)?, self.message.unwrap_or_default()))
+                    }
+                };
+                return Ok(Request::Ran(required("run", self.run)?, ended));
+            }
+            Type::Entries => {
+                let (range, changed) = (self.range(), self.changes.unwrap_or_default());
+                let changed = range.checked().and_then(|span| changes(&span.of, changed));
+                Call::Entries(range, changed.map_err(|why| why.to_string())?)
+            }
             Type::Load => Call::Load,
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),
-            Type::Commit => Call::Commit(self.commit(id.clone()?)?),
+            Type::Commit => {
+                let draft = self.draft().map_err(|why| why.to_string())?;
+                let runs = self.runs.take().into_iter().flatten().map(|it| (it.run, it.outcome)).collect();
+                Call::Commit(self.commit(id.clone()?)?, draft, runs)
+            }
         };
         line.and(Ok(Request::Call(id?, epoch?, call)))
+    }
+
+    fn call(self, to: ObjectId, timeout: Duration) -> Result<MethodCall, String> {
+        let (method, args) = (required("method", self.method)?, required("args", self.args)?);
+        let (idempotency_key, holds, trace) = (self.idempotency_key, self.holds.unwrap_or(false), self.trace);
+        Ok(MethodCall { to, method, args, idempotency_key, timeout, holds, trace })
+    }
+
+    fn range(&mut self) -> Range {
+        Range {
+            log: self.log.take(),
+            map: self.map.take(),
+            only: self.only.take(),
+            after: self.after.take(),
+            before: self.before.take(),
+            reverse: self.reverse.unwrap_or(false),
+            limit: self.limit.unwrap_or(0),
+            keys_only: self.keys_only.unwrap_or(false),
+        }
+    }
+
+    fn draft(&mut self) -> Result<Draft, Error> {
+        let entries = self.entries.take().into_iter().flatten().map(|it| {
+            let of = entries::collection(it.log, it.map)?;
+            let changes = changes(&of, it.changes)?;
+            let highest = changes.last_key_value().and_then(|(place, _)| place.as_number()).unwrap_or(0);
+            if !(highest..=i64::MAX.cast_unsigned()).contains(&it.last) {
+                return Err(Error::InvalidField(format!("last: {}; expected {highest} or more", it.last)));
+            }
+            Ok(EntryChanges { of, last: it.last, changes })
+        });
+        let (sends, cancels) = (self.sends.take().unwrap_or_default(), self.cancels.take().unwrap_or_default());
+        Ok(Draft { entries: entries.collect::<Result<_, _>>()?, sends, cancels })
     }
 
     fn commit(self, id: ObjectId) -> Result<Commit, String> {
@@ -128,17 +271,21 @@ impl Fields {
         };
         match required("version", self.version)? {
             version if version >= i64::MAX.cast_unsigned() => Err(format!("version: {version} is too large")),
-            version => Ok(Commit { id, version, change, result }),
+            version => Ok(Commit { id, version, change, result, effects: None }),
         }
     }
 }
 
+fn changes(of: &Collection, list: ChangeList) -> Result<Changes, Error> {
+    list.into_iter().map(|(position, value)| Ok((position.place("changes", of)?, value))).collect()
+}
+
 /// The answer to a `load`.
-pub(super) fn object(to: u64, Row { version, state, alarm }: Row) -> Reply {
+pub(super) fn object(to: u64, Row { version, state, alarm, logs }: Row) -> Reply {
     let (json, bytes) = match state {
         Some(Encoded::Json(json)) => (Some(json), None),
         Some(Encoded::Bytes(bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),
         None => (None, None),
     };
-    Reply::Object { to, version, json, bytes, alarm }
+    Reply::Object { to, version, json, bytes, alarm, logs }
 }

@@ -3,11 +3,14 @@
 use super::drops::CacheDrop;
 use super::order::Order;
 use super::protocol::{self, Call, MAX_LINE, Request};
+use super::runs::Lines;
+use crate::calls::{Asks, refusal, send};
 use crate::connection::Connection;
 use crate::protocol::Reply;
 use futures::FutureExt;
-use futures::future::OptionFuture;
-use leasehold_objects_storage::{AnyShards, Due, Ending, Error, ObjectId, Row, Storage};
+use futures::future::{BoxFuture, OptionFuture};
+use leasehold_objects_calls::{Calls, Runner};
+use leasehold_objects_storage::{AnyShards, Due, Ending, Error, ObjectId, Storage};
 use leasehold_shards::Lease;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::net::UnixStream;
@@ -18,8 +21,19 @@ use tokio::task::JoinSet;
 const MAX_REQUESTS: usize = 16_384;
 const MAX_KINDS: usize = 1024;
 
+/// A connection that has said its hello.
+pub(super) struct Arrival {
+    pub stream: UnixStream,
+    /// The answer to that.
+    pub hello: Reply,
+    /// Whether the application runs methods.
+    pub runs: bool,
+}
+
 pub(super) struct Server {
     storage: Arc<Storage>,
+    calls: Arc<Calls>,
+    asks: Asks,
     shards: AnyShards,
     order: Order,
     connection: Option<Connection>,
@@ -62,10 +76,21 @@ impl Alarms {
 
 impl Server {
     pub fn new(storage: Arc<Storage>, shards: AnyShards) -> Self {
-        Self { storage, shards, order: Order::default(), connection: None, alarms: Alarms::new(), cache_drop: None }
+        let calls = Calls::start(&storage, &shards);
+        let asks = Asks::new(calls.client().clone());
+        Self {
+            storage,
+            calls,
+            asks,
+            shards,
+            order: Order::default(),
+            connection: None,
+            alarms: Alarms::new(),
+            cache_drop: None,
+        }
     }
 
-    pub async fn run(mut self, mut arriving: mpsc::Receiver<(UnixStream, Reply)>) {
+    pub async fn run(mut self, mut arriving: mpsc::Receiver<Arrival>) {
         let mut restores = self.storage.restores();
         loop {
             let overdue = OptionFuture::from(self.cache_drop.as_ref().map(CacheDrop::overdue));
@@ -73,12 +98,13 @@ impl Server {
             tokio::select! {
                 biased;
                 arrived = arriving.recv() => match arrived {
-                    Some((stream, hello)) => self.connect(stream, hello),
+                    Some(arrival) => self.connect(arrival),
                     None => return,
                 },
                 Ok(()) = restores.changed() => self.ask_to_drop_cache(*restores.borrow()),
                 Some(()) = overdue => self.cache_drop.take().into_iter().for_each(CacheDrop::enforce),
                 Some(()) = self.order.forget_next() => {}
+                Some(()) = self.asks.forget_next() => {}
                 Some(due) = self.alarms.due.1.recv() => self.offer(due),
                 Some(line) = line => match line {
                     Some(Ok(line)) => self.read(&line),
@@ -90,7 +116,7 @@ impl Server {
     }
 
     /// No further line of the previous connection is read, so none overtakes a line of this one.
-    fn connect(&mut self, stream: UnixStream, hello: Reply) {
+    fn connect(&mut self, Arrival { stream, hello, runs }: Arrival) {
         self.disconnect();
         match tokio::net::UnixStream::from_std(stream) {
             Ok(stream) => self.connection = Some(Connection::new(stream)),
@@ -98,6 +124,9 @@ impl Server {
         }
         self.send(hello);
         self.send_cache_drop();
+        let lines =
+            |connection: &Connection| Arc::new(Lines { replies: connection.replies(), runs }) as Arc<dyn Runner>;
+        self.calls.set_runner(self.connection.as_ref().map(lines));
     }
 
     fn ask_to_drop_cache(&mut self, number: u64) {
@@ -113,6 +142,8 @@ impl Server {
 
     fn disconnect(&mut self) -> Option<Connection> {
         self.alarms = Alarms::new();
+        self.asks.abandon_all();
+        self.calls.set_runner(None);
         self.connection.take()
     }
 
@@ -138,11 +169,28 @@ impl Server {
 
     fn read(&mut self, line: &[u8]) {
         let (line, request) = protocol::parse(line);
+        let to = line.unwrap_or_default();
         let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
-            Request::Call(id, epoch, call) => self.begin(line.unwrap_or_default(), id, epoch, call),
+            Request::Call(id, epoch, call) => self.begin(to, id, epoch, call),
             Request::Alarms { kind, max } => self.alarms.subscribe(&self.storage, kind, max),
             Request::CacheDropped(number) => {
                 self.cache_drop.take_if(|asked| asked.is_confirmed_by(number));
+                Ok(())
+            }
+            Request::Ask(ask) => self.asks.begin(to, ask, self.replies()),
+            Request::Abandon(line) => {
+                self.asks.abandon(line);
+                Ok(())
+            }
+            Request::Serve { proof, body } => {
+                let (calls, replies) = (Arc::clone(&self.calls), self.replies());
+                self.asks.spawn(async move {
+                    let (status, body) = calls.serve(&proof, body.as_bytes()).await;
+                    send(replies.as_ref(), Reply::Served { to, status: status.as_u16(), body });
+                })
+            }
+            Request::Ran(run, ended) => {
+                self.calls.ran(run, ended);
                 Ok(())
             }
             Request::Unknown => Ok(()),
@@ -164,39 +212,46 @@ impl Server {
         let shard = self.shards.shard_of(&id.key);
         let not_held = || Error::TurnCancelled(format!("this holder does not have shard {shard} at epoch {epoch}"));
         let lease = self.shards.lease(shard).filter(|lease| lease.epoch() == epoch).ok_or_else(not_held)?;
-        let answer = answer(Arc::clone(&self.storage), lease, to, id.clone(), call);
-        let replies = self.connection.as_ref().map(Connection::replies);
+        let (answer, replies) = (self.answer(lease, to, id.clone(), call)?, self.replies());
         self.order.run(id, async move {
             let reply = answer.await.unwrap_or_else(|error| refusal(to, &error));
             // An application that gets no answer takes a commit's outcome for unknown.
-            replies.and_then(|replies| replies.upgrade()?.try_send(reply).ok());
+            send(replies.as_ref(), reply);
         });
         Ok(())
     }
-}
 
-/// The deadline counts from this call, so it includes the wait for the object's earlier requests.
-fn answer(
-    storage: Arc<Storage>,
-    lease: Lease,
-    to: u64,
-    id: ObjectId,
-    call: Call,
-) -> impl Future<Output = Result<Reply, Error>> {
-    let deadline = storage.deadline();
-    async move {
+    fn replies(&self) -> Option<mpsc::WeakSender<Reply>> {
+        self.connection.as_ref().map(Connection::replies)
+    }
+
+    /// The deadline counts from this call, so it includes the wait for the object's earlier requests.
+    fn answer(
+        &self,
+        lease: Lease,
+        to: u64,
+        id: ObjectId,
+        call: Call,
+    ) -> Result<BoxFuture<'static, Result<Reply, Error>>, Error> {
+        let (storage, deadline) = (Arc::clone(&self.storage), self.storage.deadline());
         Ok(match call {
-            Call::Load => protocol::object(to, storage.load(&lease, &id, deadline).await?),
-            Call::Result(key) => Reply::Result { to, result: storage.result(&lease, &id, &key, deadline).await? },
-            Call::Commit(commit) => {
-                storage.commit(&lease, &commit, deadline).await?;
-                let before = Row { version: commit.version, ..Row::default() };
-                Reply::Committed { to, version: commit.change.applied_to(&before).version }
+            Call::Load => async move { Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?)) }.boxed(),
+            Call::Result(key) => {
+                async move { Ok(Reply::Result { to, result: storage.result(&lease, &id, &key, deadline).await? }) }
+                    .boxed()
+            }
+            Call::Entries(range, changes) => async move {
+                Ok(Reply::Entries { to, entries: storage.entries((&lease, &id), &range, &changes, deadline).await? })
+            }
+            .boxed(),
+            Call::Commit(commit, draft, runs) => {
+                let (commit, calls) = (self.calls.prepare(commit, draft, runs)?, Arc::clone(&self.calls));
+                async move {
+                    calls.commit(&lease, &commit, deadline).await?;
+                    Ok(Reply::Committed { to, version: commit.version_after() })
+                }
+                .boxed()
             }
         })
     }
-}
-
-fn refusal(to: u64, error: &Error) -> Reply {
-    Reply::refusal(to, error.code(), error.to_string())
 }

@@ -7,7 +7,7 @@
 use super::due::{self, Due};
 use super::marks::Marks;
 use super::{Storage, shard};
-use crate::{Error, limits, lock};
+use crate::{Error, Timetable, limits, lock};
 use futures::FutureExt;
 use leasehold_persistence::objects::marks::Work;
 use leasehold_persistence::objects::{Alarm, Error as StoreError};
@@ -43,8 +43,7 @@ pub(super) struct Schedule {
 #[derive(Default)]
 struct Times {
     /// When to read each shard. None of its alarms is due earlier, except those that run.
-    by_shard: BTreeMap<u32, i64>,
-    by_time: BTreeSet<(i64, u32)>,
+    reads: Timetable,
     /// The keys whose alarms run, by shard and epoch.
     running: BTreeMap<(u32, u64), BTreeSet<Arc<str>>>,
     is_reading: bool,
@@ -88,31 +87,15 @@ impl Drop for Slot {
         if times.running.get_mut(&self.place).is_some_and(|keys| keys.remove(&self.key) && keys.is_empty()) {
             times.running.remove(&self.place);
         }
-        times.note(self.place.0, self.storage.now_ms());
+        times.reads.note(self.place.0, self.storage.now_ms());
         self.permit = None;
         self.schedule.changed.notify_one();
     }
 }
 
-impl Times {
-    /// Has `shard` read at `at`, unless it is read earlier anyway. Returns whether that is news.
-    fn note(&mut self, shard: u32, at: i64) -> bool {
-        let is_earlier = self.by_shard.get(&shard).is_none_or(|known| at < *known);
-        if is_earlier {
-            self.by_shard.insert(shard, at).map(|known| self.by_time.remove(&(known, shard)));
-            self.by_time.insert((at, shard));
-        }
-        is_earlier
-    }
-
-    fn first(&self) -> i64 {
-        self.by_time.first().map_or(i64::MAX, |(at, _)| *at)
-    }
-}
-
 impl Schedule {
     fn note(&self, shard: u32, at: i64) {
-        if lock(&self.times).note(shard, at) {
+        if lock(&self.times).reads.note(shard, at) {
             self.changed.notify_one();
         }
     }
@@ -121,7 +104,7 @@ impl Schedule {
         let backlog = storage.metrics.add_alarms(&self.kind);
         let (mut failures, mut latest_next, mut latest_from) = (0_u32, false, Instant::now());
         loop {
-            let wait_ms = lock(&self.times).first().saturating_sub(storage.now_ms());
+            let wait_ms = lock(&self.times).reads.first().saturating_sub(storage.now_ms());
             backlog.set(-(wait_ms.min(0) / 1000));
             if wait_ms > 0 || self.slots.available_permits() == 0 {
                 let wait_ms = if wait_ms > 0 { wait_ms.min(LONGEST_SLEEP_MS) } else { LONGEST_SLEEP_MS };
@@ -158,10 +141,8 @@ impl Schedule {
     fn take_due_shards(&self, storage: &Storage, most: usize) -> (Vec<Lease>, Vec<i64>) {
         let (mut times, mut taken, now) = (lock(&self.times), Vec::new(), storage.now_ms());
         while taken.len() < most
-            && times.first() <= now
-            && let Some((since, shard)) = times.by_time.pop_first()
+            && let Some((since, shard)) = times.reads.take_due(now)
         {
-            times.by_shard.remove(&shard);
             taken.extend(storage.served(shard).map(|lease| (lease, since)));
         }
         taken.into_iter().unzip()
@@ -202,7 +183,7 @@ impl Schedule {
     /// Gives the free slots to the alarms that fell due last, in any shard. The shards keep their times.
     async fn read_latest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
         let (free, now) = (self.slots.available_permits(), storage.now_ms());
-        let behind = Vec::from_iter(lock(&self.times).by_time.range(..=(now, u32::MAX)).map(|(_, shard)| *shard));
+        let behind = Vec::from_iter(lock(&self.times).reads.due(now));
         let leases = Vec::from_iter(behind.into_iter().filter_map(|shard| storage.served(shard)));
         let Some(share) = free.checked_div(leases.len()).map(|it| it.clamp(1, MAX_SHARE)) else {
             return Ok(Vec::new());
@@ -248,8 +229,7 @@ impl Storage {
         let slots = Arc::new(Semaphore::new(max as usize));
         let schedule = Arc::new(Schedule { kind: kind.into(), slots, times: Mutex::default(), changed: Notify::new() });
         lock(&self.schedules).push(Arc::downgrade(&schedule));
-        let shards = Vec::from_iter(lock(&self.shards).keys().map(|(shard, _)| *shard));
-        shards.into_iter().for_each(|shard| schedule.note(shard, self.now_ms()));
+        self.held().into_iter().for_each(|shard| schedule.note(shard, self.now_ms()));
         Ok(schedule.run(Arc::clone(self), begin))
     }
 
@@ -261,8 +241,9 @@ impl Storage {
         (shard.is_loaded.load(Ordering::Acquire) && shard.fence().is_some() && !is_ending).then(|| shard.lease.clone())
     }
 
-    /// Has the alarms of `shard` read now.
-    pub fn look_for_alarms(&self, shard: u32) {
+    /// Has the alarms, messages and timers of `shard` read now.
+    pub fn look_for_work(&self, shard: u32) {
+        self.observer.get().inspect(|observer| observer(shard));
         self.schedules().iter().for_each(|schedule| schedule.note(shard, self.now_ms()));
     }
 
@@ -272,7 +253,8 @@ impl Storage {
 
     /// Whether an alarm runs, or may be due.
     pub fn has_due_alarms(&self) -> bool {
-        let is_busy = |times: &Times| times.is_reading || !times.running.is_empty() || times.first() <= self.now_ms();
+        let is_busy =
+            |times: &Times| times.is_reading || !times.running.is_empty() || times.reads.first() <= self.now_ms();
         self.schedules().iter().any(|schedule| is_busy(&lock(&schedule.times)))
     }
 

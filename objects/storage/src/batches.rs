@@ -1,7 +1,7 @@
 //! Gathers calls of one sort into batches, and gives them to the store one after the other.
 
 use futures::future::BoxFuture;
-use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Write, Written};
+use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Wanted, Write, Written};
 use leasehold_persistence::queue::{self, BatchLimits, KeyHash, Queue, Queued, Submitter};
 use leasehold_shards::Lease;
 use std::sync::{Arc, OnceLock};
@@ -18,8 +18,6 @@ pub(super) type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
 /// What the store takes in batches.
 pub(super) trait Call: Send + Sync + 'static {
     type Answer: Send;
-    /// Whether it is dropped once its lease is over.
-    const NEEDS_LEASE: bool = true;
 
     /// A batch has one call of each key at most.
     fn key(&self) -> KeyHash;
@@ -47,7 +45,11 @@ impl Call for Read {
     type Answer = Found;
 
     fn key(&self) -> KeyHash {
-        queue::hash(self.idempotency_key.as_ref().unwrap_or(&self.id.kind)) ^ queue::hash(&self.id.key)
+        let name = match &self.wanted {
+            Wanted::Row => &self.id.kind,
+            Wanted::Result(name) | Wanted::Outcome(name) => name,
+        };
+        queue::hash(name) ^ queue::hash(&self.id.key)
     }
 
     fn bytes(&self) -> usize {
@@ -82,7 +84,7 @@ impl Call for Write {
 
 struct Job<C: Call> {
     call: C,
-    lease: Lease,
+    lease: Option<Lease>,
     /// Whether it goes to the store. The batch and the caller's deadline race to set this.
     is_sent: Arc<OnceLock<bool>>,
     reply: oneshot::Sender<Result<C::Answer, Error>>,
@@ -108,10 +110,10 @@ impl<C: Call> Batches<C> {
         Self(jobs)
     }
 
-    /// A call is not sent after its deadline or its lease.
-    pub async fn call(&self, call: C, lease: &Lease, deadline: Instant) -> Result<C::Answer, Error> {
+    /// A call is not sent after its deadline, or after the end of `lease`.
+    pub async fn call(&self, call: C, lease: Option<&Lease>, deadline: Instant) -> Result<C::Answer, Error> {
         let (is_sent, (reply, answer)) = (Arc::new(OnceLock::new()), oneshot::channel());
-        let job = Job { call, lease: lease.clone(), is_sent: Arc::clone(&is_sent), reply };
+        let job = Job { call, lease: lease.cloned(), is_sent: Arc::clone(&is_sent), reply };
         let answer = async { if self.0.send(job).await { answer.await.ok() } else { None } };
         match timeout_at(deadline, answer).await {
             Ok(Some(answer)) => answer,
@@ -124,7 +126,8 @@ impl<C: Call> Batches<C> {
 async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queue: Queue<Job<C>>) {
     let mut is_failing = false;
     while let Some(mut batch) = queue.next_batch().await {
-        let is_wanted = |job: &Job<C>| !(job.reply.is_closed() || C::NEEDS_LEASE && job.lease.valid_for().is_zero());
+        let is_wanted =
+            |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
         batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
         let mut parts = vec![batch];
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {

@@ -84,6 +84,12 @@ impl Database {
         Self { store, settings: Settings::new(String::new()), looks_for_restores: false }
     }
 
+    /// The store itself, for work that needs no shard.
+    #[must_use]
+    pub const fn store(&self) -> &Arc<dyn ObjectStore> {
+        &self.store
+    }
+
     /// The settings with which it was reached.
     #[must_use]
     pub const fn settings(&self) -> &Settings {

@@ -64,7 +64,7 @@ impl Due {
         storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
         let until = storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000);
         let change = Change::Postpone { until, failures: (self.failures + 1).min(i32::MAX.cast_unsigned()) };
-        let commit = Commit { id: self.id.clone(), version: 0, change, result: None };
+        let commit = Commit::new(self.id.clone(), 0, change);
         match storage.write(&self.lease, &commit, storage.deadline()).await {
             Ok(()) | Err(Error::TurnCancelled(_)) => {}
             Err(error) => {

@@ -36,12 +36,80 @@ pub enum Error {
     /// A state, result or alarm is too large, or cannot be encoded or decoded.
     #[error("{0}")]
     InvalidState(String),
-    /// A turn was begun inside another.
-    #[error("a turn cannot open an object; call the other key through the gateway after the block, or use an outbox")]
+    /// A turn or a call was begun inside a turn.
+    #[error("a turn cannot open or call an object; use `send`, or call it after the block")]
     NestedTurn,
+    /// Too many messages of this object wait for one receiver.
+    #[error("{0}")]
+    BacklogFull(String),
+    /// The owner's release lacks the kind or the method, or serves no calls.
+    #[error("{0}")]
+    UnknownMethod(String),
+    /// The arguments do not fit the method, or are too large.
+    #[error("{0}")]
+    InvalidArgument(String),
+    /// No owner has run the call before its deadline.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The caller does not have the namespace's secret.
+    #[error("{0}")]
+    BadSecret(String),
+    /// A method has refused on purpose. A message that it refuses is consumed.
+    #[error("{message}")]
+    Rejected {
+        /// The method's own name for the reason.
+        code: String,
+        /// For people.
+        message: String,
+    },
+    /// A method has failed with an error of its own.
+    #[error("the method failed: {name}: {message}")]
+    MethodError {
+        /// The error's type.
+        name: String,
+        /// Its text.
+        message: String,
+    },
+    /// A follower cannot go on from its cursor.
+    #[error("{1}")]
+    CursorLost(CursorLoss, String),
+}
+
+/// Why a follower cannot go on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CursorLoss {
+    /// The object was deleted.
+    ObjectDeleted,
+    /// Entries that it has not seen were removed.
+    LogTrimmed,
+    /// The database has gone back, and lost entries that it has seen.
+    LogRewound,
 }
 
 impl Error {
+    /// The error that another process has sent as its [`code`](Self::code) and its text.
+    ///
+    /// A code that says "not here" or "not now", and one that this build does not know, gives [`Self::Unreachable`].
+    #[must_use]
+    pub fn from_code(code: &str, why: String) -> Self {
+        match code {
+            "OVERLOADED" => Self::Overloaded(why),
+            "STORE_UNAVAILABLE" => Self::StoreUnavailable(why),
+            "OUTCOME_UNKNOWN" => Self::OutcomeUnknown(why),
+            "INVALID_FIELD" => Self::InvalidField(why),
+            "INVALID_STATE" | "UNSUPPORTED" => Self::InvalidState(why),
+            "BACKLOG_FULL" => Self::BacklogFull(why),
+            "UNKNOWN_METHOD" => Self::UnknownMethod(why),
+            "INVALID_ARGUMENT" => Self::InvalidArgument(why),
+            "BAD_SECRET" => Self::BadSecret(why),
+            "OBJECT_DELETED" => Self::CursorLost(CursorLoss::ObjectDeleted, why),
+            "LOG_TRIMMED" => Self::CursorLost(CursorLoss::LogTrimmed, why),
+            "LOG_REWOUND" => Self::CursorLost(CursorLoss::LogRewound, why),
+            _ => Self::Unreachable(why),
+        }
+    }
+
     /// The machine-readable reason, as listed in `docs/build/objects.md`.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -65,6 +133,16 @@ impl Error {
             Self::InvalidField(_) => ("INVALID_FIELD", StatusCode::BAD_REQUEST),
             Self::InvalidState(_) => ("INVALID_STATE", StatusCode::INTERNAL_SERVER_ERROR),
             Self::NestedTurn => ("NESTED_TURN", StatusCode::INTERNAL_SERVER_ERROR),
+            Self::BacklogFull(_) => ("BACKLOG_FULL", StatusCode::TOO_MANY_REQUESTS),
+            Self::UnknownMethod(_) => ("UNKNOWN_METHOD", StatusCode::NOT_IMPLEMENTED),
+            Self::InvalidArgument(_) => ("INVALID_ARGUMENT", StatusCode::BAD_REQUEST),
+            Self::Unreachable(_) => ("UNREACHABLE", StatusCode::SERVICE_UNAVAILABLE),
+            Self::BadSecret(_) => ("BAD_SECRET", StatusCode::INTERNAL_SERVER_ERROR),
+            Self::Rejected { .. } => ("REJECTED", StatusCode::UNPROCESSABLE_ENTITY),
+            Self::MethodError { .. } => ("METHOD_ERROR", StatusCode::INTERNAL_SERVER_ERROR),
+            Self::CursorLost(CursorLoss::ObjectDeleted, _) => ("OBJECT_DELETED", StatusCode::GONE),
+            Self::CursorLost(CursorLoss::LogTrimmed, _) => ("LOG_TRIMMED", StatusCode::GONE),
+            Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
         }
     }
 }
@@ -84,12 +162,27 @@ impl<B: From<String>> From<Error> for Response<B> {
             Error::OutcomeUnknown(_) => unknown_response("a commit got no answer"),
             Error::StoreUnavailable(_) => problem("the database is unavailable, and nothing was stored; try again"),
             Error::Overloaded(why) | Error::VersionConflict(why) | Error::InvalidField(why) => problem(why),
+            Error::InvalidArgument(why) | Error::CursorLost(_, why) => problem(why),
+            Error::Rejected { code, message } => {
+                problem_response(error.status(), error.code(), message, serde_json::json!({ "code": code }))
+            }
+            Error::BacklogFull(_) | Error::Unreachable(_) | Error::UnknownMethod(_) | Error::BadSecret(_) => {
+                tracing::warn!(%error, "a call or a turn was refused");
+                problem("nothing was stored; see the service's log")
+            }
+            Error::MethodError { .. } => {
+                tracing::error!(%error, "a call failed");
+                problem("a method failed; see the service's log")
+            }
             Error::InvalidState(_) | Error::NestedTurn => {
                 tracing::error!(%error, "a turn failed");
                 problem(&error.to_string())
             }
         };
-        if matches!(error, Error::Overloaded(_) | Error::StoreUnavailable(_)) {
+        if matches!(
+            error,
+            Error::Overloaded(_) | Error::StoreUnavailable(_) | Error::BacklogFull(_) | Error::Unreachable(_)
+        ) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
         }
         response.map(B::from)

@@ -15,27 +15,34 @@
 mod alarms;
 mod batches;
 mod connect;
+mod draft;
 mod due;
+pub mod entries;
 pub mod error;
 pub mod limits;
 mod marks;
+mod messages;
 mod metrics;
 mod request;
 mod restores;
 mod shard;
 mod slow;
+mod timetable;
 
 pub use connect::{Database, Settings};
+pub use draft::{Draft, Outgoing, random_id};
 pub use due::Due;
 pub use error::Error;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row};
-pub use marks::Ending;
+pub use marks::{Ending, MessageMark, RETRIED};
+pub use timetable::Timetable;
 
 use alarms::Schedule;
 use batches::Batches;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use leasehold_actors::extension::Membership;
-use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Write};
+use leasehold_persistence::objects::entries::PageRead;
+use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Wanted, Write};
 use leasehold_shards::{Lease, NotMine};
 use metrics::StorageMetrics;
 use request::Request;
@@ -43,13 +50,13 @@ use restores::Restores;
 use shard::Shard;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-const REMOVE_EVERY: Duration = Duration::from_secs(60);
-const REMOVED_AT_ONCE: u32 = 1000;
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEPT_AT_ONCE: u32 = 1000;
 
 /// The shards of a process, without the type of its handler.
 pub type AnyShards = Box<dyn Membership<Lease, NotMine>>;
@@ -63,10 +70,14 @@ pub struct Storage {
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
     acquisitions: Batches<Fence>,
     reads: Batches<Read>,
+    pages: Batches<PageRead>,
     writes: Batches<Write>,
+    messages: messages::Calls,
     /// What is left of [`request::MAX_BYTES`].
     room: Semaphore,
     schedules: Mutex<Vec<Weak<Schedule>>>,
+    /// Hears of each shard whose messages and timers must be read.
+    observer: OnceLock<Box<dyn Fn(u32) + Send + Sync>>,
     marks: marks::Shared,
     /// What is left of [`slow::MAX_NAMED`].
     slow_names: Semaphore,
@@ -81,7 +92,10 @@ impl Storage {
         let storage = Arc::new(Self {
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),
+            pages: Batches::start(&store, &namespace),
             writes: Batches::start(&store, &namespace),
+            messages: messages::Calls::start(&store, &namespace),
+            observer: OnceLock::new(),
             marks: marks::Shared::start(&store, &namespace),
             slow_names: Semaphore::new(slow::MAX_NAMED),
             store,
@@ -96,16 +110,18 @@ impl Storage {
         });
         let (own, loaded) = (Arc::clone(&storage), shards.loaded());
         tokio::spawn(async move {
-            let own = &own;
+            let (own, is_full) = (&own, |removed| removed == u64::from(SWEPT_AT_ONCE));
             let serve = |lease: Lease| {
                 own.shard(&lease).is_loaded.store(true, Ordering::Release);
-                own.look_for_alarms(lease.shard());
+                own.look_for_work(lease.shard());
                 std::future::ready(())
             };
             tokio::select! {
                 () = loaded.for_each(serve) => {}
-                () = remove_expired("results of objects", |limit| own.store.remove_expired_results(limit)) => {}
-                () = remove_expired("crash marks", |limit| own.remove_expired_marks(limit)) => {}
+                () = sweep("expired results of objects", || own.store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("expired outcomes of calls", || own.store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("expired crash marks", || own.remove_expired_marks(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("entries of deleted objects", || own.store.remove_ended_lives(SWEPT_AT_ONCE)) => {}
             }
         });
         storage
@@ -115,6 +131,26 @@ impl Storage {
     #[must_use]
     pub const fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// The store, and the namespace in it.
+    #[must_use]
+    pub const fn store(&self) -> (&Arc<dyn ObjectStore>, &Arc<str>) {
+        (&self.store, &self.namespace)
+    }
+
+    /// Has `observer` called with each shard whose messages and timers must be read: it was acquired, or the database has
+    /// gone back.
+    ///
+    /// # Panics
+    /// At the second call.
+    pub fn observe(&self, observer: impl Fn(u32) + Send + Sync + 'static) {
+        assert!(self.observer.set(Box::new(observer)).is_ok(), "a storage has one observer");
+    }
+
+    /// The shards that this process holds.
+    pub fn held(&self) -> Vec<u32> {
+        lock(&self.shards).keys().map(|(shard, _)| *shard).collect()
     }
 
     /// The deadline of a request that is made now.
@@ -130,10 +166,10 @@ impl Storage {
     pub async fn load(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
         limits::check_keys(id, None)?;
         let (mut request, mut restores) = (Request::new(self, lease, id, 0, deadline)?, self.restores());
-        let mut row = request.read(None).await?;
+        let mut row = request.read(Wanted::Row).await?;
         // A row that was on its way may be from before the restore.
         while restores.borrow_and_update().has_changed() {
-            row = request.read(None).await?;
+            row = request.read(Wanted::Row).await?;
         }
         self.metrics.loads.inc();
         Ok(row)
@@ -148,7 +184,28 @@ impl Storage {
         deadline: Instant,
     ) -> Result<Option<Arc<str>>, Error> {
         limits::check_keys(id, Some(idempotency_key))?;
-        let row = Request::new(self, lease, id, 0, deadline)?.read(Some(idempotency_key.into())).await?;
+        self.stored_json(lease, id, Wanted::Result(idempotency_key.into()), deadline).await
+    }
+
+    /// Reads the outcome that is stored for the call with the id `call`, as JSON text.
+    pub async fn outcome(
+        self: &Arc<Self>,
+        lease: &Lease,
+        id: &ObjectId,
+        call: &Arc<str>,
+        deadline: Instant,
+    ) -> Result<Option<Arc<str>>, Error> {
+        self.stored_json(lease, id, Wanted::Outcome(call.clone()), deadline).await
+    }
+
+    async fn stored_json(
+        self: &Arc<Self>,
+        lease: &Lease,
+        id: &ObjectId,
+        wanted: Wanted,
+        deadline: Instant,
+    ) -> Result<Option<Arc<str>>, Error> {
+        let row = Request::new(self, lease, id, 0, deadline)?.read(wanted).await?;
         Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
     }
 
@@ -194,7 +251,7 @@ impl Storage {
     fn shard(self: &Arc<Self>, lease: &Lease) -> Arc<Shard> {
         let place = (lease.shard(), lease.epoch());
         let start = || {
-            let shard = Arc::new(Shard::new(lease));
+            let shard = Arc::new(Shard::new(lease, self.now_ms()));
             let (storage, own) = (Arc::clone(self), Arc::clone(&shard));
             tokio::spawn(async move {
                 own.keep_acquired(&storage).await;
@@ -207,17 +264,17 @@ impl Storage {
     }
 }
 
-/// Keeps removing rows of one sort that have expired (K6). It does not return.
-async fn remove_expired<F: Future<Output = Result<u64, StoreError>>>(rows: &str, remove: impl Fn(u32) -> F) {
+/// Keeps removing rows of one sort. `remove` says whether more may be left. It does not return.
+async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, remove: impl Fn() -> F) {
     loop {
         let began = Instant::now();
-        let pause = match remove(REMOVED_AT_ONCE).await {
-            // There are more. The pause leaves the database to commits for half of the time.
-            Ok(removed) if removed == u64::from(REMOVED_AT_ONCE) => began.elapsed(),
-            Ok(_) => REMOVE_EVERY,
+        let pause = match remove().await {
+            // The pause leaves the database to commits for half of the time.
+            Ok(true) => began.elapsed(),
+            Ok(false) => SWEEP_EVERY,
             Err(error) => {
-                tracing::warn!(%error, "expired {rows} stay for now");
-                REMOVE_EVERY
+                tracing::warn!(%error, "{rows} stay for now");
+                SWEEP_EVERY
             }
         };
         sleep(pause).await;

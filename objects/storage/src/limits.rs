@@ -1,18 +1,41 @@
 //! What may be stored. Names and keys together fit into one entry of a PostgreSQL index.
 
 use crate::Error;
+use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId};
 use serde::de::IgnoredAny;
 
 pub(crate) const MAX_STATE_BYTES: usize = 4 << 20;
-const MAX_RESULT_BYTES: usize = 1 << 20;
+/// Of a result, of the arguments of a call, and of an entry.
+pub const MAX_VALUE_BYTES: usize = 1 << 20;
+/// A result, and the text around it.
+const MAX_OUTCOME_BYTES: usize = MAX_VALUE_BYTES + 64;
+/// The entries that one commit puts or deletes.
+pub const MAX_ENTRY_CHANGES: usize = 10_000;
+/// The messages that one commit sends, and the timers that it sets or cancels.
+pub const MAX_SENDS: usize = 1000;
+/// The keys, values and arguments of both.
+pub const MAX_DRAFT_BYTES: usize = 4 << 20;
+/// The logs of one object.
+pub const MAX_LOGS: usize = 100;
+/// The entries of a page.
+pub const MAX_PAGE_ENTRIES: u32 = 1000;
+pub(crate) const MAX_PAGE_BYTES: usize = 4 << 20;
+/// The messages of one pair.
+pub const MAX_BACKLOG: u32 = 1000;
+/// The same for turns of messages and timers, so that two full pairs cannot block each other.
+pub(crate) const MAX_SPARE_BACKLOG: u32 = 10 * MAX_BACKLOG;
 const MAX_NAME_BYTES: usize = 128;
-const MAX_KEY_BYTES: usize = 1024;
+/// Of an object, and in a map.
+pub const MAX_KEY_BYTES: usize = 1024;
 const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
+/// The name of a timer.
+pub const MAX_TIMER_NAME_BYTES: usize = 256;
+const MAX_TRACE_BYTES: usize = 256;
 /// The end of the year 9999.
-const LATEST_ALARM_MS: i64 = 253_402_300_799_999;
+const LATEST_MS: i64 = 253_402_300_799_999;
 
-/// Checks a kind or a namespace.
+/// Checks the name of a kind, a namespace, a method, a log or a map.
 pub fn check_name(field: &str, name: &str) -> Result<(), Error> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_allowed) {
@@ -23,36 +46,71 @@ pub fn check_name(field: &str, name: &str) -> Result<(), Error> {
 
 /// Checks an object's kind and key, and the idempotency key of its turn.
 pub fn check_keys(id: &ObjectId, idempotency_key: Option<&str>) -> Result<(), Error> {
-    let check = |field: &str, key: &str, most: usize| match key.len() {
-        bytes if bytes == 0 || bytes > most => Err(format!("{field}: it has {bytes} bytes; expected 1 to {most}")),
-        _ if key.contains('\0') => Err(format!("{field}: it has a NUL character, which the database cannot hold")),
-        _ => Ok(()),
-    };
     check_name("kind", &id.kind)?;
-    let once = idempotency_key.map_or(Ok(()), |key| check("idempotency_key", key, MAX_IDEMPOTENCY_KEY_BYTES));
-    check("key", &id.key, MAX_KEY_BYTES).and(once).map_err(Error::InvalidField)
+    check_text("key", &id.key, MAX_KEY_BYTES)?;
+    idempotency_key.map_or(Ok(()), |key| check_text("idempotency_key", key, MAX_IDEMPOTENCY_KEY_BYTES))
 }
 
-/// Checks the state, result and alarm.
+/// Checks a key of any sort.
+pub fn check_text(field: &str, text: &str, most: usize) -> Result<(), Error> {
+    Err(Error::InvalidField(match text.len() {
+        bytes if bytes == 0 || bytes > most => format!("{field}: it has {bytes} bytes; expected 1 to {most}"),
+        _ if text.contains('\0') => format!("{field}: it has a NUL character, which the database cannot hold"),
+        _ => return Ok(()),
+    }))
+}
+
+/// Checks what a call and a message have in common.
+pub fn check_call(to: &ObjectId, method: &str, args: &str, trace: Option<&str>) -> Result<(), Error> {
+    check_keys(to, None)?;
+    check_name("method", method)?;
+    trace.map_or(Ok(()), |trace| check_text("trace", trace, MAX_TRACE_BYTES))?;
+    check_json("args", args, MAX_VALUE_BYTES).map_err(Error::InvalidArgument)?;
+    args.starts_with('[').then_some(()).ok_or_else(|| Error::InvalidArgument("args: expected a JSON array".to_owned()))
+}
+
+/// Checks the state, result, alarm and effects.
 pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
     if commit.version == 0 && matches!(commit.change, Change::Save { state: None, .. }) {
         return Err("state: a new object needs one".to_owned());
     }
-    if commit.change.alarm().flatten().is_some_and(|at| !(0..=LATEST_ALARM_MS).contains(&at)) {
+    if commit.change.alarm().flatten().is_some_and(|at| !(0..=LATEST_MS).contains(&at)) {
         return Err("alarm: expected a time in the years 1970 to 9999".to_owned());
     }
     if let Some((_, result)) = &commit.result {
-        check_value("result", &Encoded::Json(result.clone()), MAX_RESULT_BYTES)?;
+        check_json("result", result, MAX_VALUE_BYTES)?;
     }
-    commit.change.state().map_or(Ok(()), |state| check_value("state", state, MAX_STATE_BYTES))
+    if let Some(effects) = &commit.effects {
+        check_effects(commit, effects)?;
+    }
+    match commit.change.state() {
+        Some(Encoded::Json(text)) => check_json("state", text, MAX_STATE_BYTES),
+        Some(Encoded::Bytes(bytes)) => check_size("state", bytes.len(), MAX_STATE_BYTES),
+        None => Ok(()),
+    }
 }
 
-fn check_value(field: &str, value: &Encoded, most: usize) -> Result<(), String> {
-    match (value.as_bytes().len(), value) {
-        (bytes, _) if bytes > most => Err(format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20)),
-        (_, Encoded::Json(text)) => serde_json::from_str::<IgnoredAny>(text)
-            .map(drop)
-            .map_err(|error| format!("{field}: it is not JSON: {error}")),
-        (_, Encoded::Bytes(_)) => Ok(()),
+fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
+    let has_row = commit.change != Change::Delete && (commit.version > 0 || commit.change.state().is_some());
+    if effects.needs_life() && !has_row {
+        return Err("state: entries and timers need an object that is stored".to_owned());
     }
+    if effects.sends.iter().any(|send| !(0..=LATEST_MS).contains(&send.due)) {
+        return Err("at: expected a time in the years 1970 to 9999".to_owned());
+    }
+    let mut values = effects.entries.iter().flat_map(|it| it.changes.values().flatten());
+    values.try_for_each(|value| check_json("entry", value, MAX_VALUE_BYTES))?;
+    effects.outcomes.iter().try_for_each(|it| check_json("outcome", &it.outcome, MAX_OUTCOME_BYTES))
+}
+
+fn check_json(field: &str, text: &str, most: usize) -> Result<(), String> {
+    check_size(field, text.len(), most)?;
+    serde_json::from_str::<IgnoredAny>(text).map(drop).map_err(|error| format!("{field}: it is not JSON: {error}"))
+}
+
+/// Checks the size of a value whose limit is some MiB.
+pub fn check_size(field: &str, bytes: usize, most: usize) -> Result<(), String> {
+    (bytes <= most)
+        .then_some(())
+        .ok_or_else(|| format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20))
 }

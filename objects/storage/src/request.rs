@@ -2,10 +2,14 @@
 
 use super::Storage;
 use super::shard::{self, Shard};
-use crate::limits::MAX_STATE_BYTES;
+use crate::entries::Span;
+use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
 use crate::{Error, error};
 use leasehold_model::backoff::jittered;
-use leasehold_persistence::objects::{Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Written};
+use leasehold_persistence::objects::entries::{Page, PageRead};
+use leasehold_persistence::objects::{
+    Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Wanted, Written,
+};
 use leasehold_shards::Lease;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// The size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
 pub(super) const MAX_BYTES: usize = 256 << 20;
 /// A larger state is read a second time with its size known, which bounds the memory of a batch.
-const SMALL_BYTES: usize = 16 << 10;
+pub(super) const SMALL_BYTES: usize = 16 << 10;
 
 pub(super) struct Request<'a> {
     storage: &'a Storage,
@@ -39,13 +43,12 @@ impl<'a> Request<'a> {
         Ok(Self { storage, shard: storage.shard(lease), id, deadline, failures: 0, _room: room.map_err(full)? })
     }
 
-    /// Reads the object, or its result under `idempotency_key`.
-    pub async fn read(&mut self, idempotency_key: Option<Arc<str>>) -> Result<Row, Error> {
+    pub async fn read(&mut self, wanted: Wanted) -> Result<Row, Error> {
         let mut max_bytes = SMALL_BYTES;
         loop {
-            let (fence, idempotency_key) = (self.fence().await?, idempotency_key.clone());
-            let read = Read { fence: fence.clone(), id: self.id.clone(), idempotency_key, max_bytes };
-            match self.storage.reads.call(read, &self.shard.lease, self.deadline).await {
+            let (fence, wanted) = (self.fence().await?, wanted.clone());
+            let read = Read { fence: fence.clone(), id: self.id.clone(), wanted, max_bytes };
+            match self.storage.reads.call(read, Some(&self.shard.lease), self.deadline).await {
                 Ok(Found::Row(row)) => return Ok(row),
                 Ok(Found::Larger(bytes)) if bytes <= MAX_STATE_BYTES => max_bytes = bytes,
                 Ok(Found::Larger(bytes)) => {
@@ -62,11 +65,43 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Reads entries, and says whether more may follow. With `values`, it ends where they would be too much for a page.
+    pub async fn page(&mut self, span: &Span, values: bool) -> Result<(Page, bool), Error> {
+        let mut max_bytes = if values { SMALL_BYTES } else { 0 };
+        loop {
+            let (fence, Span { of, places, reverse, limit }) = (self.fence().await?, span.clone());
+            let read = PageRead { fence: fence.clone(), id: self.id.clone(), of, places, reverse, limit, max_bytes };
+            match self.storage.pages.call(read, Some(&self.shard.lease), self.deadline).await {
+                Ok(Some(mut page)) => {
+                    let bytes = page.entries.iter().map(|it| it.bytes).sum::<usize>();
+                    if values && max_bytes < bytes.min(MAX_PAGE_BYTES) {
+                        // Room for what is added meanwhile.
+                        max_bytes = (2 * bytes).min(MAX_PAGE_BYTES);
+                        continue;
+                    }
+                    let has_more = page.entries.len() == limit as usize || (values && bytes > max_bytes);
+                    page.entries.retain(|it| !values || it.value.is_some());
+                    if has_more && page.entries.is_empty() {
+                        return Err(Error::InvalidState(self.about("entries: one is larger than a page")));
+                    }
+                    return Ok((page, has_more));
+                }
+                Ok(None) => self.acquire_again(&fence).await?,
+                Err(StoreError::Invalid(why)) => {
+                    return Err(Error::InvalidState(
+                        self.about(format!("entries: the database cannot read them: {why}")),
+                    ));
+                }
+                Err(error) => self.pause(error).await?,
+            }
+        }
+    }
+
     pub async fn write(&mut self, commit: &Commit) -> Result<(), Error> {
         loop {
             let fence = self.fence().await?;
             let answer =
-                self.storage.writes.call((fence.clone(), commit.clone()), &self.shard.lease, self.deadline).await;
+                self.storage.writes.call((fence.clone(), commit.clone()), Some(&self.shard.lease), self.deadline).await;
             if matches!(answer, Ok((_, true))) {
                 self.shard.count_write(&fence);
             }
@@ -76,6 +111,11 @@ impl<'a> Request<'a> {
                     return Err(Error::VersionConflict(self.about("somebody else has changed the row; try again")));
                 }
                 Ok(Written::Locked) => self.pause("another transaction has the row locked").await?,
+                Ok(Written::Expired) => {
+                    let why = "the call's id has expired by the database's clock; set the caller's clock right";
+                    return Err(Error::InvalidField(self.about(why)));
+                }
+                Ok(Written::Backlog(at)) => return Err(self.backlog_full(commit, at)),
                 Ok(Written::OtherFence) => self.acquire_again(&fence).await?,
                 Err(StoreError::Invalid(why)) => {
                     return Err(Error::InvalidState(self.about(format!("state: the database refuses it: {why}"))));
@@ -97,14 +137,15 @@ impl<'a> Request<'a> {
 
     /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.
     async fn was_applied(&mut self, commit: &Commit) -> Option<bool> {
-        if let Some((idempotency_key, _)) = &commit.result {
-            return Some(self.read(Some(idempotency_key.clone())).await.ok()?.state.is_some());
+        let receipt = commit.effects.as_ref().map(|effects| Wanted::Outcome(effects.receipt_id()));
+        if let Some(proof) = receipt.or_else(|| Some(Wanted::Result(commit.result.clone()?.0))) {
+            return Some(self.read(proof).await.ok()?.state.is_some());
         }
         if matches!(commit.change, Change::Keep | Change::Postpone { .. }) {
             // Repeating it does no harm.
             return Some(false);
         }
-        let found = self.read(None).await.ok()?;
+        let found = self.read(Wanted::Row).await.ok()?;
         let is_applied = commit.change.applied_to(&Row { version: commit.version, ..found.clone() }) == found;
         (is_applied || found.version == commit.version).then_some(is_applied)
     }
@@ -129,6 +170,13 @@ impl<'a> Request<'a> {
         self.failures += 1;
         sleep_until(until.min(self.deadline)).await;
         if until < self.deadline { Ok(()) } else { Err(self.unavailable(why)) }
+    }
+
+    fn backlog_full(&self, commit: &Commit, at: usize) -> Error {
+        let send = commit.effects.as_ref().and_then(|effects| effects.sends.get(at));
+        let (to, most) = send
+            .map_or((String::new(), MAX_BACKLOG), |it| (format!(" to {} {:?}", it.to.kind, it.to.key), it.max_backlog));
+        Error::BacklogFull(self.about(format!("{most} of its messages{to} wait already; see `shard-manager status`")))
     }
 
     fn unavailable(&self, why: impl Display) -> Error {

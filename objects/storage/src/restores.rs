@@ -11,7 +11,7 @@ use super::request::Request;
 use super::shard::Shard;
 use crate::lock;
 use futures::future::join_all;
-use leasehold_persistence::objects::{Change, Commit, Found, ObjectId, Read};
+use leasehold_persistence::objects::{Change, Commit, Found, ObjectId, Read, Wanted};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -74,8 +74,9 @@ impl Storage {
     /// The next check repeats one that fails, and the batch has logged why.
     async fn check(&self, shard: &Shard) {
         if let Some(fence) = shard.fence() {
-            let read = Read { fence: fence.clone(), id: no_object(shard), idempotency_key: None, max_bytes: 0 };
-            if self.reads.call(read, &shard.lease, Instant::now() + CHECK_TIMEOUT).await == Ok(Found::OtherFence) {
+            let read = Read { fence: fence.clone(), id: no_object(shard), wanted: Wanted::Row, max_bytes: 0 };
+            if self.reads.call(read, Some(&shard.lease), Instant::now() + CHECK_TIMEOUT).await == Ok(Found::OtherFence)
+            {
                 shard.retire(&fence);
             }
         }
@@ -89,13 +90,13 @@ impl Storage {
         );
         self.metrics.restores.inc();
         self.restores.announced.send_modify(|count| *count += 1);
-        shards.iter().for_each(|shard| self.look_for_alarms(shard.lease.shard()));
+        shards.iter().for_each(|shard| self.look_for_work(shard.lease.shard()));
     }
 
     /// Writes nothing but a count, which a database that lacks any earlier write lacks too. Returns whether that is done.
     async fn count_a_write(self: &Arc<Self>, shards: &[Arc<Shard>]) -> bool {
         let Some(shard) = shards.iter().find(|shard| shard.fence().is_some()) else { return false };
-        let commit = Commit { id: no_object(shard), version: 0, change: Change::Keep, result: None };
+        let commit = Commit::new(no_object(shard), 0, Change::Keep);
         match Request::new(self, &shard.lease, &commit.id, 0, Instant::now() + CHECK_EVERY) {
             Ok(mut request) => request.write(&commit).await.is_ok(),
             Err(_) => false,

@@ -29,6 +29,8 @@ pub(super) struct Shard {
     /// Whether the service has loaded the shard, so that its alarms can run.
     pub is_loaded: AtomicBool,
     pub histories: Histories,
+    /// When this process began to hold it, in Unix milliseconds.
+    pub since_ms: i64,
     /// It has generation 0 until the shard is acquired.
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
@@ -36,13 +38,14 @@ pub(super) struct Shard {
 }
 
 impl Shard {
-    pub fn new(lease: &Lease) -> Self {
+    pub fn new(lease: &Lease, since_ms: i64) -> Self {
         let (shard, epoch, writer) = (lease.shard(), lease.epoch(), lease.writer().into());
         let last = Last { fence: Fence { shard, epoch, writer, generation: 0, writes: 0 }, is_retired: true };
         Self {
             lease: lease.clone(),
             is_loaded: false.into(),
             histories: Histories::default(),
+            since_ms,
             last: watch::Sender::new(last),
             failure: Mutex::default(),
         }
@@ -94,7 +97,7 @@ impl Shard {
                 if generation > 1 && writes <= before.fence.writes {
                     storage.restores.notice();
                 }
-                storage.look_for_alarms(lease.shard());
+                storage.look_for_work(lease.shard());
                 drop(self.last.subscribe().wait_for(|last| last.is_retired).await);
             }
         };
@@ -111,7 +114,7 @@ impl Shard {
         let mut failures = 0;
         *lock(&self.failure) = None;
         loop {
-            let why = match storage.acquisitions.call(fence.clone(), &self.lease, storage.deadline()).await {
+            let why = match storage.acquisitions.call(fence.clone(), Some(&self.lease), storage.deadline()).await {
                 Ok(Acquired::Yes { writes }) => return Ok(writes),
                 Ok(Acquired::Fenced(recorded)) => return Err(recorded),
                 Ok(Acquired::Locked) => "an earlier transaction on this shard has not ended".to_owned(),

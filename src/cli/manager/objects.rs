@@ -5,7 +5,9 @@ use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, say, show};
 use leasehold_model::problem::ObjectName;
 use leasehold_model::status::Detail;
-use leasehold_persistence::objects::marks::postgres_script;
+use leasehold_objects_calls::stored_secret;
+use leasehold_objects_storage::{Error, Settings};
+use leasehold_persistence::objects::postgres_script;
 use leasehold_rpc::manager::Manager;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -14,7 +16,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum ObjectsCommand {
-    /// Run an alarm again that was stopped because it ended processes
+    /// Run an object's stopped alarm, or its failing messages and timers, again now
     Retry {
         /// The object's kind
         kind: String,
@@ -23,14 +25,34 @@ pub(super) enum ObjectsCommand {
         #[command(flatten)]
         ask: Change,
     },
-    /// Print the SQL that adds the tables of crash marks to PostgreSQL, for a service that may not create tables
+    /// Print the SQL that adds to PostgreSQL the tables that are made at first use, for a service that may not create them
     Schema,
+    /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
+    Secret {
+        /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE
+        #[arg(long, value_name = "URL")]
+        store: String,
+        /// The namespace of the objects, which is the cluster's name unless the service sets another
+        #[arg(long, default_value = "leasehold")]
+        namespace: String,
+        /// Make a new one. Executors stop accepting the old one within 10 seconds
+        #[arg(long)]
+        replace: bool,
+    },
 }
 
 pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Result<Exit, Failure> {
     match command {
         ObjectsCommand::Retry { kind, key, ask } => retry(&ObjectName { kind, key }, &ask.find(options)?).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
+        ObjectsCommand::Secret { store, namespace, replace } => {
+            let secret = stored_secret(Settings::new(store), &namespace, replace).await.map_err(|error| {
+                let exit =
+                    if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };
+                Failure::new(exit, error.to_string())
+            });
+            say(&secret?)?;
+        }
     }
     Ok(Exit::Fine)
 }

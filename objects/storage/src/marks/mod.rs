@@ -2,11 +2,13 @@
 //!
 //! Without a crash, an owner writes twice for each shard and kind: before its first run, and when it hands the shard over.
 
+mod messages;
 mod rules;
 mod run;
 mod stopped;
 
-pub use rules::Ending;
+pub use messages::MessageMark;
+pub use rules::{Ending, RETRIED};
 pub(super) use run::Run;
 
 use super::Storage;
@@ -29,7 +31,6 @@ const WATCHED_AT_ONCE: u32 = 5000;
 
 impl Call for MarkWrite {
     type Answer = Marked;
-    const NEEDS_LEASE: bool = false;
 
     fn key(&self) -> KeyHash {
         queue::hash(&self.0.kind) ^ self.1.key().map_or(self.0.fence.shard.into(), queue::hash)
@@ -168,7 +169,7 @@ impl Marks {
     /// One attempt. Returns whether the entry was stored.
     async fn write(&self, entry: Entry) -> Result<bool, Error> {
         let (storage, scope) = (&self.storage, scope(&self.shard, self.work, &self.kind)?);
-        match storage.marks.writes.call((scope.clone(), entry), self.lease(), storage.deadline()).await {
+        match storage.marks.writes.call((scope.clone(), entry), None, storage.deadline()).await {
             Ok(Marked::Applied) => Ok(true),
             Ok(Marked::NotWatched) => Ok(false),
             Ok(Marked::OtherFence) => {

@@ -18,6 +18,8 @@ use std::time::Duration;
 const SUSPECT: u32 = 2;
 const LONE_CRASHES: u32 = 2;
 pub(super) const STOPPED: u32 = SUSPECT + LONE_CRASHES;
+/// The marks after an operator's retry. The work stays a suspect, and one more crash stops it again.
+pub const RETRIED: u32 = STOPPED - 1;
 /// The pause after one mark. It doubles, so keys with fewer marks run first, and do not crash beside a suspect.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -39,6 +41,20 @@ pub(super) enum Verdict {
     PausedUntil(i64),
     /// It is stopped, or the shard is leaving.
     Never,
+}
+
+/// When the pause ends for work whose marks a new owner has found at `since_ms`.
+pub(super) fn pause_end(marks: u32, since_ms: i64) -> i64 {
+    since_ms.saturating_add_unsigned(doubled(FIRST_PAUSE, marks.saturating_sub(1), FIRST_PAUSE * 60).as_secs() * 1000)
+}
+
+pub(super) const fn verdict(marks: u32, paused_until: i64, now_ms: i64) -> Verdict {
+    match marks {
+        STOPPED.. => Verdict::Never,
+        1.. if now_ms < paused_until => Verdict::PausedUntil(paused_until),
+        SUSPECT.. => Verdict::RunAlone,
+        _ => Verdict::Run,
+    }
 }
 
 /// What must be stored before any work runs.
@@ -68,8 +84,7 @@ pub(super) struct History {
 
 impl History {
     pub fn new(Survey { is_begun, is_watched, marks }: Survey, now_ms: i64) -> Self {
-        let pause_ms = |marks: u32| doubled(FIRST_PAUSE, marks.saturating_sub(1), FIRST_PAUSE * 60).as_secs() * 1000;
-        let paused = |(key, marks)| (key, (marks, now_ms.saturating_add_unsigned(pause_ms(marks))));
+        let paused = |(key, marks)| (key, (marks, pause_end(marks, now_ms)));
         Self {
             crashes: marks.into_iter().map(paused).collect(),
             opening: if is_begun { Opening::Watch(None) } else { Opening::Begin },
@@ -100,13 +115,8 @@ impl History {
     }
 
     pub fn verdict(&self, key: &str, now_ms: i64) -> Verdict {
-        match self.crashes.get(key) {
-            _ if self.is_leaving => Verdict::Never,
-            Some((STOPPED.., _)) => Verdict::Never,
-            Some((_, until)) if now_ms < *until => Verdict::PausedUntil(*until),
-            Some((SUSPECT.., _)) => Verdict::RunAlone,
-            Some(_) | None => Verdict::Run,
-        }
+        let (marks, until) = self.crashes.get(key).copied().unwrap_or((0, i64::MIN));
+        if self.is_leaving { Verdict::Never } else { verdict(marks, until, now_ms) }
     }
 
     /// Counts a run. Returns whether it is this owner's first.
@@ -145,13 +155,13 @@ impl History {
         }
     }
 
-    /// What to store for an operator's retry. The key stays a suspect, and one more crash stops it again.
+    /// What to store for an operator's retry.
     pub fn entry_to_retry(key: &Arc<str>) -> Entry {
-        Entry::Mark(key.clone(), STOPPED - 1)
+        Entry::Mark(key.clone(), RETRIED)
     }
 
     pub fn retried(&mut self, key: &Arc<str>) {
-        self.crashes.insert(key.clone(), (STOPPED - 1, i64::MIN));
+        self.crashes.insert(key.clone(), (RETRIED, i64::MIN));
     }
 
     /// No further run begins.

@@ -24,7 +24,7 @@ impl Marks {
         if is_retried {
             tracing::info!(work, kind, key = &*key, "an operator has retried a stopped callback");
             self.history.send_modify(|history| history.retried(&key));
-            self.storage.look_for_alarms(self.lease().shard());
+            self.storage.look_for_work(self.lease().shard());
         }
     }
 }

@@ -1,0 +1,48 @@
+//! Serves a process that holds no shards, and only calls and reads objects.
+
+use crate::calls::{Asks, refusal};
+use crate::listener::Greeted;
+use crate::objects::protocol::{MAX_LINE, Request, parse};
+use crate::options::worker_client;
+use crate::protocol::{FEATURES, Reply, VERSION};
+use leasehold_objects_storage::Error;
+
+/// Returns when the connection has ended.
+pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
+    let mut asks = match worker_client(hello.options.into()).await {
+        Ok(client) => Asks::new(client),
+        Err(error) => return connection.refuse("INVALID_OPTION", error.to_string()).await,
+    };
+    let holder = uuid::Uuid::new_v4().to_string();
+    let mut is_open =
+        connection.send(Reply::Hello { version: VERSION, holder, grace_ms: 0, resumes: false, features: FEATURES });
+    while is_open {
+        let (line, request) = tokio::select! {
+            biased;
+            Some(()) = asks.forget_next() => continue,
+            line = connection.receive_line(MAX_LINE) => match line {
+                Some(line) => line.map_or_else(|why| (None, Err(why)), |line| parse(&line)),
+                None => return,
+            },
+        };
+        let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
+            Request::Ask(ask) => asks.begin(line.unwrap_or_default(), ask, Some(connection.replies())),
+            Request::Abandon(line) => {
+                asks.abandon(line);
+                Ok(())
+            }
+            Request::Unknown => Ok(()),
+            Request::Call(..)
+            | Request::Alarms { .. }
+            | Request::AlarmDone { .. }
+            | Request::CacheDropped(_)
+            | Request::Serve { .. }
+            | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
+        });
+        match (begun, line) {
+            (Ok(()), _) => {}
+            (Err(error), Some(line)) => is_open = connection.send(refusal(line, &error)),
+            (Err(error), None) => return connection.refuse("BAD_LINE", error.to_string()).await,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Calls and messages between objects, which `leasehold-objects` and the holder share. It is not a public API.
+//!
+//! ```text
+//! call, query ─▶ client ─┬─ this process has the shard ──────────────▶ owner ─▶ Runner: the method, then Calls::commit
+//!        outbox ─▶ ┘     └─ HTTP ─▶ the owner's middleware ─▶ serve ─▶ ┘  └───▶ reads
+//! ```
+//!
+//! | An attempt ends | A call | A message |
+//! | --- | --- | --- |
+//! | not sent, or "not here" | is repeated until its deadline | the same; then it has failed |
+//! | without an answer | is repeated once, under its id | has failed |
+//! | with another refusal | has not run, unless an attempt went unanswered | has failed |
+//! | with the method's error | ends | has failed |
+//!
+//! A message that has failed stays in the database, and comes again after a pause.
+
+mod client;
+mod metrics;
+mod outbox;
+mod outcome;
+mod owner;
+mod secret;
+mod wire;
+
+pub use client::{Call, Client};
+pub use outcome::Outcome;
+pub use owner::{Run, Runner};
+pub use secret::{SecretSource, stored_secret};
+pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Query, State};
+
+use futures::FutureExt;
+use http::StatusCode;
+use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, Storage};
+use leasehold_shards::Lease;
+use metrics::Metrics;
+use outbox::Outbox;
+use owner::Owner;
+use secret::Secret;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The calls and messages of one membership.
+pub struct Calls {
+    storage: Arc<Storage>,
+    secret: Arc<Secret>,
+    owner: Arc<Owner>,
+    client: Client,
+    outbox: Arc<Outbox>,
+}
+
+impl Calls {
+    /// Begins to deliver the messages of `shards`, until the process leaves the cluster. Call it once for a storage.
+    #[must_use]
+    pub fn start(storage: &Arc<Storage>, shards: &AnyShards) -> Arc<Self> {
+        let (metrics, secret) = (Metrics::default(), Arc::new(Secret::of_executor(storage)));
+        metrics.register(&mut shards.metrics());
+        let owner = Arc::new(Owner::new(storage, shards.clone(), &metrics));
+        let client = Client::new(Some(Arc::clone(&owner)), shards.reach(), Arc::clone(&secret), metrics.clone());
+        let outbox = Outbox::new(storage, client.clone(), metrics);
+        let work = futures::future::join(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores());
+        tokio::spawn(futures::future::select(work.boxed(), shards.left()));
+        Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox })
+    }
+
+    /// Calls and reads any object of the cluster.
+    #[must_use]
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Says who runs methods from now on. Without a runner, callers wait. The runs of the last one end as unknown.
+    pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
+        self.owner.runs.set_runner(runner);
+    }
+
+    /// Ends a run: with its outcome as JSON text, which is durable if it was committed, or with why it has stored nothing.
+    pub fn ran(&self, number: u64, ended: Result<Arc<str>, Error>) {
+        self.owner.runs.end(number, ended);
+    }
+
+    /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
+    ///
+    /// # Errors
+    /// The draft is invalid, or a run is not open.
+    pub fn prepare(&self, mut commit: Commit, draft: Draft, runs: Vec<(u64, Arc<str>)>) -> Result<Commit, Error> {
+        if draft.is_empty() && runs.is_empty() {
+            return Ok(commit);
+        }
+        let mut effects = draft.into_effects(self.storage.now_ms())?;
+        self.owner.runs.complete(&commit.id, runs, &mut effects)?;
+        if commit.change == Change::Keep && !effects.entries.is_empty() {
+            commit.change = Change::Save { state: None, alarm: None };
+        }
+        Ok(Commit { effects: Some(Arc::new(effects)), ..commit })
+    }
+
+    /// As [`Storage::commit`], and then tells those who wait for it. Every commit of a turn goes through here.
+    ///
+    /// # Errors
+    /// As [`Storage::commit`].
+    pub async fn commit(&self, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+        let committed = self.storage.commit(lease, commit, deadline).await;
+        if matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_))) {
+            self.owner.note_commit(commit);
+            commit.effects.iter().for_each(|it| self.outbox.note_sends(lease.shard(), &commit.id, &it.sends));
+        }
+        committed
+    }
+
+    /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.
+    pub async fn serve(&self, proof: &str, body: &[u8]) -> (StatusCode, String) {
+        let request = match self.secret.check(proof, body).await {
+            Ok(()) => wire::Request::read(body),
+            Err(Error::BadSecret(why)) => return (StatusCode::FORBIDDEN, wire::unread("BAD_SECRET", why)),
+            Err(error) => Err(error),
+        };
+        match request {
+            Ok(request) => (StatusCode::OK, wire::response(request.id.clone(), self.owner.execute(request).await)),
+            Err(error) => (error.status(), wire::unread(error.code(), error.to_string())),
+        }
+    }
+
+    /// For a test: whether a message or a timer is being delivered, or may be due.
+    #[must_use]
+    pub fn has_due_messages(&self) -> bool {
+        self.outbox.is_busy()
+    }
+}

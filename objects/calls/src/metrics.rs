@@ -1,0 +1,53 @@
+//! The metrics of calls and messages.
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+
+type ByOutcome = Family<[(&'static str, &'static str); 1], Counter>;
+
+#[derive(Clone)]
+pub(crate) struct Metrics {
+    pub calls: ByOutcome,
+    pub call_time: Histogram,
+    pub messages: ByOutcome,
+    pub message_lateness: Histogram,
+    pub messages_failing: Gauge,
+    pub long_polls: Gauge,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self {
+            calls: Family::default(),
+            call_time: Histogram::new(exponential_buckets(0.0005, 2.0, 17)),
+            messages: Family::default(),
+            message_lateness: Histogram::new(exponential_buckets(0.005, 2.5, 14)),
+            messages_failing: Gauge::default(),
+            long_polls: Gauge::default(),
+        }
+    }
+}
+
+impl Metrics {
+    pub fn register(&self, registry: &mut Registry) {
+        registry.register("leasehold_objects_calls", "Calls that this process made, by outcome", self.calls.clone());
+        let help = "How long those calls took";
+        registry.register_with_unit("leasehold_objects_call", help, Unit::Seconds, self.call_time.clone());
+        let help = "Deliveries of this process's messages and timers, by outcome";
+        registry.register("leasehold_objects_messages", help, self.messages.clone());
+        let help = "How long after their time they took effect";
+        registry.register_with_unit(
+            "leasehold_objects_message_late",
+            help,
+            Unit::Seconds,
+            self.message_lateness.clone(),
+        );
+        let help = "Messages and timers that have failed, and wait for another attempt";
+        registry.register("leasehold_objects_messages_failing", help, self.messages_failing.clone());
+        let help = "Followers and watchers, one for each process, that wait for a commit here";
+        registry.register("leasehold_objects_long_polls", help, self.long_polls.clone());
+    }
+}

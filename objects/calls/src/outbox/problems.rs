@@ -1,0 +1,120 @@
+//! Has `status` show the messages that fail, and the pairs whose backlog is full (M9).
+
+use super::Outbox;
+use futures::FutureExt;
+use futures::future::RemoteHandle;
+use leasehold_actors::extension::{LeaseExt, OpenProblem};
+use leasehold_model::problem::{ObjectName, Problem};
+use leasehold_objects_storage::limits::MAX_BACKLOG;
+use leasehold_objects_storage::{ObjectId, RETRIED, lock};
+use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
+use leasehold_shards::Lease;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// How many of each sort one process reports.
+const MAX_REPORTED: u32 = 256;
+/// The least time between two reads of the failing ones.
+const READ_PAUSE: Duration = Duration::from_millis(500);
+
+/// A problem is shown until this is dropped, or its lease is over.
+type Shown = RemoteHandle<()>;
+
+#[derive(Default)]
+pub(super) struct Problems {
+    changed: Notify,
+    backlogs: Mutex<HashMap<Pair, (Lease, Shown)>>,
+}
+
+impl Problems {
+    pub fn may_have_changed(&self) {
+        self.changed.notify_one();
+    }
+
+    pub fn may_have_changed_if(&self, condition: bool) {
+        condition.then(|| self.may_have_changed());
+    }
+}
+
+fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
+    ObjectName { kind: kind.to_string(), key: key.to_string() }
+}
+
+fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Shown {
+    let (work, shown) = work.remote_handle();
+    tokio::spawn(work);
+    shown
+}
+
+impl Outbox {
+    /// The database says which ones fail, so a new owner shows them at once.
+    pub(super) async fn report_failing(self: &Arc<Self>) {
+        let ((store, namespace), mut shown) = (self.storage.store(), HashMap::new());
+        loop {
+            self.problems.changed.notified().await;
+            match store.failing(namespace, &self.storage.held(), MAX_REPORTED).await {
+                Ok(failing) => {
+                    let mut earlier = std::mem::take(&mut shown);
+                    for message in failing.into_iter().filter(|it| !it.is_cancelled) {
+                        let Some(lease) = self.storage.served(message.pair.shard) else { continue };
+                        let which = (message.id, message.failures, lease.epoch());
+                        shown
+                            .insert(which, earlier.remove(&which).unwrap_or_else(|| self.show_failing(lease, message)));
+                    }
+                    self.metrics.messages_failing.set(shown.len().try_into().unwrap_or(i64::MAX));
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "failing messages cannot be read; trying again");
+                    self.problems.may_have_changed();
+                }
+            }
+            sleep(READ_PAUSE).await;
+        }
+    }
+
+    fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
+        let Waiting { id, pair: Pair { shard, from, to }, method, is_timer, failures, error, .. } = message;
+        let (what, error) = (if is_timer { "timer failing" } else { "message failing" }, error.unwrap_or_default());
+        let advice = format!("id {id}, {method} of {} {:?}, attempt {failures}: {error}", to.kind, to.key);
+        let (problem, own) = (lease.report(Problem::new(what, Some(name(&from)), &advice, true)), Arc::clone(self));
+        spawn(async move {
+            let retry = async {
+                problem.retried().await;
+                while own.storage.note(id, Note::Retry(RETRIED)).await.is_err() {
+                    sleep(READ_PAUSE).await;
+                }
+                tracing::info!(kind = &*from.kind, key = &*from.key, id, "an operator has retried a failing message");
+                own.note_time(shard, own.storage.now_ms());
+            };
+            tokio::select! {
+                () = retry => {}
+                _ = lease.over() => own.problems.may_have_changed(),
+            }
+        })
+    }
+
+    /// `pair` was found to have so many messages.
+    pub(super) fn note_backlog(&self, pair: &Pair, backlog: u64) {
+        let mut shown = lock(&self.problems.backlogs);
+        if backlog < MAX_BACKLOG.into() {
+            shown.remove(pair);
+            return;
+        }
+        shown.retain(|_, (lease, _)| !lease.valid_for().is_zero());
+        let is_news = !shown.contains_key(pair) && shown.len() < MAX_REPORTED as usize;
+        if let Some(lease) = self.storage.served(pair.shard).filter(|_| is_news) {
+            let advice =
+                format!("callers are refused while {MAX_BACKLOG} or more wait for {} {:?}", pair.to.kind, pair.to.key);
+            let (problem, own) =
+                (lease.report(Problem::new("message backlog", Some(name(&pair.from)), &advice, false)), lease.clone());
+            let until_over = async move {
+                own.over().await;
+                drop(problem);
+            };
+            shown.insert(pair.clone(), (lease, spawn(until_over)));
+        }
+    }
+}

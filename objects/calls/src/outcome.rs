@@ -1,0 +1,40 @@
+//! How a method has ended. It travels, and is stored, as JSON text.
+
+use leasehold_objects_storage::Error;
+use serde::{Deserialize, Serialize};
+
+/// See the module.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome<R> {
+    /// It has returned this.
+    Result(R),
+    /// It has refused on purpose.
+    Rejected {
+        /// Its own name for the reason.
+        code: String,
+        /// For people.
+        message: String,
+    },
+    /// It has failed.
+    Error {
+        /// The error's type.
+        name: String,
+        /// Its text.
+        message: String,
+    },
+}
+
+impl<R> Outcome<R> {
+    /// What the caller gets.
+    ///
+    /// # Errors
+    /// The method has not returned a result.
+    pub fn into_result(self) -> Result<R, Error> {
+        match self {
+            Self::Result(result) => Ok(result),
+            Self::Rejected { code, message } => Err(Error::Rejected { code, message }),
+            Self::Error { name, message } => Err(Error::MethodError { name, message }),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Carries out the requests for the objects of this process, whoever has sent them.
+
+mod follow;
+mod reads;
+mod runs;
+mod twins;
+mod waits;
+
+pub use runs::{Run, Runner};
+
+use crate::metrics::Metrics;
+use crate::outcome::Outcome;
+use crate::wire::{Answer, Request, Wants};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use leasehold_gateway::router::WITHIN_MOST;
+use leasehold_objects_storage::{AnyShards, Commit, Ending, Error, ObjectId, Storage, error, limits};
+use leasehold_persistence::objects::RESULTS_KEPT_MS;
+use leasehold_persistence::objects::effects::Expiry;
+use leasehold_persistence::objects::messages::{Message, MessageId};
+use leasehold_shards::Lease;
+use runs::{Completion, Runs};
+use serde::de::IgnoredAny;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use twins::Twins;
+use waits::Waits;
+
+/// Calls and messages that wait or run in one process.
+const MAX_OPEN: usize = 16_384;
+
+pub(crate) struct Owner {
+    storage: Arc<Storage>,
+    shards: AnyShards,
+    pub runs: Runs,
+    twins: Twins,
+    waits: Waits,
+    room: Arc<Semaphore>,
+}
+
+impl Owner {
+    pub fn new(storage: &Arc<Storage>, shards: AnyShards, metrics: &Metrics) -> Self {
+        let (waits, room) = (Waits::new(metrics.long_polls.clone()), Arc::new(Semaphore::new(MAX_OPEN)));
+        Self { storage: Arc::clone(storage), shards, runs: Runs::default(), twins: Twins::default(), waits, room }
+    }
+
+    /// The lease of the shard of `key`, if this process has one. It may be loading or leaving.
+    pub fn lease(&self, key: &str) -> Option<Lease> {
+        self.shards.lease(self.shards.shard_of(key)).filter(|lease| !lease.valid_for().is_zero())
+    }
+
+    /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
+    pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
+        let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
+        let (deadline, Request { id, expires, wants, .. }) = (Instant::now() + within, request);
+        limits::check_keys(&object, None)?;
+        let not_here =
+            || Error::Unreachable(format!("the executor does not serve shard {}", self.shards.shard_of(&object.key)));
+        let lease = self.lease(&object.key).ok_or_else(not_here)?;
+        let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
+        let own = Arc::clone(self);
+        let answer = match wants {
+            Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
+            Wants::Call { holds: false, .. } | Wants::Delivery(_) if is_leaving => Err(not_here()),
+            Wants::Delivery(id) => {
+                self.detached(async move { own.deliver(lease, object, id, deadline).await }.boxed()).await
+            }
+            Wants::Call { method, args, idempotency_key, is_repeat, holds, trace } => {
+                limits::check_call(&object, &method, &args, trace.as_deref())?;
+                // A caller's key may have been used by an attempt that this caller knows nothing of.
+                let keep = is_repeat || idempotency_key.is_some();
+                let (id, expiry) = match idempotency_key {
+                    Some(key) => (format!("key:{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
+                    None => (format!("call:{id}"), Expiry::At(expires)),
+                };
+                let run =
+                    Run { number: 0, lease, object, method, args, keep, is_message: false, due: None, holds, trace };
+                self.detached(async move { own.call(run, id.into(), expiry, deadline).await }.boxed()).await
+            }
+        };
+        answer.map_err(|error| match error {
+            Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_) => {
+                Error::Unreachable(error.to_string())
+            }
+            other => other,
+        })
+    }
+
+    /// Twins and crash marks must outlast a caller that leaves.
+    async fn detached(&self, work: BoxFuture<'static, Result<Answer, Error>>) -> Result<Answer, Error> {
+        let full = |_| Error::Overloaded(format!("{MAX_OPEN} calls and messages wait at the owner; try again"));
+        let room = Arc::clone(&self.room).try_acquire_owned().map_err(full)?;
+        let task = tokio::spawn(work.inspect(move |_| drop(room)));
+        task.await.map_err(|why| Error::OutcomeUnknown(format!("the call did not finish: {why}")))?
+    }
+
+    /// M2: the commit stores the outcome under `id`, and is refused if that has one.
+    async fn call(&self, run: Run, id: Arc<str>, expiry: Expiry, deadline: Instant) -> Result<Answer, Error> {
+        let (lease, object) = (&run.lease, &run.object);
+        let twin = self.twins.enter(object, &id, deadline).await?;
+        if (run.keep || twin.has_waited)
+            && let Some(outcome) = self.storage.outcome(lease, object, &id, self.storage.deadline()).await?
+        {
+            return Ok(Answer::Outcome(outcome));
+        }
+        let ticket = self.runs.open(object, Completion::Call { id, expiry })?;
+        ticket.run(run, deadline).await.unwrap_or_else(|| Err(crashed())).map(Answer::Outcome)
+    }
+
+    /// M8: the commit removes the message, and is refused if that is gone.
+    async fn deliver(&self, lease: Lease, object: ObjectId, id: MessageId, deadline: Instant) -> Result<Answer, Error> {
+        let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
+        // It is opened before the read, so that it hears of each commit that cancels a timer afterwards.
+        let ticket = self.runs.open(&object, Completion::Message(id))?;
+        let Some(message) = self.storage.message(id).await?.filter(|it| it.pair.to == object) else {
+            return Ok(Answer::Delivered);
+        };
+        let too_large = |bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
+        let args = message.args.clone().map_err(too_large)?;
+        let mark = self.storage.mark_message(&lease, id, &message).await?;
+        let Message { pair, method, due, is_timer, name, trace, .. } = message;
+        if is_timer && pair.from == object {
+            ticket.is_own_timer(name);
+        }
+        let (due, about) = (is_timer.then_some(due), |what: String| error::about(&object, &lease, what));
+        let (own_lease, to, name) = (lease.clone(), object.clone(), method.clone());
+        let run = Run {
+            number: 0,
+            lease: own_lease,
+            object: to,
+            method: name,
+            args,
+            keep: false,
+            is_message: true,
+            due,
+            holds: false,
+            trace,
+        };
+        let ended = ticket.run(run, deadline).await.ok_or_else(crashed)?;
+        let (ending, failure) = match ended.map(|text| serde_json::from_str::<Outcome<IgnoredAny>>(&text)) {
+            Ok(Ok(Outcome::Result(_))) => return Ok(Answer::Delivered),
+            Ok(Ok(Outcome::Rejected { code, message })) => {
+                let (kind, key, method) = (&*object.kind, &*object.key, &*method);
+                tracing::warn!(
+                    kind,
+                    key,
+                    method,
+                    id,
+                    code,
+                    why = message,
+                    "a method has rejected a message, which is consumed"
+                );
+                return Ok(Answer::Delivered);
+            }
+            Ok(Ok(Outcome::Error { name, message })) => {
+                (Ending::Finished, Error::InvalidState(format!("{name}: {message}")))
+            }
+            Ok(Err(why)) => (Ending::Finished, Error::InvalidState(about(format!("outcome: {why}")))),
+            Err(refusal) => (Ending::Unfinished, refusal),
+        };
+        // A method that was cancelled because its lease was lost keeps its mark, since it may have caused that.
+        let is_lost = matches!(lease.over().now_or_never(), Some(leasehold_shards::Over::Lost(_)));
+        if let Some(mark) = mark.filter(|_| ending == Ending::Finished || !is_lost) {
+            mark.end(ending).await;
+        }
+        Err(failure)
+    }
+
+    /// `commit` is stored, or may be.
+    pub fn note_commit(&self, commit: &Commit) {
+        self.runs.withdraw_ended_timers(commit);
+        self.waits.wake(commit);
+    }
+
+    /// K12: has every long poll read again when the database has gone back.
+    pub async fn wake_after_restores(self: Arc<Self>) {
+        let mut restores = self.storage.restores();
+        while restores.changed().await.is_ok() {
+            self.waits.wake_all();
+        }
+    }
+}
+
+fn crashed() -> Error {
+    Error::OutcomeUnknown("the owner's application ended, or lost its holder, before it answered".to_owned())
+}

@@ -1,0 +1,56 @@
+//! Answers queries from the database (M7). They need no turn and no application, and hold up no hand-over.
+
+use super::Owner;
+use crate::wire::{Answer, LONG_POLL, Query, State};
+use leasehold_objects_storage::entries::Changes;
+use leasehold_objects_storage::{Error, ObjectId};
+use leasehold_shards::Lease;
+use tokio::time::{Instant, sleep_until};
+
+impl Owner {
+    pub(super) async fn read(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        query: &Query,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        if !query.waits() {
+            return Ok(self.read_now(lease, object, query).await?.0);
+        }
+        let log = if let Query::Follow(follow) = query { Some(follow.log.clone()) } else { None };
+        let (wait, until) = (self.waits.begin(object, log)?, deadline.min(Instant::now() + LONG_POLL));
+        loop {
+            let (answer, is_news) = self.read_now(lease, object, query).await?;
+            if is_news {
+                return Ok(answer);
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(until) => return Ok(answer),
+                () = wait.changed.notified() => {}
+                _ = lease.over() => return Err(Error::Unreachable(format!("{lease} has left the executor"))),
+            }
+        }
+    }
+
+    /// Also says whether the reader lacks the answer.
+    async fn read_now(&self, lease: &Lease, object: &ObjectId, query: &Query) -> Result<(Answer, bool), Error> {
+        let deadline = self.storage.deadline();
+        Ok(match query {
+            Query::State { seen } => {
+                let state = State::new(self.storage.load(lease, object, deadline).await?.state);
+                let is_news = seen.as_ref() != Some(&state.tag);
+                (Answer::State(state), is_news)
+            }
+            Query::Page(range) => {
+                (Answer::Entries(self.storage.entries((lease, object), range, &Changes::new(), deadline).await?), true)
+            }
+            Query::Follow(follow) => {
+                let appended = self.appended(lease, object, follow).await?;
+                let is_news = follow.cursor.as_ref() != Some(&appended.cursor);
+                (Answer::Appended(appended), is_news)
+            }
+        })
+    }
+}

@@ -1,0 +1,212 @@
+//! The runs of methods that were given to the application, and what their commits must store.
+
+use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
+use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
+use leasehold_persistence::objects::messages::MessageId;
+use leasehold_shards::Lease;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+/// One attempt of a call or a message. It ends with [`Calls::ran`](crate::Calls::ran).
+pub struct Run {
+    /// Names it there, and in the commit that completes it.
+    pub number: u64,
+    /// It must run under this lease, or not at all.
+    pub lease: Lease,
+    /// The object.
+    pub object: ObjectId,
+    /// The method's name.
+    pub method: Arc<str>,
+    /// A JSON array, as text.
+    pub args: Arc<str>,
+    /// Its outcome must be committed, also an error, and also if nothing has changed.
+    pub keep: bool,
+    /// Its outcome must be committed, unless it is an error.
+    pub is_message: bool,
+    /// The time of a timer, in Unix milliseconds.
+    pub due: Option<i64>,
+    /// Its caller holds a shard, so a shard that is leaving may admit it (M3).
+    pub holds: bool,
+    /// A W3C `traceparent`.
+    pub trace: Option<Arc<str>>,
+}
+
+/// Runs methods. Neither function may wait, or call back at once.
+pub trait Runner: Send + Sync {
+    /// Queues a run.
+    ///
+    /// # Errors
+    /// Why it will not run.
+    fn run(&self, run: Run) -> Result<(), Error>;
+
+    /// The run must not begin. Unless it has begun, it ends with [`Error::Unreachable`].
+    fn withdraw(&self, number: u64);
+}
+
+/// What the commit of a run stores.
+pub(super) enum Completion {
+    Call { id: Arc<str>, expiry: Expiry },
+    Message(MessageId),
+}
+
+type Ended = Result<Arc<str>, Error>;
+
+struct Open {
+    object: ObjectId,
+    completion: Completion,
+    ended: oneshot::Sender<Ended>,
+}
+
+/// How far a delivery is, as far as cancelled timers go (M10).
+enum Delivery {
+    /// The message is being read. Meanwhile commits have ended the timers of these names, or all of them.
+    Reading {
+        names: HashSet<Arc<str>>,
+        all: bool,
+    },
+    /// A timer of the object to itself, with its name.
+    OwnTimer(Option<Arc<str>>),
+    Cancelled,
+}
+
+#[derive(Default)]
+struct State {
+    runner: Option<Arc<dyn Runner>>,
+    last_number: u64,
+    open: HashMap<u64, Open>,
+    deliveries: HashMap<ObjectId, BTreeMap<u64, Delivery>>,
+}
+
+impl State {
+    fn delivery(&mut self, object: &ObjectId, number: u64) -> Option<&mut Delivery> {
+        self.deliveries.get_mut(object)?.get_mut(&number)
+    }
+
+    fn forget_delivery(&mut self, object: &ObjectId, number: u64) {
+        if self.deliveries.get_mut(object).is_some_and(|all| all.remove(&number).is_some() && all.is_empty()) {
+            self.deliveries.remove(object);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Runs(Mutex<State>);
+
+/// A run from before it is given to the runner until it has ended.
+pub(super) struct Ticket<'a> {
+    runs: &'a Runs,
+    number: u64,
+    runner: Arc<dyn Runner>,
+    /// The receiver, if it is a delivery.
+    receiver: Option<ObjectId>,
+    ended: oneshot::Receiver<Ended>,
+}
+
+impl Runs {
+    pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
+        let mut state = lock(&self.0);
+        state.runner = runner;
+        state.open.clear();
+    }
+
+    pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
+        let (mut state, (ended, receiver)) = (lock(&self.0), oneshot::channel());
+        let runner =
+            state.runner.clone().ok_or_else(|| Error::Unreachable("the owner runs no methods yet".to_owned()))?;
+        state.last_number += 1;
+        let (number, is_delivery) = (state.last_number, matches!(completion, Completion::Message(_)));
+        if is_delivery {
+            let reading = Delivery::Reading { names: HashSet::new(), all: false };
+            state.deliveries.entry(object.clone()).or_default().insert(number, reading);
+        }
+        state.open.insert(number, Open { object: object.clone(), completion, ended });
+        Ok(Ticket { runs: self, number, runner, receiver: is_delivery.then(|| object.clone()), ended: receiver })
+    }
+
+    pub fn end(&self, number: u64, ended: Ended) {
+        lock(&self.0).open.remove(&number).map(|open| open.ended.send(ended));
+    }
+
+    /// Adds to a commit of `object` what completes these runs.
+    pub fn complete(&self, object: &ObjectId, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
+        let state = lock(&self.0);
+        for (number, outcome) in runs {
+            match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
+                Some(Completion::Call { id, expiry }) => {
+                    effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
+                }
+                Some(Completion::Message(id)) => effects.consumes.push(*id),
+                None => return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored"))),
+            }
+        }
+        Ok(())
+    }
+
+    /// M10: a timer to the object itself must not begin once `commit` has ended it.
+    pub fn withdraw_ended_timers(&self, commit: &Commit) {
+        let (mut state, deletes) = (lock(&self.0), commit.change == Change::Delete);
+        let (runner, ended) = (state.runner.clone(), || commit.effects.iter().flat_map(|it| it.ended_timers()));
+        for (number, delivery) in state.deliveries.get_mut(&commit.id).into_iter().flatten() {
+            match delivery {
+                Delivery::Reading { names, all } => {
+                    names.extend(ended().cloned());
+                    *all |= deletes;
+                }
+                Delivery::OwnTimer(name) if deletes || ended().any(|it| Some(it) == name.as_ref()) => {
+                    *delivery = Delivery::Cancelled;
+                    runner.iter().for_each(|runner| runner.withdraw(*number));
+                }
+                Delivery::OwnTimer(_) | Delivery::Cancelled => {}
+            }
+        }
+    }
+}
+
+impl Ticket<'_> {
+    /// The message has turned out to be a timer of the object to itself.
+    pub fn is_own_timer(&self, name: Option<Arc<str>>) {
+        let mut state = lock(&self.runs.0);
+        if let Some(delivery) = self.receiver.as_ref().and_then(|object| state.delivery(object, self.number)) {
+            let is_ended = matches!(delivery, Delivery::Reading { names, all } if *all || name.as_ref().is_some_and(|it| names.contains(it)));
+            *delivery = if is_ended { Delivery::Cancelled } else { Delivery::OwnTimer(name) };
+        }
+    }
+
+    /// Gives `run` to the runner, and waits for its end. At `deadline` it is withdrawn. `None` if the runner has gone.
+    pub async fn run(mut self, run: Run, deadline: Instant) -> Option<Ended> {
+        if let Err(refusal) = self.begin(run) {
+            return Some(Err(refusal));
+        }
+        if let Ok(ended) = timeout_at(deadline, &mut self.ended).await {
+            return ended.ok();
+        }
+        self.runner.withdraw(self.number);
+        (&mut self.ended).await.ok()
+    }
+
+    /// Under the lock, so that no withdrawal overtakes the run.
+    fn begin(&self, run: Run) -> Result<(), Error> {
+        let mut state = lock(&self.runs.0);
+        if !state.open.contains_key(&self.number) {
+            return Err(Error::Unreachable("the owner's application has lost its holder".to_owned()));
+        }
+        match self.receiver.as_ref().and_then(|object| state.delivery(object, self.number)) {
+            Some(Delivery::Cancelled) => {
+                return Err(Error::Unreachable("the timer may have been cancelled".to_owned()));
+            }
+            Some(Delivery::Reading { .. }) => state.forget_delivery(&run.object, self.number),
+            Some(Delivery::OwnTimer(_)) | None => {}
+        }
+        self.runner.run(Run { number: self.number, ..run })
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.runs.0);
+        state.open.remove(&self.number);
+        self.receiver.iter().for_each(|object| state.forget_delivery(object, self.number));
+    }
+}

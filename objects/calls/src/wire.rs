@@ -1,0 +1,194 @@
+//! What a process and an owner say to each other at the reserved path. Processes of different releases must understand it.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use leasehold_objects_storage::entries::{Listing, Range};
+use leasehold_objects_storage::{Encoded, Error, ObjectId, unix_ms};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// Of requests and answers. It is not JSON's, so that a framework's body parser leaves it alone.
+pub const CONTENT_TYPE: &str = "application/x-leasehold";
+/// The body of a request. Arguments fit, however they are escaped.
+pub const MAX_REQUEST_BYTES: usize = 4 << 20;
+/// The same for a state or a page.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 24 << 20;
+/// How far the clocks of a caller, an owner and the database may differ.
+pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(300);
+/// The longest that an owner holds a request back, until there is something new.
+pub(crate) const LONG_POLL: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Request {
+    /// Random, and the same in each attempt. The answer names it.
+    pub id: Arc<str>,
+    /// In Unix milliseconds. Afterwards its proof is void, and it cannot be committed under `id`.
+    pub expires: i64,
+    /// After this long, its caller has gone.
+    pub within_ms: u64,
+    pub kind: Arc<str>,
+    pub key: Arc<str>,
+    pub wants: Wants,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Wants {
+    Call {
+        method: Arc<str>,
+        args: Arc<str>,
+        idempotency_key: Option<Arc<str>>,
+        /// Whether an earlier attempt has gone unanswered.
+        is_repeat: bool,
+        holds: bool,
+        trace: Option<Arc<str>>,
+    },
+    /// The message with this id, which the owner reads from the database.
+    Delivery(i64),
+    Query(Query),
+}
+
+/// A read of an object, from any process.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Query {
+    /// Its state.
+    State {
+        /// With the tag of an earlier answer, it waits a while for another.
+        seen: Option<String>,
+    },
+    /// Some of its entries.
+    Page(Range),
+    /// What was appended to one of its logs.
+    Follow(Follow),
+}
+
+/// See [`Query::Follow`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Follow {
+    /// The log's name.
+    pub log: Arc<str>,
+    /// What the follower has seen.
+    pub cursor: Option<String>,
+    /// Without a cursor, it begins with so many of the last entries. `None`: with the oldest.
+    pub last: Option<u32>,
+    /// Whether it waits a while for an entry.
+    pub wait: bool,
+}
+
+/// What an owner has done.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// Of a call: the text of an [`Outcome`](crate::Outcome).
+    Outcome(Arc<str>),
+    /// The message has been consumed, now or earlier.
+    Delivered,
+    /// Of [`Query::State`].
+    State(State),
+    /// Of [`Query::Page`].
+    Entries(Listing),
+    /// Of [`Query::Follow`].
+    Appended(Appended),
+}
+
+/// A committed state. It has neither form if the object has no row.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct State {
+    /// Differs for a state that differs.
+    pub tag: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    json: Option<Arc<str>>,
+    /// In Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<String>,
+}
+
+impl State {
+    pub(crate) fn new(state: Option<Encoded>) -> Self {
+        let tag = state
+            .as_ref()
+            .map_or_else(|| "none".to_owned(), |it| format!("{:x}", xxhash_rust::xxh3::xxh3_128(it.as_bytes())));
+        match state {
+            Some(Encoded::Json(json)) => Self { tag, json: Some(json), bytes: None },
+            Some(Encoded::Bytes(bytes)) => Self { tag, json: None, bytes: Some(BASE64_STANDARD.encode(bytes)) },
+            None => Self { tag, json: None, bytes: None },
+        }
+    }
+
+    /// The state as it is stored.
+    ///
+    /// # Errors
+    /// The answer was damaged.
+    pub fn encoded(&self) -> Result<Option<Encoded>, Error> {
+        let bytes = self.bytes.as_ref().map(|it| BASE64_STANDARD.decode(it)).transpose();
+        let bytes = bytes.map_err(|why| Error::InvalidState(format!("state: it is not Base64: {why}")))?;
+        Ok(self.json.clone().map(Encoded::Json).or_else(|| Some(Encoded::Bytes(bytes?.into()))))
+    }
+}
+
+/// The next entries of a log.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Appended {
+    /// Where to go on.
+    pub cursor: String,
+    /// Each with its cursor and its number, as JSON text.
+    pub entries: Vec<(String, u64, Arc<str>)>,
+}
+
+impl Query {
+    /// Whether the owner may hold it back.
+    pub(crate) const fn waits(&self) -> bool {
+        matches!(self, Self::State { seen: Some(_) } | Self::Follow(Follow { wait: true, .. }))
+    }
+}
+
+impl Request {
+    /// The first attempt of a request that has `timeout`.
+    pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
+        let (id, expires) = (format!("{:032x}", rand::random::<u128>()), SystemTime::now() + timeout + CLOCK_MARGIN);
+        Self { id: id.into(), expires: unix_ms(expires), within_ms: 0, kind, key, wants }
+    }
+
+    pub fn read(body: &[u8]) -> Result<Self, Error> {
+        let unknown = |why| Error::UnknownMethod(format!("the owner's release does not understand the request: {why}"));
+        let request: Self = serde_json::from_slice(body).map_err(unknown)?;
+        if request.expires < unix_ms(SystemTime::now()) {
+            return Err(Error::InvalidField(
+                "the request has expired by the owner's clock; set the clocks right".to_owned(),
+            ));
+        }
+        Ok(request)
+    }
+
+    pub fn object(&self) -> ObjectId {
+        ObjectId { kind: self.kind.clone(), key: self.key.clone() }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Response {
+    /// The id of the request. `None` if that was not read, and so nothing has run.
+    pub answers: Option<Arc<str>>,
+    pub with: Result<Answer, Refusal>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Refusal {
+    pub code: String,
+    pub message: String,
+}
+
+fn text(response: &Response) -> String {
+    serde_json::to_string(response).expect("it has no map, and nothing that can fail")
+}
+
+pub(crate) fn response(id: Arc<str>, answer: Result<Answer, Error>) -> String {
+    let with = answer.map_err(|error| Refusal { code: error.code().to_owned(), message: error.to_string() });
+    text(&Response { answers: Some(id), with })
+}
+
+/// The response to a request that was not read.
+pub(crate) fn unread(code: &str, message: String) -> String {
+    text(&Response { answers: None, with: Err(Refusal { code: code.to_owned(), message }) })
+}

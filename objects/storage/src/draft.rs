@@ -1,0 +1,117 @@
+//! What turns have done beside changing their state, until it is committed.
+
+use crate::limits::{self, MAX_BACKLOG, MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS, MAX_SPARE_BACKLOG};
+use crate::{Error, ObjectId};
+use leasehold_persistence::objects::effects::Effects;
+use leasehold_persistence::objects::entries::EntryChanges;
+use leasehold_persistence::objects::messages::NewMessage;
+use serde::Deserialize;
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// A message or a timer, as a turn sends it.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Outgoing {
+    /// The receiver's kind.
+    pub kind: Arc<str>,
+    /// The receiver's key.
+    pub key: Arc<str>,
+    /// The method to run.
+    pub method: Arc<str>,
+    /// A JSON array, as text.
+    pub args: Arc<str>,
+    /// The time of a timer, in Unix milliseconds.
+    pub at: Option<i64>,
+    /// The name of a timer.
+    pub name: Option<Arc<str>>,
+    /// A W3C `traceparent`.
+    pub trace: Option<Arc<str>>,
+    /// Whether a message or a timer began the turn, so that the pair's backlog may be longer.
+    #[serde(default)]
+    pub spare: bool,
+}
+
+impl Outgoing {
+    /// # Errors
+    /// Which of its fields is wrong.
+    pub fn check(&self) -> Result<(), Error> {
+        limits::check_call(&self.receiver(), &self.method, &self.args, self.trace.as_deref())?;
+        match (&self.name, self.at) {
+            (Some(_), None) => Err(Error::InvalidField("name: only a timer has one; give it a time".to_owned())),
+            (Some(name), Some(_)) => limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES),
+            (None, _) => Ok(()),
+        }
+    }
+
+    fn receiver(&self) -> ObjectId {
+        ObjectId { kind: self.kind.clone(), key: self.key.clone() }
+    }
+
+    fn stored(self, now_ms: i64) -> NewMessage {
+        let (to, Self { method, args, at, name, trace, spare, .. }) = (self.receiver(), self);
+        let (due, max_backlog) = (at.unwrap_or(now_ms), if spare { MAX_SPARE_BACKLOG } else { MAX_BACKLOG });
+        NewMessage { id: random_id(), to, method, args, due, is_timer: at.is_some(), name, trace, max_backlog }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub struct Draft {
+    /// One for each log or map.
+    pub entries: Vec<EntryChanges>,
+    /// In order.
+    pub sends: Vec<Outgoing>,
+    /// The names of timers.
+    pub cancels: Vec<Arc<str>>,
+}
+
+impl Draft {
+    /// Whether it stores nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.sends.is_empty() && self.cancels.is_empty()
+    }
+
+    /// Checks it, and gives it its ids.
+    ///
+    /// # Errors
+    /// What is wrong, or too much.
+    pub fn into_effects(self, now_ms: i64) -> Result<Effects, Error> {
+        self.check_names()?;
+        self.check_amounts().map_err(Error::InvalidState)?;
+        let sends = self.sends.into_iter().map(|send| send.stored(now_ms)).collect();
+        Ok(Effects { receipt: random_id(), entries: self.entries, sends, cancels: self.cancels, ..Effects::default() })
+    }
+
+    fn check_names(&self) -> Result<(), Error> {
+        let twice = |field: &str, name: &str| Err(Error::InvalidField(format!("{field}: {name:?} is there twice")));
+        self.sends.iter().try_for_each(Outgoing::check)?;
+        self.cancels.iter().try_for_each(|name| limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES))?;
+        let (mut collections, mut timers) = (HashSet::new(), HashSet::new());
+        if let Some(again) = self.entries.iter().find(|it| !collections.insert(&it.of)) {
+            return twice("entries", &again.of.name);
+        }
+        let mut names = self.cancels.iter().chain(self.sends.iter().filter_map(|it| it.name.as_ref()));
+        names.find(|name| !timers.insert(*name)).map_or(Ok(()), |name| twice("name", name))
+    }
+
+    fn check_amounts(&self) -> Result<(), String> {
+        let changes: usize = self.entries.iter().map(|it| it.changes.len()).sum();
+        let sends = self.sends.len() + self.cancels.len();
+        if changes > MAX_ENTRY_CHANGES {
+            return Err(format!("entries: a turn changes {changes}; the limit is {MAX_ENTRY_CHANGES}"));
+        }
+        if sends > MAX_SENDS {
+            return Err(format!("sends: a turn has {sends} sends and cancels; the limit is {MAX_SENDS}"));
+        }
+        let args: usize = self.sends.iter().map(|it| it.args.len()).sum();
+        let bytes = args + self.entries.iter().map(EntryChanges::bytes).sum::<usize>();
+        limits::check_size("the entries and arguments of a turn", bytes, MAX_DRAFT_BYTES)
+    }
+}
+
+/// From 1 to `i64::MAX`.
+#[must_use]
+pub fn random_id() -> i64 {
+    rand::random_range(1..=i64::MAX)
+}

@@ -1,0 +1,75 @@
+//! Crash marks of messages (M9). They are kept in the message's row, and mean what those of alarms do.
+//!
+//! A message that has ended a process was due before the next owner took the receiver's shard. So only such messages are
+//! marked, and all others cost no write.
+
+use super::rules::{self, Verdict};
+use crate::{Error, Storage, error};
+use leasehold_persistence::objects::messages::{Message, MessageId, Note};
+use leasehold_shards::Lease;
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// The mark of a message that runs. Dropping it without [`end`](Self::end) counts as a crash.
+pub struct MessageMark {
+    storage: Arc<Storage>,
+    id: MessageId,
+    crashes: u32,
+    _alone: Option<OwnedSemaphorePermit>,
+}
+
+impl Storage {
+    /// Stores the mark of a message that needs one. It must not run unless this succeeds.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if it must wait a little, and [`Error::InvalidState`] if it is stopped.
+    pub async fn mark_message(
+        self: &Arc<Self>,
+        lease: &Lease,
+        id: MessageId,
+        message: &Message,
+    ) -> Result<Option<MessageMark>, Error> {
+        let (since, crashes, to) = (self.shard(lease).since_ms, message.marks, &message.pair.to);
+        if crashes == 0 && message.due >= since {
+            return Ok(None);
+        }
+        let waits = |why| Error::Unreachable(error::about(to, lease, why));
+        let _alone = match rules::verdict(crashes, rules::pause_end(crashes, since), self.now_ms()) {
+            Verdict::Run => None,
+            Verdict::RunAlone => {
+                Some(Arc::clone(&self.marks.suspect).try_acquire_owned().map_err(|_| waits("another suspect runs"))?)
+            }
+            Verdict::PausedUntil(_) => return Err(waits("the message pauses after a crash")),
+            Verdict::Never => {
+                return Err(Error::InvalidState(
+                    "it keeps ending processes, and is stopped until it is retried".to_owned(),
+                ));
+            }
+        };
+        if !self.note(id, Note::Marks(crashes + 1)).await? {
+            return Err(waits("the message is locked or gone"));
+        }
+        if crashes > 0 {
+            let (kind, key, method) = (&*to.kind, &*to.key, &*message.method);
+            tracing::warn!(
+                kind,
+                key,
+                method,
+                id,
+                crashes,
+                "a message that was running when a process ended runs again"
+            );
+        }
+        Ok(Some(MessageMark { storage: Arc::clone(self), id, crashes, _alone }))
+    }
+}
+
+impl MessageMark {
+    /// Takes the mark back from a message that was not consumed. One whose method has ended loses the earlier marks too.
+    pub async fn end(self, ending: rules::Ending) {
+        let marks = if ending == rules::Ending::Finished { 0 } else { self.crashes };
+        if let Err(error) = self.storage.note(self.id, Note::Marks(marks)).await {
+            tracing::warn!(id = self.id, %error, "a message keeps its crash mark");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads and notes of single messages, in batches.
+
+use crate::batches::{Answers, Batches, Call};
+use crate::limits::MAX_VALUE_BYTES;
+use crate::request::SMALL_BYTES;
+use crate::{Error, Storage};
+use leasehold_persistence::objects::messages::{Message, MessageId, MessageRead, Note, Pair, Waiting};
+use leasehold_persistence::objects::{Error as StoreError, ObjectStore};
+use leasehold_persistence::queue::KeyHash;
+use std::sync::Arc;
+
+impl Call for Pair {
+    type Answer = Option<Waiting>;
+
+    /// Reads need not take turns.
+    fn key(&self) -> KeyHash {
+        rand::random()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {
+        store.first_messages(namespace, calls)
+    }
+}
+
+impl Call for MessageRead {
+    type Answer = Option<Message>;
+
+    fn key(&self) -> KeyHash {
+        self.id.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        self.max_bytes
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {
+        store.messages(namespace, calls)
+    }
+}
+
+impl Call for (MessageId, Note) {
+    type Answer = bool;
+
+    fn key(&self) -> KeyHash {
+        self.0.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, bool> {
+        store.note(namespace, calls)
+    }
+}
+
+pub(super) struct Calls {
+    firsts: Batches<Pair>,
+    reads: Batches<MessageRead>,
+    notes: Batches<(MessageId, Note)>,
+}
+
+impl Calls {
+    pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
+        let (firsts, reads) = (Batches::start(store, namespace), Batches::start(store, namespace));
+        Self { firsts, reads, notes: Batches::start(store, namespace) }
+    }
+}
+
+fn unavailable(error: StoreError) -> Error {
+    Error::StoreUnavailable(format!("messages: {error}"))
+}
+
+/// Each makes one attempt, and fails with [`Error::StoreUnavailable`].
+impl Storage {
+    /// The oldest message of `pair`.
+    pub async fn first_message(&self, pair: &Pair) -> Result<Option<Waiting>, Error> {
+        self.messages.firsts.call(pair.clone(), None, self.deadline()).await.map_err(unavailable)
+    }
+
+    /// A message or a timer, unless it is gone or cancelled. Its arguments are left out only if they are beyond the limit.
+    pub async fn message(&self, id: MessageId) -> Result<Option<Message>, Error> {
+        let read = |max_bytes| self.messages.reads.call(MessageRead { id, max_bytes }, None, self.deadline());
+        match read(SMALL_BYTES).await.map_err(unavailable)? {
+            Some(Message { args: Err(bytes @ ..=MAX_VALUE_BYTES), .. }) => read(bytes).await.map_err(unavailable),
+            found => Ok(found),
+        }
+    }
+
+    /// Changes a message. Returns whether it was there, and not locked.
+    pub async fn note(&self, id: MessageId, note: Note) -> Result<bool, Error> {
+        self.messages.notes.call((id, note), None, self.deadline()).await.map_err(unavailable)
+    }
+}
