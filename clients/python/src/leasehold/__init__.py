@@ -5,6 +5,16 @@
         async with carts.open("tenant-42") as cart:  # or raises NotMine
             cart.state["tea"] = 2  # stored when the block ends
 
+With methods, any process can call an object:
+
+    carts = leasehold.Kind("cart", initial=dict)
+
+    @carts.method
+    def add(cart: Turn[dict[str, int]], item: str) -> None:
+        cart.state[item] = cart.state.get(item, 0) + 1
+
+    await add.call("tenant-42", "tea")  # after `join(…, kinds=[carts])`, or `connect` in a worker
+
 With a handler, you keep the state in your own storage:
 
     async with leasehold.join("m1:7470", address="10.0.0.7:8080", handler=Carts()) as shards:
@@ -21,23 +31,37 @@ from ._entry import Entry
 from ._handler import Handler
 from ._lease import Lease
 from ._objects.codec import Codec
-from ._objects.errors import ObjectError, OutcomeUnknown
+from ._objects.entries import Log, Map
+from ._objects.errors import CursorLost, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected
+from ._objects.feeds import Cursor
 from ._objects.handle import Objects
+from ._objects.kind import Kind
+from ._objects.method import Method
+from ._objects.remote import RemoteLog, RemoteMap, RemoteObject
 from ._objects.turn import Turn
-from ._options import Options
+from ._options import Options, WorkerOptions
 from ._shards import Shards, join
+from ._worker import Worker, connect
 
 __all__ = [
     "Codec",
+    "Cursor",
+    "CursorLost",
     "Entry",
     "Fenced",
     "Handler",
     "InvalidOption",
+    "Kind",
     "Lease",
     "LeaseOver",
     "LeaseholdError",
+    "Log",
     "Lost",
+    "Map",
+    "Method",
+    "MethodError",
     "NotMine",
+    "NotRun",
     "ObjectError",
     "Objects",
     "Options",
@@ -46,8 +70,15 @@ __all__ = [
     "Owner",
     "QuotaError",
     "Quotas",
+    "Rejected",
+    "RemoteLog",
+    "RemoteMap",
+    "RemoteObject",
     "Reservation",
     "Shards",
     "Turn",
+    "Worker",
+    "WorkerOptions",
+    "connect",
     "join",
 ]

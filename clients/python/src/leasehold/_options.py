@@ -1,4 +1,4 @@
-"""The options of `join`, and their form in the holder's `hello`."""
+"""The options of `join` and `connect`, and their form in the holder's `hello`."""
 
 import difflib
 import os
@@ -122,6 +122,8 @@ class Options(TypedDict, total=False):
     """Separates the objects of clusters that share a database. By default it is the cluster's name."""
     store_timeout: float | None
     """How long a load or a commit may take: 0.1 to 3,600, by default 10."""
+    calls_over_https: bool | None
+    """Whether executors serve HTTPS at their addresses. Calls of methods then use the TLS options. Default: `False`."""
     cache_objects: int | None
     """The most objects in memory, by default 100,000. Objects in use always stay."""
     cache_bytes: int | None
@@ -130,7 +132,28 @@ class Options(TypedDict, total=False):
     """An object that is not used for this long leaves memory, by default 300."""
 
 
-_TYPES: dict[str, object] = {"managers": Addresses | None, **get_type_hints(Options)}
+class WorkerOptions(TypedDict, total=False):
+    """The keyword arguments of `connect`. All but `secret_file` mean what they do in `Options`."""
+
+    store: str | None
+    """The database of the objects, from which the worker reads only the namespace's secret."""
+    secret_file: FilePath | None
+    """In place of `store`: a file with what `shard-manager objects secret` prints."""
+    namespace: str | None
+    cluster: str | None
+    via: Addresses | None
+    proxy_from_env: bool | None
+    join_token_file: FilePath | None
+    tls_ca_file: FilePath | None
+    tls_cert_file: FilePath | None
+    tls_key_file: FilePath | None
+    tls_server_name: str | None
+    calls_over_https: bool | None
+
+
+_EXECUTOR_TYPES = {"managers": Addresses | None, **get_type_hints(Options)}
+_WORKER_TYPES = {"managers": Addresses | None, **get_type_hints(WorkerOptions)}
+_TYPES: dict[str, object] = _EXECUTOR_TYPES | _WORKER_TYPES
 _DURATIONS = [name for name, kind in _TYPES.items() if kind == float | None]
 
 
@@ -140,13 +163,24 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
         "service": program_name(sys.argv[0] if sys.argv else ""),
         "max_preparing": DEFAULT_MAX_PREPARING if callback(handler, "on_prepare") else 0,
     }
+    return _checked(options, given, _EXECUTOR_TYPES, ("address", "name"))
+
+
+def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
+    """The same for a worker."""
+    return _checked({}, given, _WORKER_TYPES, ("store", "secret_file"))
+
+
+def _checked(
+    options: dict[str, Any], given: Mapping[str, object], known: Mapping[str, object], needed: tuple[str, str]
+) -> dict[str, Any]:
     for name, value in given.items():
-        if name not in _TYPES:
-            hint = "".join(f"; did you mean {near}?" for near in difflib.get_close_matches(name, _TYPES, n=1))
+        if name not in known:
+            hint = "".join(f"; did you mean {near}?" for near in difflib.get_close_matches(name, known, n=1))
             raise InvalidOption(f"there is no option {name}{hint}")
         if value is not None:
             options[f"{name}_ms" if name in _DURATIONS else name] = _convert(name, value)
-    for one, other in (("managers", "via"), ("address", "name")):
+    for one, other in (("managers", "via"), needed):
         if not options.get(one) and not options.get(other):
             raise InvalidOption(f"give {one} or {other}")
     return options

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._core.assignment import Assignment
@@ -20,8 +20,9 @@ from ._handler import Handler, callback, checked_handler
 from ._http.signals import catching_stop
 from ._lease import Lease
 from ._objects.codec import Codec
+from ._objects.definition import Definition
 from ._objects.handle import Objects
-from ._objects.kind import Kind
+from ._objects.kind import Kind, checked_kinds
 from ._objects.link import StoreLink
 from ._objects.runtime import Runtime
 from ._objects.store import Store
@@ -32,11 +33,27 @@ T = TypeVar("T")
 
 
 @overload
-def join(managers: Addresses | None = None, *, handler: Handler[S], **options: Unpack[Options]) -> Shards[S]: ...
-@overload
-def join(managers: Addresses | None = None, *, handler: None = None, **options: Unpack[Options]) -> Shards[None]: ...
 def join(
-    managers: Addresses | None = None, *, handler: Handler[Any] | None = None, **options: Unpack[Options]
+    managers: Addresses | None = None,
+    *,
+    handler: Handler[S],
+    kinds: Iterable[Kind[Any]] = (),
+    **options: Unpack[Options],
+) -> Shards[S]: ...
+@overload
+def join(
+    managers: Addresses | None = None,
+    *,
+    handler: None = None,
+    kinds: Iterable[Kind[Any]] = (),
+    **options: Unpack[Options],
+) -> Shards[None]: ...
+def join(
+    managers: Addresses | None = None,
+    *,
+    handler: Handler[Any] | None = None,
+    kinds: Iterable[Kind[Any]] = (),
+    **options: Unpack[Options],
 ) -> Shards[Any]:
     """Checks the options, and returns shards that join the cluster in an `async with`, and leave it at its end.
 
@@ -46,6 +63,7 @@ def join(
     Args:
         managers: Each as `host:port`, in a list or separated by commas. With the option `via`, you may leave it out.
         handler: Hears when shards come and go. Objects need none.
+        kinds: The kinds of object that this process serves and calls. Every executor of a cluster needs the same.
         **options: See [`Options`][leasehold.Options]. Give at least `address` or `name`, and `store` for objects.
     """
     handler = checked_handler(handler)
@@ -57,7 +75,9 @@ def join(
         second = StoreLink(store) if "store" in checked else None
         return Link(member, told, sidecar=checked.get("socket"), second=second, rename_options=in_our_names)
 
-    return Shards(handler, checked, connect)
+    shards = Shards(handler, checked, connect)
+    shards._serve(kinds)
+    return shards
 
 
 class HandlerService:
@@ -92,6 +112,16 @@ class Shards(Generic[S]):
     def _begin_membership(self, member: Member, membership: Membership) -> Connector:
         return self._connect(member, self._objects.store_for(membership))
 
+    def _check_store(self) -> None:
+        if "store" not in self._options:
+            raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
+
+    def _serve(self, kinds: Iterable[Kind[Any]]) -> None:
+        for kind in checked_kinds(kinds):
+            self._check_store()
+            self._objects.declare(kind._kind)
+            kind._runtime = self._objects
+
     def objects(
         self,
         kind: str,
@@ -120,9 +150,8 @@ class Shards(Generic[S]):
             store_initial: The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id
                 or reads the clock.
         """
-        if "store" not in self._options:
-            raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
-        declared = Kind(
+        self._check_store()
+        declared = Definition(
             kind, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
         )
         self._objects.declare(declared)

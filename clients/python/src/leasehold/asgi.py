@@ -10,7 +10,7 @@ from ._core.errors import milliseconds
 from ._core.interface import Lifecycle
 from ._core.not_mine import NotMine, no_shard
 from ._core.responses import PROBLEM_HEADERS, problem_body
-from ._http import django, starlette
+from ._http import calls, django, starlette
 from ._http.entered import EnteredRequest
 from ._http.keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
 from ._http.lifespan import Lifespan
@@ -108,7 +108,7 @@ class ShardMiddleware:
     It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code.
     On SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop.
     `NotMine` becomes its HTTP response, or a 500 if the request has entered a shard before. An `ObjectError` becomes
-    its response too.
+    its response too. Other processes call methods through it, at `POST /.well-known/leasehold-call`.
 
     If `key` returns a key for a request, its shard is entered with `patience` until the application returns, and the
     entry is `request.state.entry`. At a hand-over or a loss, such a WebSocket is closed with code 1012, and the event
@@ -163,7 +163,11 @@ class ShardMiddleware:
         request.is_from_gateway |= MEMBER_HEADER in names
         token = current.set(request)
         try:
-            if await self._check_member(scope, reply):
+            if not await self._check_member(scope, reply):
+                pass
+            elif calls.is_call(scope) and "store" in self._shards._options:
+                await calls.serve(scope, receive, reply, self._shards._objects.requests.serve)
+            else:
                 # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
                 if not membership.serves_any and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")

@@ -22,7 +22,7 @@ from ._core.grace import holders_grace_ms
 from ._core.member import Member
 from ._handler import Handler, callback, checked_handler
 from ._lease import Lease
-from ._objects.kind import MILLISECOND
+from ._objects.definition import MILLISECOND
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 

@@ -51,8 +51,11 @@ class HeldShard(Protocol):
     def error(self) -> Exception:
         """Says how the lease has ended."""
 
-    def count_call(self) -> None:
-        """Adds a call that was not admitted, such as a cached read, to the shard's load."""
+    def awaits_calls(self) -> bool:
+        """Whether the lease is valid, and a hand-over has not got past the calls."""
+
+    def count_call(self, cost: int = 1) -> None:
+        """Adds calls that were not admitted, such as a cached read, to the shard's load."""
 
     def begin_work(self) -> None:
         """Makes a hand-over wait for `end_work`."""

@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .._core.channel import Message
 from .._core.clock import now
 from .._core.interface import HeldShard
+from .cache import NO_LOGS
+from .change import Change
+from .definition import Definition
 from .errors import ObjectError, object_error
-from .kind import Encoded, Kind
 
 if TYPE_CHECKING:
     from .store import Store
@@ -24,7 +25,7 @@ log = logging.getLogger("leasehold")
 # A turn that has run this long is logged when another has to wait for it.
 LONG_TURN_S = 10
 # After a commit that failed with another code, the row may differ from the cached state.
-ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE")
+ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL", "UNSUPPORTED")
 DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
 # A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
 WAITED_ENOUGH = 0.9
@@ -32,30 +33,6 @@ WAITED_ENOUGH = 0.9
 
 class ShardLeft(Exception):
     """An access may not go on, because its shard is leaving or has left. It never reaches the service."""
-
-
-@dataclass(slots=True)
-class Change:
-    """What one commit writes."""
-
-    data: Encoded | None = None
-    sets_alarm: bool = False
-    alarm: int | None = None
-    deletes: bool = False
-    idempotency_key: str | None = None
-    result: str = ""
-
-    def fields(self) -> Message:
-        fields: Message = {"delete": True} if self.deletes else {}
-        if isinstance(self.data, str):
-            fields["json"] = self.data
-        elif self.data is not None:
-            fields["bytes"] = b64encode(self.data).decode()
-        if self.sets_alarm:
-            fields["alarm"] = self.alarm
-        if self.idempotency_key is not None:
-            fields |= {"idempotency_key": self.idempotency_key, "result": self.result}
-        return fields
 
 
 class Access:
@@ -66,25 +43,30 @@ class Access:
     interrupted = False
     # The task that runs the service's block or callback now.
     task: asyncio.Task[object] | None = None
-    _queued = _committing = False
+    _queued = False
+    _arrived = 0.0
     # When it got the turn. Infinite before that, and once it has been logged.
     _began = math.inf
     # The version that its commit expects. The object may be loaded again while a block runs (K12).
     _version = 0
     _woken: asyncio.Future[None] | None = None
     _load_failure: Message | None = None
+    # The commit that is under way, its answer to come, and whether the turn goes on afterwards.
+    _commit: tuple[Change, asyncio.Future[Message], bool] | None = None
 
-    def __init__(self, store: Store, assignment: HeldShard, kind: Kind, key: str, stays: bool) -> None:
+    def __init__(self, store: Store, assignment: HeldShard, kind: Definition, key: str, stays: bool) -> None:
         """`stays` says whether it may go on during a hand-over."""
-        self._store, self.assignment, self.stays = store, assignment, stays
+        self.store, self.assignment, self.stays = store, assignment, stays
         self.cached = store.cache.pin(assignment, kind, key)
         self.cached.shard.accesses[self] = None
 
     def close(self) -> None:
         del self.cached.shard.accesses[self]
-        if not self._committing:
+        if self._commit is None:
             self.leave_queue()
-        self._store.cache.unpin(self.cached)
+        else:
+            self._commit = (*self._commit[:2], False)
+        self.store.cache.unpin(self.cached)
 
     def check(self) -> None:
         if not self.assignment.alive() or self.assignment.ending and not self.stays:
@@ -99,7 +81,7 @@ class Access:
         if self.task is not None and not self.cancelled:
             self.cancelled = True
             # The task itself may be the caller. It would then get the cancellation at an `await` after its block.
-            self._store.membership.loop.call_soon(self._interrupt)
+            self.store.membership.loop.call_soon(self._interrupt)
 
     def _interrupt(self) -> None:
         if self.task is not None:
@@ -109,7 +91,7 @@ class Access:
         """Waits for `wake`."""
         if not self.assignment.must_wait():
             self.check()
-        self._woken = self._store.membership.loop.create_future()
+        self._woken = self.store.membership.loop.create_future()
         await self._woken
         await self.assignment.confirm()
         self.check()
@@ -122,27 +104,35 @@ class Access:
         finally:
             del self.cached.listeners[self]
 
-    async def take_turn(self) -> None:
-        """Returns when this is the first in the key's queue, and the object is loaded."""
-        cached, arrived = self.cached, now()
+    def join_queue(self) -> None:
+        cached, self._arrived, self._queued = self.cached, now(), True
         if cached.turns:
-            self._store.waiting_turns += 1
+            self.store.waiting_turns += 1
             cached.turns[0]._log_if_long()
         cached.turns.append(self)
-        self._queued = True
+
+    async def take_turn(self) -> None:
+        """Returns when this is the first in the key's queue, and the object is loaded. It may be there already."""
+        cached = self.cached
+        if not self._queued:
+            self.join_queue()
         # Those who arrive during a load share its failure. One by one, each would wait for store_timeout.
-        if not cached.loaded:
+        if not cached.loaded and (cached.turns[0] is not self or not self._has_waited_enough()):
             await self.load()
         while cached.turns[0] is not self:
             await self.wait()
-        # K3.
-        if (waited := cached.failed_at - arrived) >= WAITED_ENOUGH * self._store.channel.timeout:
+        if self._has_waited_enough():
+            waited = cached.failed_at - self._arrived
             why = f"the database is away, and the turn has waited for {waited:.1f} s; it has not run, so try again"
             raise object_error("STORE_UNAVAILABLE", f"{cached}: {why}")
         # The holder answers in order, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
         self._began, self._version = now(), cached.version
+
+    def _has_waited_enough(self) -> bool:
+        """K3: whether the database was away for all the time that a turn gives it."""
+        return self.cached.failed_at - self._arrived >= WAITED_ENOUGH * self.store.channel.timeout
 
     def _log_if_long(self) -> None:
         if (seconds := now() - self._began) >= LONG_TURN_S:
@@ -155,7 +145,7 @@ class Access:
             turns, self._queued = self.cached.turns, False
             was_first = turns[0] is self
             turns.remove(self)
-            self._store.waiting_turns -= bool(turns)
+            self.store.waiting_turns -= bool(turns)
             if was_first and turns:
                 turns[0].wake()
 
@@ -177,8 +167,9 @@ class Access:
         cached.loading = False
         if not failed:
             packed = answer.get("bytes")
-            self._store.cache.set_data(cached, answer.get("json") if packed is None else b64decode(packed))
+            self.store.cache.set_data(cached, answer.get("json") if packed is None else b64decode(packed))
             cached.version, cached.alarm = answer["version"], answer.get("alarm")
+            cached.logs = answer.get("logs", NO_LOGS)
             cached.loaded, cached.encoded_here = True, False
         for listener in cached.listeners:
             listener._load_failure = answer if failed else None
@@ -199,28 +190,42 @@ class Access:
             raise self._read_error(answers[0])
         return answers[0].get("result")
 
-    async def commit(self, change: Change) -> None:
+    async def entries(self, fields: Message) -> list[list[Any]]:
+        """Reads entries for a block that runs. Several reads may be under way."""
+        answered: asyncio.Future[Message] = self.store.membership.loop.create_future()
+        self._ask("entries", fields, lambda answer: None if answered.done() else answered.set_result(answer), "entries")
+        if (answer := await answered)["type"] == "error":
+            raise self._error(answer)
+        found: list[list[Any]] = answer["entries"]
+        return found
+
+    async def commit(self, change: Change, *, keeps_turn: bool = False) -> None:
         """Ends the turn. The key and the shard are held until the answer comes, even if the caller is cancelled."""
-        outcome: asyncio.Future[Message] = self._store.membership.loop.create_future()
-
-        def answered(answer: Message) -> None:
-            self._apply(change, answer)
-            if not outcome.done():
-                outcome.set_result(answer)
-            self._committing = False
-            self.leave_queue()
-            self.assignment.end_work()
-
-        self._committing = True
+        outcome: asyncio.Future[Message] = self.store.membership.loop.create_future()
+        self._commit = (change, outcome, keeps_turn)
         self.assignment.begin_work()
-        size = len(change.data or "") + len(change.result)
-        self._ask("commit", {"version": self._version, **change.fields()}, answered, size)
+        line = self._line("commit")
+        line["version"] = self._version
+        size = change.add_fields(line)
+        self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
         if (answer := await outcome)["type"] == "error":
             raise self._error(answer)
 
+    def _committed(self, answer: Message) -> None:
+        assert self._commit is not None
+        (change, outcome, keeps_turn), self._commit = self._commit, None
+        self._note_outage(answer)
+        self._apply(change, answer)
+        if not outcome.done():
+            outcome.set_result(answer)
+        if not keeps_turn:
+            self.leave_queue()
+        self.assignment.end_work()
+        self.store.cache.unpin(self.cached)
+
     def _apply(self, change: Change, answer: Message) -> None:
         """K5: after an unknown outcome nothing is served before a load, which the holder answers once it knows."""
-        cached, cache = self.cached, self._store.cache
+        cached, cache = self.cached, self.store.cache
         if answer["type"] != "error":
             cached.version = answer["version"]
             if change.deletes or change.data is not None:
@@ -228,6 +233,7 @@ class Access:
                 cached.encoded_here = True
             if change.deletes or change.sets_alarm:
                 cached.alarm = change.alarm
+            cached.logs = change.logs_after(cached.logs)
         elif answer["code"] in ROW_IS_UNCHANGED:
             return
         else:
@@ -237,20 +243,25 @@ class Access:
         for listener in cached.listeners:
             listener.wake()
 
-    def _ask(self, request: str, fields: Message, on_answer: Callable[[Message], None], size: int = 0) -> None:
+    def _line(self, request: str) -> Message:
+        """Begins a request. Its answer must unpin the object."""
         cached = self.cached
-
-        def answered(answer: Message) -> None:
-            cached.failed_at = now() if answer.get("code") in DATABASE_IS_AWAY else 0.0
-            on_answer(answer)
-            self._store.cache.unpin(cached)
-
         cached.pins += 1
-        line = {"type": request, "kind": cached.kind.name, "key": cached.key, "epoch": self.assignment.epoch, **fields}
-        self._store.channel.ask(line, self.assignment, answered, size)
+        return {"type": request, "kind": cached.kind.name, "key": cached.key, "epoch": self.assignment.epoch}
+
+    def _note_outage(self, answer: Message) -> None:
+        self.cached.failed_at = now() if answer.get("code") in DATABASE_IS_AWAY else 0.0
+
+    def _ask(self, request: str, fields: Message, on_answer: Callable[[Message], None], needs: str = "") -> None:
+        def answered(answer: Message) -> None:
+            self._note_outage(answer)
+            on_answer(answer)
+            self.store.cache.unpin(self.cached)
+
+        self.store.channel.ask(self._line(request) | fields, answered, self.assignment, needs=needs)
 
     def _error(self, answer: Message) -> ObjectError:
-        why = self._store.rename_options(answer["message"])
+        why = self.store.rename_options(answer["message"])
         names_object = why.startswith(f'{self.cached.kind.name} "')
         return object_error(answer["code"], why if names_object else f"{self.cached}: {why}")
 

@@ -14,9 +14,11 @@ from .._core.channel import Message
 from .._core.errors import LeaseholdError
 from .._core.interface import HeldShard
 from .._core.tasks import start_task
-from .access import Access, Change, ShardLeft
-from .kind import Kind
-from .turn import last_turn
+from .access import Access, ShardLeft
+from .block import last_turn
+from .change import Change
+from .definition import Definition
+from .requests import in_alarm
 
 if TYPE_CHECKING:
     from .store import Store
@@ -40,9 +42,9 @@ class Alarms:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._running: dict[tuple[Kind, str, int], asyncio.Task[None]] = {}
+        self._running: dict[tuple[Definition, str, int], asyncio.Task[None]] = {}
 
-    def subscribe(self, kind: Kind) -> None:
+    def subscribe(self, kind: Definition) -> None:
         if kind.on_alarm is not None:
             self._store.channel.tell({"type": "alarms", "kind": kind.name, "max": kind.max_alarms})
 
@@ -51,9 +53,10 @@ class Alarms:
         if which not in self._running:
             context = without_caller()
             context.run(last_turn.set, None)
+            context.run(in_alarm.set, True)
             self._running[which] = start_task(self._answer(*which, line["alarm"]), context=context)
 
-    async def _answer(self, kind: Kind, key: str, epoch: int, due: int) -> None:
+    async def _answer(self, kind: Definition, key: str, epoch: int, due: int) -> None:
         outcome = _Outcome()
         try:
             assignment = await self._serving(key, epoch)
@@ -69,7 +72,7 @@ class Alarms:
         assignment = await membership.loaded(membership.shard_of(key), epoch, SHARD_PATIENCE_S)
         return assignment if assignment and await assignment.confirm() and not assignment.ending else None
 
-    async def _fails(self, assignment: HeldShard, alarm: tuple[Kind, str, int], outcome: _Outcome) -> bool:
+    async def _fails(self, assignment: HeldShard, alarm: tuple[Definition, str, int], outcome: _Outcome) -> bool:
         """Runs the alarm, while a hand-over waits. Returns whether the holder must pause before the next try."""
         kind, key, due = alarm
         assignment.begin_work()

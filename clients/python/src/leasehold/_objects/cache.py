@@ -4,23 +4,26 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Mapping
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from .._core.clock import now
 from .._core.interface import HeldShard, Membership
+from .definition import Definition, Encoded
 from .errors import ObjectError
 from .json import size_of
-from .kind import Encoded, Kind
 
 if TYPE_CHECKING:
     from .access import Access
 
 # Idle objects leave together, at most this often.
 SWEEP_S = 0.1
+NO_LOGS: Mapping[str, int] = MappingProxyType({})
 
 
 class Cached:
-    """One object under one assignment. While it is `loaded`, `data`, `version` and `alarm` are those of its row."""
+    """One object under one assignment. While it is `loaded`, `data`, `version`, `alarm` and `logs` are those of its row."""
 
     __slots__ = (
         "alarm",
@@ -33,9 +36,11 @@ class Cached:
         "listeners",
         "loaded",
         "loading",
+        "logs",
         "pins",
         "shard",
         "shared",
+        "sharing",
         "size",
         "turns",
         "undecodable",
@@ -43,12 +48,14 @@ class Cached:
         "version",
     )
 
-    def __init__(self, shard: CachedShard, kind: Kind, key: str) -> None:
+    def __init__(self, shard: CachedShard, kind: Definition, key: str) -> None:
         self.shard, self.kind, self.key = shard, kind, key
         self.loaded = self.loading = self.encoded_here = self.undecodable = False
         # `None` if there is no row.
         self.data: Encoded | None = None
         self.alarm: int | None = None
+        # The last number of each log.
+        self.logs = NO_LOGS
         self.version = self.size = self.pins = 0
         # How many turns have assigned to the alarm, or may have.
         self.alarm_sets = 0
@@ -59,6 +66,8 @@ class Cached:
         self.shared: tuple[Any] | None = None
         # The first has the turn, and the others wait for it.
         self.turns: list[Access] = []
+        # How many more calls wait there, each in the place of another.
+        self.sharing = 0
         # Those who wait for the next load or commit, in order of arrival.
         self.listeners: dict[Access, None] = {}
 
@@ -125,13 +134,13 @@ class Cache:
     def __init__(self, membership: Membership, max_objects: int, max_bytes: int, max_idle: float) -> None:
         self.membership = membership
         self._max_objects, self._max_bytes, self._max_idle = max_objects, max_bytes, max_idle
-        self.objects: dict[tuple[Kind, str], Cached] = {}
+        self.objects: dict[tuple[Definition, str], Cached] = {}
         self.bytes = self.evictions = 0
         self._shards: dict[HeldShard, CachedShard] = {}
         self._unpinned: OrderedDict[Cached, None] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
 
-    def pin(self, assignment: HeldShard, kind: Kind, key: str) -> Cached:
+    def pin(self, assignment: HeldShard, kind: Definition, key: str) -> Cached:
         """Finds or adds an object of an assignment that has not ended."""
         cached = self.objects.get((kind, key))
         if cached is None:

@@ -1,4 +1,4 @@
-"""The requests of the second connection. One write carries many, and one timer watches all their deadlines."""
+"""The requests of the connection for objects. One write carries many, and one timer watches all their deadlines."""
 
 from __future__ import annotations
 
@@ -7,58 +7,99 @@ import itertools
 import json
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from .._core.channel import Message, failure
 from .._core.clock import now
-from .._core.interface import HeldShard, Membership
+from .._core.interface import HeldShard
 
 log = logging.getLogger("leasehold")
 
-# What the holder gets beyond store_timeout to report its own error.
+# What the holder gets beyond a request's own time to report its own error.
 ANSWER_MARGIN_S = 2.0
 WATCH_S = 0.1
-MAX_OPEN_REQUESTS, MAX_OPEN_BYTES = 16_384, 256 * 1024 * 1024
+# Requests for the database have their own count, so that calls and long polls cannot crowd them out.
+MAX_OPEN_REQUESTS, MAX_OPEN_CALLS, MAX_OPEN_BYTES = 16_384, 32_768, 256 * 1024 * 1024
+# These may have had an effect once they are sent.
+WRITES = ("commit", "call", "serve")
 
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Pending:
     message: Message
-    assignment: HeldShard
-    on_answer: Callable[[Message], None]
+    on_answer: Callable[[Message], None] | None
+    # `None` for a request that the owner answers, and not the database.
+    assignment: HeldShard | None
     size: int
+    # The feature that the holder must have, if any.
+    needs: str
     deadline: float
     resent: bool = False
 
 
 class StoreChannel:
-    """It outlives connections: a request waits for the next one. Both queues are in the order of their deadlines."""
+    """It outlives connections: a request waits for the next one."""
 
-    def __init__(self, membership: Membership, timeout: float) -> None:
-        self._membership, self.timeout = membership, timeout
+    def __init__(self, timeout: float, defer_after_stall: Callable[[Callable[[], None]], bool]) -> None:
+        self.timeout, self._defer_after_stall = timeout, defer_after_stall
         self.write: Callable[[bytes], None] | None = None
+        self._features: Collection[str] = ()
         self._lines = itertools.count(1)
         self._unsent: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
         self._notices: list[Message] = []
-        self._bytes = 0
+        self._bytes = self._open_requests = self._open_calls = 0
         self._flush_due = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def ask(self, message: Message, assignment: HeldShard, on_answer: Callable[[Message], None], size: int) -> None:
+    def ask(
+        self,
+        message: Message,
+        on_answer: Callable[[Message], None],
+        assignment: HeldShard | None = None,
+        *,
+        size: int = 0,
+        needs: str = "",
+        timeout: float | None = None,
+    ) -> Pending:
         """Calls `on_answer` once, and not before it returns. Every failure is an answer of the type `error`."""
-        loop = self._membership.loop
-        if len(self._unsent) + len(self._sent) >= MAX_OPEN_REQUESTS or self._bytes + size > MAX_OPEN_BYTES:
-            loop.call_soon(on_answer, failure("OVERLOADED", "too many loads and commits wait for the database"))
-            return
-        self._bytes += size
-        self._unsent.append(Pending(message, assignment, on_answer, size, now() + self.timeout))
-        self._flush_soon()
-        if self._timer is None:
-            self._timer = loop.call_later(WATCH_S, self._watch)
+        pending = Pending(message, on_answer, assignment, size, needs, now() + (timeout or self.timeout))
+        self._count(pending, 1)
+        if self._open_requests > MAX_OPEN_REQUESTS and assignment is not None:
+            self._refuse_soon(pending, "too many loads and commits wait for the database")
+        elif self._open_calls > MAX_OPEN_CALLS and assignment is None:
+            self._refuse_soon(pending, f"{MAX_OPEN_CALLS} calls and reads are under way in this process")
+        elif self._bytes > MAX_OPEN_BYTES and size:
+            self._refuse_soon(pending, "too many bytes wait for the holder and the database")
+        else:
+            self._unsent.append(pending)
+            self._flush_soon()
+            if self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(WATCH_S, self._watch)
+        return pending
+
+    def _refuse_soon(self, pending: Pending, why: str) -> None:
+        assert pending.on_answer is not None
+        asyncio.get_running_loop().call_soon(pending.on_answer, failure("OVERLOADED", why))
+        self._finish(pending, None)
+
+    def _count(self, pending: Pending, sign: int) -> None:
+        self._bytes += sign * pending.size
+        if pending.assignment is None:
+            self._open_calls += sign
+        else:
+            self._open_requests += sign
+
+    def abandon(self, pending: Pending) -> None:
+        """Nobody waits for a request any more. One that was not sent never will be."""
+        if pending.on_answer is not None:
+            self._finish(pending, None)
+            line = pending.message.get("line", 0)
+            if self._sent.pop(line, None) and pending.message["type"] in ("read", "follow"):
+                self.tell({"type": "abandon", "request": line})
 
     def tell(self, message: Message) -> None:
         """Sends a line that has no answer. It concerns only this connection, so without one it is dropped."""
@@ -70,17 +111,17 @@ class StoreChannel:
         if pending := self._sent.pop(message["to"], None):
             self._finish(pending, message)
         elif message["type"] == "error":
-            log.warning("the holder refused a line that nobody waits for: %s", message["message"])
+            log.debug("the holder refused a line that nobody waits for: %s", message["message"])
 
-    def connect(self, write: Callable[[bytes], None]) -> None:
-        self.write = write
+    def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
+        self.write, self._features = write, features
         self._flush_soon()
 
     def disconnect(self) -> None:
-        """Commits that were sent become unknown. The other requests change nothing, so they get one more try."""
+        """What was sent and may have had an effect becomes unknown. The other requests get one more try."""
         sent, self._sent, self._notices, self.write = self._sent, {}, [], None
         for pending in reversed(sent.values()):
-            if pending.message["type"] == "commit" or pending.resent:
+            if pending.message["type"] in WRITES or pending.resent:
                 self._give_up(pending, "the connection to the holder broke")
             else:
                 pending.resent = True
@@ -92,7 +133,7 @@ class StoreChannel:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _waits_after_stall(self, again: Callable[[], None]) -> bool:
-        return bool(self._unsent) and self._membership.defer_after_stall(again)
+        return bool(self._unsent) and self._defer_after_stall(again)
 
     def _flush(self) -> None:
         if self._waits_after_stall(self._flush):
@@ -103,7 +144,10 @@ class StoreChannel:
         lines = []
         while self._unsent:
             pending = self._unsent.popleft()
-            if not self._refuse_if_late(pending):
+            if pending.needs and pending.needs not in self._features:
+                why = f"the holder lacks the feature {pending.needs!r}; upgrade shard-executor"
+                self._finish(pending, failure("UNSUPPORTED", why))
+            elif not self._refuse_if_late(pending):
                 line = pending.message["line"] = next(self._lines)
                 self._sent[line] = pending
                 lines.append(_encode(pending.message))
@@ -113,13 +157,12 @@ class StoreChannel:
             self.write("\n".join([*lines, ""]).encode())
 
     def _refuse_if_late(self, unsent: Pending) -> bool:
-        if not unsent.assignment.alive():
+        if unsent.assignment is not None and not unsent.assignment.alive():
             self._finish(unsent, failure("TURN_CANCELLED", "the lease has ended"))
         elif now() >= unsent.deadline:
-            self._finish(unsent, failure("STORE_UNAVAILABLE", "no connection to the holder within store_timeout"))
-        else:
-            return False
-        return True
+            limit = "its timeout" if unsent.assignment is None else "store_timeout"
+            self._finish(unsent, failure(_unavailable(unsent), f"no connection to the holder within {limit}"))
+        return unsent.on_answer is None
 
     def _watch(self) -> None:
         if self._waits_after_stall(self._watch):
@@ -128,14 +171,23 @@ class StoreChannel:
             if not self._refuse_if_late(pending := self._unsent.popleft()):
                 self._unsent.append(pending)
         overdue = now() - ANSWER_MARGIN_S
-        for line in list(itertools.takewhile(lambda it: self._sent[it].deadline <= overdue, self._sent)):
-            self._give_up(self._sent.pop(line), "the holder did not answer within store_timeout")
+        for line in [line for line, sent in self._sent.items() if sent.deadline <= overdue]:
+            if sent := self._sent.pop(line, None):
+                limit = "its timeout" if sent.assignment is None else "store_timeout"
+                self._give_up(sent, f"the holder did not answer within {limit}")
         is_busy = self._unsent or self._sent
         self._timer = asyncio.get_running_loop().call_later(WATCH_S, self._watch) if is_busy else None
 
     def _give_up(self, sent: Pending, why: str) -> None:
-        self._finish(sent, failure("OUTCOME_UNKNOWN" if sent.message["type"] == "commit" else "STORE_UNAVAILABLE", why))
+        self._finish(sent, failure("OUTCOME_UNKNOWN" if sent.message["type"] in WRITES else _unavailable(sent), why))
 
-    def _finish(self, pending: Pending, answer: Message) -> None:
-        self._bytes -= pending.size
-        pending.on_answer(answer)
+    def _finish(self, pending: Pending, answer: Message | None) -> None:
+        on_answer, pending.on_answer = pending.on_answer, None
+        if on_answer is not None:
+            self._count(pending, -1)
+            if answer is not None:
+                on_answer(answer)
+
+
+def _unavailable(pending: Pending) -> str:
+    return "UNREACHABLE" if pending.assignment is None else "STORE_UNAVAILABLE"

@@ -57,11 +57,14 @@ def codec_of(state: object) -> Codec[Any] | None:
         return None
     if type(state) is bytes:
         return _instance_of(bytes)
+    return _derive(type(state), Deriving(skips_unknown=False)) if record_of(state) is None else codec_for(type(state))
+
+
+def codec_for(hint: Any) -> RecordCodec:
+    """The codec for values of a type, whose records may have more fields. Raises `TypeError` if there is none."""
     deriving = Deriving(skips_unknown=False)
-    exact = _derive(type(state), deriving)
-    if record_of(state) is None:
-        return exact
-    lenient = _derive(type(state), Deriving(skips_unknown=True))
+    exact = _derive(hint, deriving)
+    lenient = _derive(hint, Deriving(skips_unknown=True))
 
     def decode(row: object) -> Any:
         # The lenient codec must try every member of a union, so it comes second.

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._core.errors import InvalidOption
 from .carry import Carry
@@ -15,6 +15,9 @@ from .errors import ObjectError
 from .json import SURROGATE, BadValue, from_json, size_of, to_json
 from .outline import Node, find_unknown, outline
 from .read_back import ReadBack
+
+if TYPE_CHECKING:
+    from .method import Method
 
 log = logging.getLogger("leasehold")
 
@@ -28,11 +31,11 @@ MAX_ALARMS = 4096
 # How many fields a kind warns of, and how many of them one message names.
 MAX_WARNINGS, MAX_NAMED_FIELDS = 64, 8
 UNIX_EPOCH, MILLISECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
-LAST_ALARM = datetime.max.replace(tzinfo=UTC)
+LAST_TIME = datetime.max.replace(tzinfo=UTC)
 OUTCOMES = ("committed", "unchanged", "repeated", "failed", "refused")
 
 
-class Kind:
+class Definition:
     """It outlives memberships. Its methods take the key only to name it in errors."""
 
     def __init__(
@@ -71,6 +74,7 @@ class Kind:
         self._first_initial: Encoded | None = None
         self._warned: set[tuple[str, str]] = set()
         self.turns = dict.fromkeys(OUTCOMES, 0)
+        self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
 
     def decode(self, key: str, data: Encoded | None) -> Any:
         """A state that nobody else has. The initial one is copied too, since `initial` may return a shared value."""
@@ -151,7 +155,7 @@ class Kind:
         named = ", ".join(islice(due, MAX_NAMED_FIELDS))
         why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
         if self._strict:
-            raise self._invalid(key, "state", f" would lose a field that this code does not know ({named}): {why}")
+            raise self.invalid(key, "state", f" would lose a field that this code does not know ({named}): {why}")
         if named:
             message = (
                 "%s %r: a turn drops a field that this code does not know (%s): %s. strict=True refuses such turns"
@@ -195,23 +199,21 @@ class Kind:
         except (ValueError, RecursionError) as error:
             raise self._failed(key, "result", "decoded", error) from error
 
-    def encode_alarm(self, key: str, alarm: object) -> int | None:
-        if alarm is None:
-            return None
-        if not isinstance(alarm, datetime) or alarm.utcoffset() is None or not UNIX_EPOCH <= alarm <= LAST_ALARM:
-            raise self._invalid(key, "alarm", f" must be a datetime with a zone, from 1970 to 9999, not {alarm!r:.128}")
-        return (alarm - UNIX_EPOCH) // MILLISECOND
+    def encode_time(self, key: str, field: str, time: object) -> int:
+        if not isinstance(time, datetime) or time.utcoffset() is None or not UNIX_EPOCH <= time <= LAST_TIME:
+            raise self.invalid(key, field, f" must be a datetime with a zone, from 1970 to 9999, not {time!r:.128}")
+        return (time - UNIX_EPOCH) // MILLISECOND
 
     def _check_size(self, key: str, field: str, data: Encoded, limit: int) -> None:
         if (size := size_of(data)) > limit:
-            raise self._invalid(key, field, f" has {size} bytes; the limit is {limit}")
+            raise self.invalid(key, field, f" has {size} bytes; the limit is {limit}")
 
     def _failed(self, key: str, field: str, verb: str, error: Exception) -> ObjectError:
         if isinstance(error, BadValue):
-            return self._invalid(key, field, f"{error.path} cannot be {verb}: {error}")
-        return self._invalid(key, field, f" cannot be {verb}: {type(error).__name__}: {error}")
+            return self.invalid(key, field, f"{error.path} cannot be {verb}: {error}")
+        return self.invalid(key, field, f" cannot be {verb}: {type(error).__name__}: {error}")
 
-    def _invalid(self, key: str, field: str, rest: str) -> ObjectError:
+    def invalid(self, key: str, field: str, rest: str) -> ObjectError:
         detail = f"the object's {field} is too large or invalid; see the service's log"
         return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {field}{rest}", detail)
 
@@ -225,6 +227,12 @@ def _find_codec(initial: Callable[[], object]) -> Codec[Any] | None:
         return codec_of(state)
     except (TypeError, NameError) as error:
         raise InvalidOption(f"initial returns a state that needs a codec: {error}") from error
+
+
+def check_name(field: str, name: object) -> None:
+    if not isinstance(name, str) or not NAME.fullmatch(name):
+        why = f"{field} must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r:.160}"
+        raise ObjectError("INVALID_FIELD", why, detail=why)
 
 
 def check_key(field: str, key: object, limit: int) -> None:

@@ -1,4 +1,4 @@
-"""Why a turn or a read failed, and the HTTP response that says so."""
+"""Why a turn, a call or a read failed, and the HTTP response that says so."""
 
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
 
@@ -12,15 +12,24 @@ RESPONSES = {
     "VERSION_CONFLICT": (409, "somebody else has changed the object's row"),
     "INVALID_FIELD": (400, "the database cannot hold this key"),
     "NESTED_TURN": (500, "a turn was opened inside another"),
+    "BACKLOG_FULL": (429, "too many messages of this object wait for their receiver"),
+    "UNKNOWN_METHOD": (501, "the object's owner lacks the method"),
+    "INVALID_ARGUMENT": (400, "the arguments do not fit the method"),
+    "UNREACHABLE": (503, "the object's owner was not reached in time"),
+    "REJECTED": (422, "the method has refused"),
+    "METHOD_ERROR": (500, "a method failed; see the service's log"),
+    "OBJECT_DELETED": (410, "the object was deleted"),
+    "LOG_TRIMMED": (410, "the entries after the cursor were removed"),
+    "LOG_REWOUND": (410, "the cursor's entry was lost"),
 }
+LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
 
 
 class ObjectError(ErrorWithResponse):
-    """A turn or a read failed. The turn stored nothing, unless this is an `OutcomeUnknown`.
+    """A turn, a call or a read failed. Nothing was stored, unless this is an `OutcomeUnknown`.
 
-    `code` is `OVERLOADED`, `STORE_UNAVAILABLE`, `TURN_CANCELLED`, `OUTCOME_UNKNOWN`, `VERSION_CONFLICT`,
-    `INVALID_FIELD`, `INVALID_STATE` or `NESTED_TURN`. docs/build/objects.md explains them.
+    docs/build/objects.md and docs/build/calls.md explain each `code`.
     """
 
     def __init__(self, code: str, message: str, detail: str | None = None) -> None:
@@ -59,6 +68,57 @@ class ObjectError(ErrorWithResponse):
 
 class OutcomeUnknown(ObjectError):
     """A commit was sent, and may or may not be stored. Retry under the same idempotency key."""
+
+
+class NotRun(ObjectError):
+    """A call or a read was refused. The call has stored nothing, and never will."""
+
+
+class MethodError(ObjectError):
+    """A method raised an exception, and stored nothing. The owner's log has the traceback."""
+
+    def __init__(self, name: str, message: str) -> None:
+        super().__init__("METHOD_ERROR", message)
+        self.args = (name, message)
+        self.name = name
+        """The name of the exception's class."""
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.message}"
+
+
+class Rejected(ObjectError):
+    """Raise it in a method to refuse on purpose. Nothing is stored, and the caller gets the same error.
+
+    A message that is rejected is consumed, and logged. The HTTP response is a 422 with `code` and the message.
+    """
+
+    def __init__(self, message: str, code: str = "REJECTED") -> None:
+        """Makes a refusal.
+
+        Args:
+            message: For people. Callers of your routes may see it.
+            code: Your own name for the reason, such as `OUT_OF_STOCK`.
+        """
+        super().__init__("REJECTED", str(message), str(message))
+        self.args, self.code = (self.message, code), str(code)
+
+    @property
+    def body(self) -> bytes:
+        """The body of the HTTP response, as `application/problem+json`."""
+        return problem_body(self.status, "REJECTED", self.message, {"code": self.code})
+
+
+class CursorLost(ObjectError):
+    """A follower cannot go on from its cursor. `code` is `OBJECT_DELETED`, `LOG_TRIMMED` or `LOG_REWOUND`."""
+
+
+def remote_error(code: str, message: str) -> ObjectError:
+    """What the caller of a method, or of a read at the owner, gets."""
+    if code == "OUTCOME_UNKNOWN":
+        return OutcomeUnknown(code, message)
+    detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
+    return (CursorLost if code in LOST_CURSOR else NotRun)(code, message, detail)
 
 
 def object_error(code: str, message: str) -> ObjectError:

@@ -11,10 +11,12 @@ from .._core.caller import noted
 from .._core.clock import now
 from .access import Access, ShardLeft
 from .cache import Cached
+from .definition import Definition, time_at
 from .errors import ObjectError
-from .kind import Kind, time_at
-from .runtime import Runtime
-from .turn import Turn, TurnContext
+from .opening import TurnContext
+from .remote import RemoteObject
+from .requests import Binding
+from .turn import Turn
 
 log = logging.getLogger("leasehold")
 
@@ -33,7 +35,7 @@ class Objects(Generic[T]):
     `ObjectError` for the other failures.
     """
 
-    def __init__(self, runtime: Runtime, kind: Kind) -> None:
+    def __init__(self, runtime: Binding, kind: Definition) -> None:
         self._runtime, self._kind = runtime, kind
 
     def open(self, key: str, *, idempotency_key: str | None = None) -> AbstractAsyncContextManager[Turn[T], None]:
@@ -113,8 +115,12 @@ class Objects(Generic[T]):
             noted(error)
             raise
 
+    def at(self, key: str) -> RemoteObject[T]:
+        """One object, wherever it is: to read, watch, follow or call it from any process."""
+        return RemoteObject(lambda: self._runtime.requests, self._kind, key)
+
     def now(self) -> datetime:
-        """The time that alarms go by, in UTC. In the testkit, only `advance` moves it."""
+        """The time that alarms and timers go by, in UTC. In the testkit, only `advance` moves it."""
         return time_at(self._runtime.store.unix_ms())
 
     def _access(self, key: str) -> Access:

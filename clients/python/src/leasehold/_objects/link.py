@@ -3,6 +3,8 @@
 import asyncio
 import logging
 import socket
+from collections.abc import Callable, Collection
+from typing import Protocol
 
 from .._core.channel import Message, encode
 from .._core.errors import LeaseholdError
@@ -21,6 +23,14 @@ HELLO_TIMEOUT_S = 10.0
 MIN_PAUSE_S, MAX_PAUSE_S = 0.01, 0.25
 
 
+class Receiver(Protocol):
+    """Who uses a connection: the objects of an executor, or a worker."""
+
+    def connected(self, write: Callable[[bytes], None], features: Collection[str]) -> None: ...
+    def receive(self, message: Message) -> None: ...
+    def disconnected(self) -> None: ...
+
+
 class StoreLink:
     """Implements `interface.SecondConnection`."""
 
@@ -30,8 +40,9 @@ class StoreLink:
     async def run(self, address: HolderAddress) -> None:
         """Runs until it is cancelled, or the membership has ended."""
         pause, logged, membership = MIN_PAUSE_S, "", self._store.membership
+        hello = address.hello | {"channel": "objects", "runs": True}
         while not membership.ended and not self._forked:
-            connection = Connection(self._store, address)
+            connection = Connection(self._store, address.path, hello, address.holder)
             try:
                 with address.new_socket() as unconnected:
                     await connection.run(unconnected)
@@ -52,20 +63,21 @@ class Connection(asyncio.BufferedProtocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, store: Store, address: HolderAddress) -> None:
-        self._store, self._address = store, address
+    def __init__(self, receiver: Receiver, path: str, hello: Message, holder: str | None = None) -> None:
+        """With `holder`, only the holder with that id will do."""
+        self._receiver, self._path, self._hello, self._holder = receiver, path, hello, holder
         self.greeted = False
         self._buffer, self._received = memoryview(bytearray(READ_BYTES)), bytearray()
-        self._closed: asyncio.Future[Exception] = store.membership.loop.create_future()
+        self._closed: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def run(self, unconnected: socket.socket) -> None:
         """Raises what ended the connection."""
-        loop = self._store.membership.loop
+        loop = asyncio.get_running_loop()
         async with asyncio.timeout(HELLO_TIMEOUT_S):
-            await loop.sock_connect(unconnected, self._address.path)
+            await loop.sock_connect(unconnected, self._path)
         self._transport, _ = await loop.create_unix_connection(lambda: self, sock=unconnected)
         try:
-            self._write(encode(self._address.hello | {"channel": "objects"}))
+            self._write(encode(self._hello))
             await asyncio.wait([self._closed], timeout=HELLO_TIMEOUT_S)
             if not self.greeted:
                 self._close(TimeoutError("it did not answer the hello"))
@@ -102,12 +114,12 @@ class Connection(asyncio.BufferedProtocol):
         if message["type"] == "error" and message.get("to") is None:
             raise LeaseholdError(message["code"], message["message"])
         if self.greeted:
-            self._store.receive(message)
+            self._receiver.receive(message)
         elif message["type"] == "hello":
-            if message["holder"] != self._address.holder:
+            if self._holder not in (None, message["holder"]):
                 raise LeaseholdError("SHARDING_NOT_READY", "another holder has answered")
             self.greeted = True
-            self._store.connected(self._write)
+            self._receiver.connected(self._write, message.get("features", ()))
 
     def _write(self, lines: bytes) -> None:
         if self._transport.get_write_buffer_size() > MAX_UNSENT_BYTES:
@@ -118,4 +130,4 @@ class Connection(asyncio.BufferedProtocol):
     def _close(self, why: Exception) -> None:
         if not self._closed.done():
             self._closed.set_result(why)
-            self._store.channel.disconnect()
+            self._receiver.disconnected()

@@ -5,16 +5,23 @@ from typing import Any
 
 from .._core.errors import InvalidOption
 from .._core.interface import Membership
-from .kind import Kind
+from .definition import Definition
+from .requests import Requests
 from .store import Store
 
 
 class Runtime:
+    """Implements `requests.Binding`."""
+
     def __init__(self, membership: Membership, options: dict[str, Any], rename_options: Callable[[str], str]) -> None:
         """`rename_options` rewrites a message of the holder, so that it names options as the service does."""
         self._options, self._rename_options = options, rename_options
-        self._kinds: dict[str, Kind] = {}
+        self._kinds: dict[str, Definition] = {}
         self.store = Store(membership, options, self._kinds, rename_options)
+
+    @property
+    def requests(self) -> Requests:
+        return self.store.requests
 
     def store_for(self, membership: Membership) -> Store:
         """A new membership gets a new store, with an empty cache."""
@@ -22,7 +29,7 @@ class Runtime:
             self.store = Store(membership, self._options, self._kinds, self._rename_options)
         return self.store
 
-    def declare(self, kind: Kind) -> None:
+    def declare(self, kind: Definition) -> None:
         if self._kinds.setdefault(kind.name, kind) is not kind:
             raise InvalidOption(f"kind {kind.name} is declared already; keep what the first call returned")
         store = self.store

@@ -1,7 +1,7 @@
-"""The objects of one membership: their cache, their requests to the holder, and their alarms."""
+"""The objects of one membership: their cache, their requests to the holder, their methods and their alarms."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from .._core.caller import current, noted
@@ -10,11 +10,13 @@ from .._core.interface import HeldShard, Membership
 from .._core.not_mine import NotMine, no_shard
 from .access import ShardLeft
 from .alarms import Alarms
+from .block import last_turn
 from .cache import Cache
 from .channel import StoreChannel
-from .kind import MAX_KEY_BYTES, Kind, check_key
+from .definition import MAX_KEY_BYTES, Definition, check_key
 from .pacer import Pacer
-from .turn import last_turn
+from .requests import Requests
+from .runs import Runs
 
 DEFAULTS = {
     "store_timeout_ms": 10_000,
@@ -31,7 +33,7 @@ class Store:
         self,
         membership: Membership,
         options: dict[str, Any],
-        kinds: Mapping[str, Kind],
+        kinds: Mapping[str, Definition],
         rename_options: Callable[[str], str],
     ) -> None:
         options = DEFAULTS | options
@@ -39,21 +41,31 @@ class Store:
         self.cache = Cache(
             membership, options["cache_objects"], options["cache_bytes"], options["cache_idle_ms"] / 1000
         )
-        self.channel = StoreChannel(membership, options["store_timeout_ms"] / 1000)
+        self.channel = StoreChannel(options["store_timeout_ms"] / 1000, membership.defer_after_stall)
         self.alarms = Alarms(self)
+        self.runs = Runs(self)
         self.pacer = Pacer()
+        self.requests = Requests(membership, self.channel, self.pacer)
         self.waiting_turns = 0
-        # The clock of alarms. The testkit replaces it.
+        # The clock of alarms and timers. The testkit replaces it.
         self.unix_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
 
-    def connected(self, write: Callable[[bytes], None]) -> None:
-        self.channel.connect(write)
+    def connected(self, write: Callable[[bytes], None], features: Collection[str] = ()) -> None:
+        self.channel.connect(write, features)
         for kind in list(self.kinds.values()):
             self.alarms.subscribe(kind)
 
+    def disconnected(self) -> None:
+        self.channel.disconnect()
+        self.runs.forget_all()
+
     def receive(self, message: Message) -> None:
-        if message["type"] in ("committed", "object", "result", "error"):
+        if "to" in message:
             self.channel.answer(message)
+        elif message["type"] == "run":
+            self.runs.receive(message)
+        elif message["type"] == "withdraw":
+            self.runs.withdraw(message["run"])
         elif message["type"] == "alarm":
             self.alarms.receive(message)
         elif message["type"] == "drop_cache":

@@ -1,43 +1,47 @@
-"""One turn on an object: wait for the key, run the block, commit."""
+"""An object while a turn has it."""
 
 from __future__ import annotations
 
-import asyncio
-from contextvars import ContextVar
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, overload
 
-from .._core.caller import noted
-from .._core.interface import Call
-from .access import Access, Change, ShardLeft
+from .block import Block
+from .change import Change
+from .definition import check_key, time_at
+from .entries import Log, Map
 from .errors import ObjectError
-from .kind import MAX_IDEMPOTENCY_KEY_BYTES, Encoded, Kind, check_key, time_at
-from .outline import Node
+from .tracing import current_trace
 
 if TYPE_CHECKING:
-    from .store import Store
+    from .method import Method
 
 T = TypeVar("T")
+V = TypeVar("V")
+Arguments = TypeVarTuple("Arguments")
 
-MAX_WAITING_TURNS = 1024
-
-# The last turn that began in this task, or in the one that started it. Its block runs while it has a `task`.
-last_turn: ContextVar[Access | None] = ContextVar("leasehold.turn", default=None)
+MAX_TIMER_NAME_BYTES = 256
 
 
 class Turn(Generic[T]):
-    """An object within `async with objects.open(key)`. Changes to it after the block are not stored."""
+    """An object within a method, or within `async with objects.open(key)`. Later changes to it are not stored."""
 
-    __slots__ = ("_alarm", "_deletes", "_sets_alarm", "repeated", "result", "state")
+    __slots__ = ("_alarm", "_block", "_deletes", "_sets_alarm", "repeated", "result", "state")
+
+    _block: Block
 
     def __init__(self, state: T, alarm: datetime | None) -> None:
         self.state = state
         """This turn's own copy of the state. Change it, or assign another."""
         self.result: Any = None
-        """A JSON value of up to 1 MiB, which is stored under the idempotency key."""
+        """In `open`: a JSON value of up to 1 MiB, which is stored under the idempotency key. A method returns its own."""
         self.repeated = False
         """Whether the idempotency key was used before. `result` is then the first one, and nothing is stored."""
         self._alarm, self._sets_alarm, self._deletes = alarm, False, False
+
+    @property
+    def key(self) -> str:
+        """The object's key."""
+        return self._block.access.cached.key
 
     @property
     def alarm(self) -> datetime | None:
@@ -48,150 +52,114 @@ class Turn(Generic[T]):
     def alarm(self, time: datetime | None) -> None:
         self._alarm, self._sets_alarm = time, True
 
+    @property
+    def due(self) -> datetime | None:
+        """The time of the timer that runs this method, or `None`. Add to it to repeat a timer without drift."""
+        return None if self._block.due is None else time_at(self._block.due)
+
+    def now(self) -> datetime:
+        """The time that alarms and timers go by, in UTC. In the testkit, only `advance` moves it."""
+        return time_at(self._block.access.store.unix_ms())
+
     def delete(self) -> None:
-        """Removes the row and the alarm when the turn commits. Of the turn's other changes, only `result` is stored."""
+        """Removes the row, the alarm, the entries and the timers when the turn commits.
+
+        Of the turn's other changes, only its result and its messages are stored.
+        """
         self._deletes = True
 
+    @overload
+    def log(self, name: str) -> Log[Any]: ...
+    @overload
+    def log(self, name: str, of: type[V]) -> Log[V]: ...
+    def log(self, name: str, of: Any = Any) -> Log[Any]:
+        """One of the object's logs: entries that are numbered from 1.
 
-class TurnAccess(Access):
-    def check(self) -> None:
-        """K3: a hand-over refuses a waiting turn at once. If its request holds the shard, it has half the grace."""
-        if self.stays and self.cached.shard.turns_are_over():
-            raise self.too_late()
-        super().check()
+        Args:
+            name: 1 to 128 letters, digits, `.`, `_` or `-`. An object has 100 logs at most.
+            of: The type of its entries, such as a dataclass. Default: any JSON value.
+        """
+        return Log(self._block, name, of)
 
-    def too_late(self) -> ObjectError:
-        limit = "the lease" if self.assignment.ended else "half the grace of a hand-over"
-        return ObjectError("TURN_CANCELLED", f"{self.cached}: the turn outlasted {limit}, and stored nothing")
+    @overload
+    def map(self, name: str) -> Map[Any]: ...
+    @overload
+    def map(self, name: str, of: type[V]) -> Map[V]: ...
+    def map(self, name: str, of: Any = Any) -> Map[Any]:
+        """One of the object's maps: entries in the order of their keys.
 
+        Args:
+            name: 1 to 128 letters, digits, `.`, `_` or `-`.
+            of: The type of its entries, such as a dataclass. Default: any JSON value.
+        """
+        return Map(self._block, name, of)
 
-class TurnContext(Generic[T]):
-    """What `open` returns. The block runs in the caller's own task."""
+    def send(
+        self,
+        method: Method[*Arguments, Any],
+        key: str,
+        /,
+        *arguments: *Arguments,
+        after: timedelta | None = None,
+        at: datetime | None = None,
+        name: str | None = None,
+    ) -> None:
+        """Has `method` run exactly once on the object `key`, if and only if this turn commits.
 
-    _access: TurnAccess
-    _call: Call
-    _turn: Turn[T]
-    _before: Encoded
-    _unknown: Node | None = None
-    _first_result: str | None = None
-    _used = False
+        Messages to one object keep their order. With a time, it is a timer, which deleting this object cancels.
 
-    def __init__(self, store: Store, kind: Kind, key: str, idempotency_key: str | None) -> None:
-        self._store, self._kind, self._key, self._idempotency_key = store, kind, key, idempotency_key
-
-    async def __aenter__(self) -> Turn[T]:
-        if self._used:
-            raise RuntimeError("this turn was used already; call open again")
-        self._used = True
+        Args:
+            method: A method of any kind.
+            key: The receiver's key.
+            *arguments: The method's arguments after its turn.
+            after: Makes it a timer that is due so long from now.
+            at: Makes it a timer that is due at this time.
+            name: Names a timer, which replaces this object's earlier one of that name. 1 to 256 bytes.
+        """
+        block, cached = self._block, self._block.access.cached
+        if not hasattr(method, "_line"):
+            raise TypeError(f"send takes a method of a Kind, not {method!r:.128}")
+        send = method._line(key, arguments)
+        if after is not None and (at is not None or not isinstance(after, timedelta)):
+            raise ObjectError("INVALID_FIELD", "after must be a timedelta, and cannot be given with at")
+        if after is not None or at is not None:
+            send["at"] = cached.kind.encode_time(cached.key, "at", at if after is None else self.now() + after)
+        if name is not None:
+            check_key("name", name, MAX_TIMER_NAME_BYTES)
+            if "at" not in send:
+                raise ObjectError("INVALID_FIELD", "name is only for a timer; give it after or at")
+            send["name"] = name
+        if trace := current_trace():
+            send["trace"] = trace
+        if block.spare:
+            send["spare"] = True
         try:
-            await self._open()
-        except BaseException as error:
-            self._kind.turns["refused"] += 1
-            if isinstance(error, ShardLeft):
-                raise await self._store.refusal(self._key) from None
-            noted(error)
-            raise
-        return self._turn
+            block.open_draft().send(send)
+        except OverflowError as error:
+            raise cached.kind.invalid(cached.key, "send", f": {error}") from None
 
-    async def _open(self) -> None:
-        """K9: it looks for an outer turn first, so that the error does not depend on where the key lives."""
-        if (outer := last_turn.get()) is not None and outer.task is not None:
-            raise ObjectError("NESTED_TURN", f"open was called inside a turn on {outer.cached}; end that block first")
-        if self._idempotency_key is not None:
-            check_key("idempotency_key", self._idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
-        await self._store.wait_after_stall()
-        assignment, is_held = self._store.admit(self._key)
-        access = self._access = TurnAccess(self._store, assignment, self._kind, self._key, is_held)
+    def cancel(self, name: str) -> None:
+        """Cancels this object's timer of that name, if it has one."""
+        check_key("name", name, MAX_TIMER_NAME_BYTES)
+        cached, draft = self._block.access.cached, self._block.open_draft()
+        if self._block.base.data is None:
+            draft.timers.pop(name, None)
+            return
         try:
-            if len(access.cached.turns) > MAX_WAITING_TURNS:
-                raise ObjectError("OVERLOADED", f"{access.cached}: {MAX_WAITING_TURNS} turns wait already")
-            await access.take_turn()
-            if self._idempotency_key is not None:
-                self._first_result = await access.stored_result(self._idempotency_key)
-            self._decode()
-            self._begin_block()
-        except BaseException:
-            access.close()
-            raise
+            draft.set_timer(name, None)
+        except OverflowError as error:
+            raise cached.kind.invalid(cached.key, "cancel", f": {error}") from None
 
-    def _decode(self) -> None:
-        kind, key, cached = self._kind, self._key, self._access.cached
-        turn = self._turn = Turn(cached.decode(), None if cached.alarm is None else time_at(cached.alarm))
-        if self._first_result is not None:
-            turn.repeated, turn.result = True, kind.decode_result(key, self._first_result)
-        elif cached.data is not None and cached.encoded_here and kind.codec is None:
-            self._before = cached.data
-        else:
-            self._before = kind.encode(key, turn.state)  # The row may have the same state in another form.
-            if kind.has_records and cached.data is not None and cached.data != self._before:
-                self._unknown = kind.unknown_fields(key, turn.state, self._before, cached.data)
 
-    def _begin_block(self) -> None:
-        """From here on, the caller has entered the shard."""
-        access = self._access
-        access.check()
-        if (call := self._store.membership.admit(access.assignment.shard)) is None:
-            raise ShardLeft
-        self._call = call
-        task = access.task = asyncio.current_task()
-        assert task is not None
-        self._cancellations = task.cancelling()
-        last_turn.set(access)
+def begin_turn(block: Block) -> Turn[Any]:
+    base = block.base
+    turn = Turn(base.decode(), None if base.alarm is None else time_at(base.alarm))
+    turn._block = block
+    return turn
 
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        outcome = "failed"
-        try:
-            await self._end_block(error)
-            if error is None:
-                outcome = await self._commit()
-        except ObjectError as failure:
-            noted(failure)
-            raise
-        finally:
-            self._kind.turns[outcome] += 1
-            self._access.close()
-            self._call.end()
 
-    async def _end_block(self, error: BaseException | None) -> None:
-        """Raises if the turn was cancelled. A cancellation that somebody else has asked for goes on as it is."""
-        access = self._access
-        task, access.task = access.task, None
-        assert task is not None
-        is_only_ours = access.interrupted and task.uncancel() <= self._cancellations
-        if isinstance(error, asyncio.CancelledError):
-            if is_only_ours:
-                raise access.too_late() from error
-        elif isinstance(error, Exception | None):
-            await access.assignment.confirm()
-            if access.cancelled or access.cached.shard.turns_are_over():
-                raise access.too_late() from error
-
-    async def _commit(self) -> str:
-        """K4: stores state, alarm and result together. Returns the outcome for the metrics."""
-        kind, key, turn, cached = self._kind, self._key, self._turn, self._access.cached
-        if self._first_result is not None:
-            turn.state, turn.result = cached.decode(), kind.decode_result(key, self._first_result)
-            return "repeated"
-        change = Change(deletes=cached.data is not None) if turn._deletes else self._change()
-        # A bad result must fail in tests too, and not only for the callers that send a key.
-        result = "null" if turn.result is None else kind.encode_result(key, turn.result)
-        if self._idempotency_key is not None:
-            change.idempotency_key, change.result = self._idempotency_key, result
-            turn.result = kind.decode_result(key, result)
-        elif change.data is None and not change.deletes and (not change.sets_alarm or change.alarm == cached.alarm):
-            cached.alarm_sets += change.sets_alarm
-            return "unchanged"
-        await self._access.commit(change)
-        return "committed"
-
-    def _change(self) -> Change:
-        kind, key, turn, cached = self._kind, self._key, self._turn, self._access.cached
-        change, data = Change(), kind.encode(key, turn.state)
-        if turn._sets_alarm:
-            change.alarm = kind.encode_alarm(key, turn.alarm)
-            change.sets_alarm = change.alarm is not None or cached.alarm is not None
-        if data != self._before or cached.data is None and (change.sets_alarm or kind.store_initial):
-            change.data = kind.row_for(key, turn.state, data, self._unknown)
-        elif kind.has_models:
-            kind.check_read_back(key, turn.state, data)
-        return change
+def change_of(turn: Turn[Any]) -> Change:
+    """K4: what a turn that has ended must store."""
+    if turn._deletes:
+        return turn._block.deletion()
+    return turn._block.change(turn.state, (turn.alarm,) if turn._sets_alarm else None)

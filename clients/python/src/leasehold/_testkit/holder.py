@@ -71,7 +71,7 @@ class PretendHolder:
 
     async def close(self) -> None:
         self._member.channel.disconnect()
-        self._store.channel.disconnect()
+        self._store.disconnected()
 
     def lists(self, shard: int) -> bool:
         return shard in self._own or shard in self._leaving

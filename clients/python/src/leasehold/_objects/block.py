@@ -1,0 +1,127 @@
+"""One turn's own copy of an object, and what the turn has changed in it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextvars import ContextVar
+from typing import Any, Protocol
+
+from .access import Access
+from .change import Change
+from .definition import Encoded
+from .draft import Draft
+from .errors import ObjectError
+from .outline import Node
+
+MAX_WAITING_TURNS = 1024
+
+# The last turn that began in this task, or in the one that started it. Its block runs while it has a `task`.
+last_turn: ContextVar[Access | None] = ContextVar("leasehold.turn", default=None)
+
+
+def refuse_inside_turn(what: str, advice: str) -> None:
+    """K9, M3: it comes first, so that the error does not depend on where the key lives."""
+    if (outer := last_turn.get()) is not None and outer.task is not None:
+        raise ObjectError("NESTED_TURN", f"{what} was called inside a turn on {outer.cached}; {advice}")
+
+
+class Base(Protocol):
+    """What a turn starts from: the committed object, or what the turn before it has left."""
+
+    data: Encoded | None
+    alarm: int | None
+    logs: Mapping[str, int]
+    # Whether this process has encoded `data`, so that the same state would give the same text.
+    encoded_here: bool
+
+    def decode(self) -> Any: ...
+
+
+class TurnAccess(Access):
+    """An access that runs the service's code."""
+
+    _cancellations = 0
+
+    def check(self) -> None:
+        """K3: a hand-over refuses a waiting turn at once. If its request holds the shard, it has half the grace."""
+        if self.stays and self.cached.shard.turns_are_over():
+            raise self.too_late()
+        super().check()
+
+    def too_late(self) -> ObjectError:
+        limit = "the lease" if self.assignment.ended else "half the grace of a hand-over"
+        return ObjectError("TURN_CANCELLED", f"{self.cached}: the turn outlasted {limit}, and stored nothing")
+
+    def begin_block(self) -> None:
+        """The current task runs the service's code from now on."""
+        task = self.task = asyncio.current_task()
+        assert task is not None
+        self._cancellations = task.cancelling()
+        last_turn.set(self)
+
+    async def end_block(self, error: BaseException | None) -> None:
+        """Raises if the turn was cancelled. A cancellation that somebody else has asked for goes on as it is."""
+        task, self.task = self.task, None
+        assert task is not None
+        is_only_ours = self.interrupted and task.uncancel() <= self._cancellations
+        if isinstance(error, asyncio.CancelledError):
+            if is_only_ours:
+                raise self.too_late() from error
+        elif error is None or isinstance(error, Exception):
+            if self.assignment.must_wait():
+                await self.assignment.confirm()
+            if self.cancelled or self.cached.shard.turns_are_over():
+                raise self.too_late() from error
+
+
+class Block:
+    """What stands behind a `Turn`."""
+
+    __slots__ = ("_before", "_unknown", "access", "base", "draft", "due", "is_over", "spare")
+
+    def __init__(self, access: TurnAccess, base: Base) -> None:
+        self.access, self.base, self.is_over = access, base, False
+        self.draft: Draft | None = None
+        # The time of the timer that began the turn, and whether that or a message did.
+        self.due: int | None = None
+        self.spare = False
+        self._unknown: Node | None = None
+
+    def note_start(self, state: object) -> None:
+        """`state` was just decoded from `base`."""
+        base, kind, key = self.base, self.access.cached.kind, self.access.cached.key
+        if base.data is not None and base.encoded_here and kind.codec is None:
+            self._before = base.data
+        else:
+            self._before = kind.encode(key, state)  # The row may have the same state in another form.
+            if kind.has_records and base.data is not None and base.data != self._before:
+                self._unknown = kind.unknown_fields(key, state, self._before, base.data)
+
+    def open_draft(self) -> Draft:
+        if self.is_over:
+            raise RuntimeError(f"the turn on {self.access.cached} has ended")
+        if self.draft is None:
+            self.draft = Draft()
+        return self.draft
+
+    def deletion(self) -> Change:
+        if self.draft is not None:
+            self.draft.keep_messages()
+        return Change(deletes=self.base.data is not None, draft=self.draft)
+
+    def change(self, state: object, alarm: tuple[object] | None) -> Change:
+        """`alarm` holds what was assigned to it, if anything was."""
+        base, kind, key = self.base, self.access.cached.kind, self.access.cached.key
+        change, data = Change(draft=self.draft), kind.encode(key, state)
+        if alarm is not None:
+            change.alarm = None if alarm[0] is None else kind.encode_time(key, "alarm", alarm[0])
+            change.sets_alarm = change.alarm is not None or base.alarm is not None
+        needs_row = base.data is None and (
+            change.sets_alarm or kind.store_initial or self.draft and self.draft.needs_row()
+        )
+        if data != self._before or needs_row:
+            change.data = kind.row_for(key, state, data, self._unknown)
+        elif kind.has_models:
+            kind.check_read_back(key, state, data)
+        return change

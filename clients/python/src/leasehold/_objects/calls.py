@@ -1,0 +1,71 @@
+"""M1, M2: one call of a method, as its caller sees it."""
+
+from typing import Any
+
+from .._core.caller import noted
+from .._core.channel import Message
+from .block import refuse_inside_turn
+from .definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
+from .errors import MethodError, NotRun, ObjectError, Rejected
+from .json import BadValue, from_json
+from .requests import Requests, note_call, timeout_ms
+from .tracing import call_span
+from .values import Values, bounded_json
+
+
+def method_line(kind: str, key: str, method: str, arguments: list[Any]) -> Message:
+    """What a call and a message have in common. `arguments` are JSON values."""
+    check_argument("key", key, MAX_KEY_BYTES)
+    try:
+        return {"kind": kind, "key": key, "method": method, "args": bounded_json(arguments)}
+    except BadValue as error:
+        raise bad_argument(f"{kind}.{method}: arguments{error.path}: {error}") from error
+
+
+def check_argument(field: str, key: object, limit: int) -> None:
+    try:
+        check_key(field, key, limit)
+    except ObjectError as error:
+        raise noted(NotRun(error.code, error.message, error.message)) from None
+
+
+def bad_argument(why: str) -> NotRun:
+    return noted(NotRun("INVALID_ARGUMENT", why, why))
+
+
+class Call:
+    __slots__ = ("_line", "_requests", "_results")
+
+    def __init__(self, requests: Requests, line: Message, results: Values) -> None:
+        self._requests, self._line, self._results = requests, line, results
+
+    def with_options(self, idempotency_key: str | None, timeout: float) -> "Call":
+        refuse_inside_turn("call", "use send, or call it after the turn")
+        line = self._line
+        line["type"], line["timeout_ms"] = "call", timeout_ms(timeout)
+        if idempotency_key is not None:
+            check_argument("idempotency_key", idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
+            line["idempotency_key"] = idempotency_key
+        note_call(line)
+        return self
+
+    async def run(self) -> Any:
+        with call_span(self._line):
+            return self._result(await self._requests.ask(self._line))
+
+    def run_blocking(self) -> Any:
+        with call_span(self._line):
+            return self._result(self._requests.ask_blocking(self._line))
+
+    def _result(self, answer: Message) -> Any:
+        outcome = from_json(answer["outcome"])
+        if "rejected" in outcome:
+            raise noted(Rejected(outcome["rejected"]["message"], outcome["rejected"]["code"]))
+        if "error" in outcome:
+            raise noted(MethodError(outcome["error"]["name"], outcome["error"]["message"]))
+        try:
+            return self._results.from_plain(outcome["result"])
+        except BadValue as error:
+            what = "{kind}.{method}".format_map(self._line)
+            why = f"{what} has run, but its result{error.path} does not fit this definition of it: {error}"
+            raise noted(ObjectError("INVALID_RESULT", why)) from error

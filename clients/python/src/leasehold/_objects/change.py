@@ -1,0 +1,76 @@
+"""What one commit writes."""
+
+from base64 import b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from .._core.channel import Message
+from .cache import NO_LOGS
+from .definition import Encoded
+from .draft import Draft
+
+
+@dataclass(slots=True)
+class Change:
+    data: Encoded | None = None
+    sets_alarm: bool = False
+    alarm: int | None = None
+    deletes: bool = False
+    draft: Draft | None = None
+    idempotency_key: str | None = None
+    result: str = ""
+    # The runs of methods that it completes, with their outcomes.
+    runs: list[Message] | None = None
+
+    def is_empty(self, alarm: int | None) -> bool:
+        """Whether it leaves an object with this alarm as it is, and sends nothing."""
+        return (
+            self.data is None and not self.deletes and not self.draft and (not self.sets_alarm or self.alarm == alarm)
+        )
+
+    def add(self, later: "Change") -> None:
+        """Takes in the change of the next turn. Raises `OverflowError`, and takes nothing, if both are too much."""
+        if self.draft is None:
+            self.draft = later.draft
+        elif later.draft is not None:
+            self.draft.add(later.draft)
+        if later.data is not None:
+            self.data = later.data
+        if later.sets_alarm:
+            self.sets_alarm, self.alarm = True, later.alarm
+        if later.deletes:
+            self.deletes, self.data, self.sets_alarm, self.alarm = True, None, False, None
+            if self.draft is not None:
+                self.draft.keep_messages()
+
+    def logs_after(self, logs: Mapping[str, int]) -> Mapping[str, int]:
+        if self.deletes:
+            return NO_LOGS
+        return {**logs, **self.draft.logs} if self.draft and self.draft.logs else logs
+
+    def needs(self) -> str:
+        """The feature that the holder must have."""
+        if not self.draft:
+            return ""
+        return "messages" if self.draft.sends or self.draft.timers else "entries"
+
+    def add_fields(self, commit: Message) -> int:
+        """Returns about how many bytes they have."""
+        size = len(self.data or "") + len(self.result)
+        if self.deletes:
+            commit["delete"] = True
+        if isinstance(self.data, str):
+            commit["json"] = self.data
+        elif self.data is not None:
+            commit["bytes"] = b64encode(self.data).decode()
+        if self.sets_alarm:
+            commit["alarm"] = self.alarm
+        if self.idempotency_key is not None:
+            commit["idempotency_key"], commit["result"] = self.idempotency_key, self.result
+        if self.draft:
+            self.draft.add_fields(commit)
+            size += self.draft.bytes
+        if self.runs:
+            commit["runs"] = self.runs
+            size += sum(len(run["outcome"]) for run in self.runs)
+        return size

@@ -1,0 +1,89 @@
+"""What turns have done beside changing their state, until it is committed."""
+
+from .._core.channel import Message
+from .json import size_of
+
+MAX_CHANGES, MAX_SENDS, MAX_BYTES = 10_000, 1000, 4 * 1024 * 1024
+
+# "log" or "map", and the name.
+Collection = tuple[str, str]
+# A number in a log, or a key in a map.
+Position = int | str
+
+
+class Draft:
+    """A method that would go beyond a limit raises `OverflowError`, and changes nothing."""
+
+    __slots__ = ("bytes", "changes", "entries", "logs", "sends", "timers")
+
+    def __init__(self) -> None:
+        # JSON text for each entry that is put, and `None` for each that is deleted.
+        self.entries: dict[Collection, dict[Position, str | None]] = {}
+        # The last number of each log in `entries`.
+        self.logs: dict[str, int] = {}
+        # Messages, and timers without a name.
+        self.sends: list[Message] = []
+        # The other timers, and `None` for each that is cancelled.
+        self.timers: dict[str, Message | None] = {}
+        self.changes = self.bytes = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.entries or self.sends or self.timers)
+
+    def needs_row(self) -> bool:
+        """Whether it has something that ends with the object."""
+        return bool(self.entries) or any(self.timers.values()) or any("at" in send for send in self.sends)
+
+    def change(self, of: Collection, position: Position, text: str | None) -> None:
+        known = self.entries.get(of, {})
+        is_new = position not in known
+        more = size_of(text) - size_of(known.get(position))
+        self._make_room(is_new, 0, more + (size_of(position) if is_new and isinstance(position, str) else 0))
+        self.entries.setdefault(of, known)[position] = text
+
+    def send(self, send: Message) -> None:
+        if "name" in send:
+            self.set_timer(send["name"], send)
+        else:
+            self._make_room(0, 1, size_of(send["args"]))
+            self.sends.append(send)
+
+    def set_timer(self, name: str, timer: Message | None) -> None:
+        earlier = self.timers.get(name)
+        more = size_of(timer["args"] if timer else None) - size_of(earlier["args"] if earlier else None)
+        self._make_room(0, name not in self.timers, more)
+        self.timers[name] = timer
+
+    def add(self, later: "Draft") -> None:
+        """Takes in the draft of the next turn."""
+        self._make_room(later.changes, len(later.sends) + len(later.timers), later.bytes)
+        for of, changes in later.entries.items():
+            self.entries.setdefault(of, {}).update(changes)
+        self.logs |= later.logs
+        self.sends += later.sends
+        self.timers |= later.timers
+
+    def keep_messages(self) -> None:
+        """The object is deleted, and only its messages outlive it."""
+        self.entries, self.logs, self.timers = {}, {}, {}
+        self.sends = [send for send in self.sends if "at" not in send]
+
+    def add_fields(self, commit: Message) -> None:
+        if self.entries:
+            commit["entries"] = [
+                {form: name, "last": self.logs[name] if form == "log" else 0, "changes": list(changes.items())}
+                for (form, name), changes in self.entries.items()
+            ]
+        if sends := self.sends + [timer for timer in self.timers.values() if timer]:
+            commit["sends"] = sends
+        if cancels := [name for name, timer in self.timers.items() if timer is None]:
+            commit["cancels"] = cancels
+
+    def _make_room(self, changes: int, sends: int, size: int) -> None:
+        if self.changes + changes > MAX_CHANGES:
+            raise OverflowError(f"a turn may put or delete {MAX_CHANGES} entries at most")
+        if len(self.sends) + len(self.timers) + sends > MAX_SENDS:
+            raise OverflowError(f"a turn may have {MAX_SENDS} sends and cancels at most")
+        if self.bytes + size > MAX_BYTES:
+            raise OverflowError(f"the entries and arguments of a turn may have {MAX_BYTES} bytes at most")
+        self.changes, self.bytes = self.changes + changes, self.bytes + size

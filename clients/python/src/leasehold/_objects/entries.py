@@ -1,0 +1,136 @@
+"""M6: the logs and maps of an object, within a turn."""
+
+from typing import Any, Generic, TypeVar, overload
+
+from .._core.channel import Message
+from .block import Block
+from .draft import MAX_CHANGES
+from .ranges import Named, check_number
+
+P = TypeVar("P", int, str)
+V = TypeVar("V")
+D = TypeVar("D")
+
+MAX_LOGS = 100
+
+
+class Entries(Generic[P, V]):
+    """Changes are committed with the turn, and its own reads see them. A read waits for the database."""
+
+    __slots__ = ("_block", "_named", "_of")
+
+    def __init__(self, block: Block, form: str, name: str, of: Any) -> None:
+        self._block: Block = block
+        self._named, self._of = Named(block.access.cached, form, name, of), (form, name)
+
+    @overload
+    async def get(self, position: P, /) -> V | None: ...
+    @overload
+    async def get(self, position: P, /, default: D) -> V | D: ...
+    async def get(self, position: P, /, default: Any = None) -> Any:
+        """The entry with this number or key, or `default`."""
+        only, own = self._named.only(position), self._own_changes()
+        if position in own:
+            text = own[position]
+        else:
+            found = await self._block.access.entries(only)
+            text = found[0][1] if found else None
+        return default if text is None else self._named.decode(position, text)
+
+    async def page(
+        self, *, after: P | None = None, before: P | None = None, limit: int = 100, reverse: bool = False
+    ) -> list[tuple[P, V]]:
+        """Entries in order, each with its number or key. It ends at about 4 MiB, and is empty only at the end.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            limit: The most entries, 1 to 1,000.
+            reverse: Begins with the last.
+        """
+        found = await self._read(self._named.range(after, before, limit) | {"reverse": bool(reverse)})
+        return [(position, self._named.decode(position, text)) for position, text in found]
+
+    def delete(self, position: P, /) -> None:
+        """Removes the entry with this number or key, if there is one."""
+        self._named.check(position)
+        if self._may_have(position):
+            self._change(position, None)
+
+    async def delete_range(self, *, after: P | None = None, before: P | None = None, limit: int = 1000) -> int:
+        """Removes the first entries of a range, and returns how many. Repeat it, in further turns, until that is 0.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            limit: The most entries, 1 to 10,000. A turn may change 10,000 in all.
+        """
+        found = await self._read(self._named.range(after, before, limit, MAX_CHANGES) | {"keys_only": True})
+        for position, _ in found:
+            self._change(position, None)
+        return len(found)
+
+    def _own_changes(self) -> dict[Any, str | None]:
+        return self._block.open_draft().entries.get(self._of, {})
+
+    def _may_have(self, position: P) -> bool:
+        return self._block.base.data is not None or position in self._own_changes()
+
+    async def _read(self, fields: Message) -> list[list[Any]]:
+        return await self._block.access.entries(fields | {"changes": list(self._own_changes().items())})
+
+    def _change(self, position: P, text: str | None) -> None:
+        try:
+            self._block.open_draft().change(self._of, position, text)
+        except OverflowError as error:
+            raise self._named.invalid(f"{position!r:.64}]: {error}") from None
+
+
+class Map(Entries[str, V]):
+    """Entries by key, in the order of the keys' bytes. A key has 1 to 1,024 bytes of UTF-8, without NUL."""
+
+    __slots__ = ()
+
+    def __init__(self, block: Block, name: str, of: Any) -> None:
+        super().__init__(block, "map", name, of)
+
+    def put(self, key: str, value: V, /) -> None:
+        """Stores `value`, of up to 1 MiB, under `key`."""
+        self._named.check(key)
+        self._change(key, self._named.encode(key, value))
+
+
+class Log(Entries[int, V]):
+    """Entries that are numbered from 1. No number is used twice while the object lives."""
+
+    __slots__ = ()
+
+    def __init__(self, block: Block, name: str, of: Any) -> None:
+        super().__init__(block, "log", name, of)
+
+    @property
+    def last(self) -> int:
+        """The number of the last entry that was appended, also if it was deleted since. 0 before the first."""
+        block, name = self._block, self._named.name
+        return (block.draft.logs.get(name) if block.draft else None) or block.base.logs.get(name, 0)
+
+    def append(self, value: V, /) -> int:
+        """Adds `value`, of up to 1 MiB, and returns its number."""
+        number = self.last + 1
+        if number == 1 and len(self._block.base.logs.keys() | self._block.open_draft().logs.keys()) >= MAX_LOGS:
+            raise self._named.invalid(f"1]: an object may have {MAX_LOGS} logs at most")
+        self._change(number, self._named.encode(number, value))
+        return number
+
+    def put(self, number: int, value: V, /) -> None:
+        """Replaces the entry with this number, which `append` has given. Followers do not hear of it."""
+        check_number("number", number, 1, self.last)
+        self._change(number, self._named.encode(number, value))
+
+    def _may_have(self, position: int) -> bool:
+        return 1 <= position <= self.last
+
+    def _change(self, position: int, text: str | None) -> None:
+        last = max(self.last, position)
+        super()._change(position, text)
+        self._block.open_draft().logs[self._named.name] = last

@@ -1,0 +1,202 @@
+"""M7: the followers of a log, or the watchers of a state, share one request to its owner."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from base64 import b64decode
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from dataclasses import dataclass
+from typing import Any, Protocol, Self, TypeVar
+
+from .._core.caller import noted
+from .._core.channel import Message
+from .._core.scope import Changes
+from .._core.tasks import start_task
+from .definition import Encoded
+from .errors import ObjectError
+from .ranges import Named
+from .requests import Requests, checked
+
+log = logging.getLogger("leasehold")
+
+# After these, a follower that has begun asks again, after a pause.
+TEMPORARY = ("UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
+PAUSE_S = 0.2
+# What a feed keeps of its last answers, for followers that are a little behind.
+KEPT_PAGES, KEPT_BYTES = 32, 4 * 1024 * 1024
+
+
+class Cursor(str):
+    """How far a follower has come. Store it or send it as text, and give it to `follow` to go on from there."""
+
+    __slots__ = ()
+
+    @property
+    def number(self) -> int:
+        """The number of its entry."""
+        return int(self.partition("-")[0])
+
+
+class Feed(Protocol):
+    users: int
+
+    def close(self) -> None: ...
+
+
+F = TypeVar("F", bound=Feed)
+R = TypeVar("R")
+
+
+@contextmanager
+def _shared(requests: Requests, name: tuple[object, ...], make: Callable[[], F]) -> Iterator[F]:
+    """The feed of that name, which ends with its last user."""
+    requests.check_loop()
+    feed: F = requests.feeds.get(name) or requests.feeds.setdefault(name, make())
+    feed.users += 1
+    try:
+        yield feed
+    finally:
+        feed.users -= 1
+        if not feed.users:
+            del requests.feeds[name]
+            feed.close()
+
+
+def _start(work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+    """Shared work belongs to no request."""
+    return start_task(work, context=Context())
+
+
+async def _insist(requests: Requests, line: Message) -> Message:
+    """Asks until the owner answers, or the process has left."""
+    while (answer := await requests.exchange(dict(line))).get("code") in TEMPORARY and not requests.is_closed():
+        log.debug("a follower of %s %r waits for its owner: %s", line["kind"], line["key"], answer["message"])
+        await asyncio.sleep(PAUSE_S)
+    return answer
+
+
+@dataclass(slots=True)
+class Page:
+    """An answer whose entries are decoded. After them, each follower gets `failure`, if there is one."""
+
+    answer: Message
+    entries: list[tuple[Cursor, Any]]
+    failure: ObjectError | None
+    bytes: int
+
+    @classmethod
+    def of(cls, answer: Message, named: Named) -> Self:
+        listed = answer.pop("entries", ())
+        page = cls(answer, [], None, sum(len(text) for _, _, text in listed))
+        try:
+            page.entries.extend((Cursor(cursor), named.decode(number, text)) for cursor, number, text in listed)
+        except ObjectError as error:
+            page.failure = error
+        return page
+
+
+class LogFeed:
+    """Followers that have come equally far share a request. One that is behind reads pages of its own."""
+
+    def __init__(self, requests: Requests, line: Message, named: Named) -> None:
+        self._requests, self._line, self._named, self.users = requests, line, named, 0
+        self._first: dict[tuple[str | None, int | None], asyncio.Task[Page]] = {}
+        self._next: dict[str, asyncio.Task[Page]] = {}
+        # The cursors in `_next` that have their answer, the oldest first, with its size.
+        self._kept: dict[str, int] = {}
+
+    def first(self, after: str | None, last: int | None) -> asyncio.Task[Page]:
+        async def read() -> Page:
+            try:
+                return Page.of(await self._requests.exchange(self._line | {"cursor": after, "last": last}), self._named)
+            finally:
+                del self._first[after, last]
+
+        if (after, last) not in self._first:
+            self._first[after, last] = _start(read())
+        return self._first[after, last]
+
+    def next(self, cursor: str) -> asyncio.Task[Page]:
+        if cursor not in self._next:
+            self._next[cursor] = _start(self._wait_for_entries(cursor))
+        return self._next[cursor]
+
+    async def _wait_for_entries(self, cursor: str) -> Page:
+        line = self._line | {"cursor": cursor, "wait": True}
+        while (answer := await _insist(self._requests, line)).get("cursor") == cursor:
+            pass
+        page = Page.of(answer, self._named)
+        if answer["type"] == "error":
+            del self._next[cursor]
+            return page
+        self._kept[cursor] = page.bytes
+        while len(self._kept) > KEPT_PAGES or len(self._kept) > 1 and sum(self._kept.values()) > KEPT_BYTES:
+            oldest = next(iter(self._kept))
+            del self._kept[oldest], self._next[oldest]
+        return page
+
+    def close(self) -> None:
+        for task in (*self._first.values(), *self._next.values()):
+            task.cancel()
+
+
+async def follow(
+    requests: Requests, line: Message, named: Named, start: tuple[str | None, int | None]
+) -> AsyncGenerator[tuple[Cursor, Any], None]:
+    name = (line["kind"], line["key"], named.name, named.values)
+    with _shared(requests, name, lambda: LogFeed(requests, line, named)) as feed:
+        coming = feed.first(*start)
+        while True:
+            page = await asyncio.shield(coming)
+            cursor = checked(page.answer)["cursor"]
+            for entry in page.entries:
+                await requests.pacer.wait()
+                yield entry
+            if page.failure is not None:
+                raise noted(ObjectError(page.failure.code, page.failure.message))
+            coming = feed.next(cursor)
+
+
+def state_in(answer: Message) -> Encoded | None:
+    packed = checked(answer).get("bytes")
+    return answer.get("json") if packed is None else b64decode(packed)
+
+
+class StateFeed:
+    """Keeps the owner's latest answer. An error is the last one."""
+
+    def __init__(self, requests: Requests, line: Message) -> None:
+        self.users, self.changes = 0, Changes()
+        self.latest: Message | None = None
+        self._task = _start(self._run(requests, line))
+
+    async def _run(self, requests: Requests, line: Message) -> None:
+        answer = await requests.exchange(dict(line))
+        while True:
+            if self.latest is None or answer.get("tag") != self.latest["tag"]:
+                self.latest = answer
+                self.changes.notify()
+            if answer["type"] == "error":
+                return
+            answer = await _insist(requests, line | {"seen": answer["tag"]})
+
+    def close(self) -> None:
+        self._task.cancel()
+
+
+async def watch(requests: Requests, line: Message, decode: Callable[[Encoded | None], R]) -> AsyncGenerator[R, None]:
+    with _shared(requests, (line["kind"], line["key"]), lambda: StateFeed(requests, line)) as feed:
+        seen = None
+
+        def has_news() -> bool:
+            return feed.latest is not seen
+
+        while True:
+            await feed.changes.until(has_news)
+            await requests.pacer.wait()
+            seen = feed.latest
+            assert seen is not None
+            yield decode(state_in(seen))

@@ -1,0 +1,123 @@
+"""One turn of `open`: wait for the key, run the block, commit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from .._core.caller import noted
+from .._core.clock import now
+from .._core.interface import Call
+from .access import ShardLeft
+from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
+from .change import Change
+from .definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
+from .errors import ObjectError
+from .turn import Turn, begin_turn, change_of
+
+if TYPE_CHECKING:
+    from .store import Store
+
+T = TypeVar("T")
+
+
+class TurnContext(Generic[T]):
+    """What `open` returns. The block runs in the caller's own task."""
+
+    __slots__ = ("_access", "_call", "_first_result", "_idempotency_key", "_key", "_kind", "_store", "_turn", "_used")
+
+    _access: TurnAccess
+    _call: Call
+    _turn: Turn[T]
+
+    def __init__(self, store: Store, kind: Definition, key: str, idempotency_key: str | None) -> None:
+        self._store, self._kind, self._key, self._idempotency_key = store, kind, key, idempotency_key
+        self._first_result: str | None = None
+        self._used = False
+
+    async def __aenter__(self) -> Turn[T]:
+        if self._used:
+            raise RuntimeError("this turn was used already; call open again")
+        self._used = True
+        try:
+            await self._open()
+        except BaseException as error:
+            self._kind.turns["refused"] += 1
+            if isinstance(error, ShardLeft):
+                raise await self._store.refusal(self._key) from None
+            noted(error)
+            raise
+        return self._turn
+
+    async def _open(self) -> None:
+        store = self._store
+        refuse_inside_turn("open", "end that block first, or use send")
+        if self._idempotency_key is not None:
+            check_key("idempotency_key", self._idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
+        if not store.membership.is_valid_on_loop(now()):
+            await store.wait_after_stall()
+        assignment, is_held = store.admit(self._key)
+        access = self._access = TurnAccess(store, assignment, self._kind, self._key, is_held)
+        try:
+            if len(access.cached.turns) + access.cached.sharing > MAX_WAITING_TURNS:
+                raise ObjectError("OVERLOADED", f"{access.cached}: {MAX_WAITING_TURNS} turns wait already")
+            await access.take_turn()
+            if self._idempotency_key is not None:
+                self._first_result = await access.stored_result(self._idempotency_key)
+            self._begin()
+        except BaseException:
+            access.close()
+            raise
+
+    def _begin(self) -> None:
+        """When it returns, the caller has entered the shard."""
+        access = self._access
+        turn = self._turn = begin_turn(Block(access, access.cached))
+        if self._first_result is not None:
+            turn.repeated, turn.result = True, self._kind.decode_result(self._key, self._first_result)
+        else:
+            turn._block.note_start(turn.state)
+        access.check()
+        if (call := self._store.membership.admit(access.assignment.shard)) is None:
+            raise ShardLeft
+        self._call = call
+        access.begin_block()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        outcome, access, turn = "failed", self._access, self._turn
+        turn._block.is_over = True
+        try:
+            await access.end_block(error)
+            if error is not None:
+                return
+            if self._first_result is not None:
+                turn.state, turn.result = (
+                    access.cached.decode(),
+                    self._kind.decode_result(self._key, self._first_result),
+                )
+                outcome = "repeated"
+            elif (change := self._change()) is None:
+                outcome = "unchanged"
+            else:
+                await access.commit(change)
+                outcome = "committed"
+        except ObjectError as failure:
+            noted(failure)
+            raise
+        finally:
+            self._kind.turns[outcome] += 1
+            access.close()
+            self._call.end()
+
+    def _change(self) -> Change | None:
+        """K4: state, alarm and result are stored together. `None` if there is nothing to store."""
+        kind, key, turn, cached = self._kind, self._key, self._turn, self._access.cached
+        change = change_of(turn)
+        # A bad result must fail in tests too, and not only for the callers that send a key.
+        result = "null" if turn.result is None else kind.encode_result(key, turn.result)
+        if self._idempotency_key is not None:
+            change.idempotency_key, change.result = self._idempotency_key, result
+            turn.result = kind.decode_result(key, result)
+        elif change.is_empty(cached.alarm):
+            cached.alarm_sets += change.sets_alarm
+            return None
+        return change

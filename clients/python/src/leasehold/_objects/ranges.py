@@ -1,0 +1,69 @@
+"""What a turn's logs and maps have in common with those that are read from afar: names, positions and ranges."""
+
+from typing import Any
+
+from .._core.channel import Message
+from .definition import MAX_KEY_BYTES, check_key, check_name
+from .draft import Position
+from .errors import ObjectError
+from .json import BadValue
+from .values import values_of
+
+MAX_NUMBER = 2**63 - 1
+MAX_PAGE = 1000
+
+
+class Named:
+    """One log or map of one object, with the type of its entries."""
+
+    __slots__ = ("form", "name", "owner", "values")
+
+    def __init__(self, owner: object, form: str, name: str, of: Any) -> None:
+        """`owner` names the object in errors."""
+        check_name(form, name)
+        self.owner, self.form, self.name = owner, form, name
+        try:
+            self.values = values_of(of)
+        except (TypeError, NameError) as error:
+            raise TypeError(f"the entries of the {form} {name}: {error}") from None
+
+    def check(self, position: object, field: str | None = None) -> None:
+        if self.form == "map":
+            check_key(field or "key", position, MAX_KEY_BYTES)
+        else:
+            check_number(field or "number", position, 0, MAX_NUMBER)
+
+    def only(self, position: Position) -> Message:
+        self.check(position)
+        return {self.form: self.name, "only": position}
+
+    def range(self, after: Position | None, before: Position | None, limit: int, most: int = MAX_PAGE) -> Message:
+        check_number("limit", limit, 1, most)
+        fields: Message = {self.form: self.name, "limit": limit}
+        for field, bound in (("after", after), ("before", before)):
+            if bound is not None:
+                self.check(bound, field)
+                fields[field] = bound
+        return fields
+
+    def encode(self, position: Position, value: object) -> str:
+        try:
+            return self.values.encode(value)
+        except BadValue as error:
+            raise self.invalid(f"{position!r:.64}]{error.path} cannot be encoded: {error}") from error
+
+    def decode(self, position: Position, text: str) -> Any:
+        try:
+            return self.values.decode(text)
+        except BadValue as error:
+            raise self.invalid(f"{position!r:.64}]{error.path} cannot be decoded: {error}") from error
+
+    def invalid(self, rest: str) -> ObjectError:
+        detail = "an entry of the object is too large or invalid; see the service's log"
+        return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail)
+
+
+def check_number(field: str, number: object, least: int, most: int) -> None:
+    if type(number) is not int or not least <= number <= most:
+        why = f"{field} must be a whole number from {least} to {most}, not {number!r:.64}"
+        raise ObjectError("INVALID_FIELD", why, detail=why)

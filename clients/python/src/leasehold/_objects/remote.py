@@ -1,0 +1,166 @@
+"""M7: one object, as any process sees it. Each read goes to its owner, and gives what is committed."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from typing import Any, Generic, TypeVar, overload
+
+from .._core.channel import Message
+from . import feeds
+from .calls import Call, check_argument, method_line
+from .definition import MAX_KEY_BYTES, Definition, Encoded, check_key, check_name
+from .feeds import Cursor
+from .ranges import MAX_PAGE, Named, check_number
+from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
+from .values import values_of
+
+T = TypeVar("T")
+P = TypeVar("P", int, str)
+V = TypeVar("V")
+
+MAX_CURSOR_BYTES = 128
+
+
+class RemoteObject(Generic[T]):
+    """What `Objects.at` returns. It holds no shard, so what waits here outlives moves. Reads raise `NotRun`.
+
+    Each method whose name ends in `_blocking` is for a thread, or other code without an event loop.
+    """
+
+    def __init__(self, requests: Callable[[], Requests], kind: Definition, key: str) -> None:
+        check_argument("key", key, MAX_KEY_BYTES)
+        self._requests, self._kind, self._key = requests, kind, key
+
+    async def read(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
+        """The committed state, or the initial one if there is no row."""
+        return self._decode(feeds.state_in(await self._requests().ask(self._line("read", timeout))))
+
+    def read_blocking(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
+        """Like `read`."""
+        return self._decode(feeds.state_in(self._requests().ask_blocking(self._line("read", timeout))))
+
+    def watch(self) -> AsyncGenerator[T, None]:
+        """Yields a copy of the state now and after each change, through moves and crashes. A slow reader skips states."""
+        return feeds.watch(self._requests(), self._line("read", DEFAULT_TIMEOUT_S), self._decode)
+
+    @overload
+    def log(self, name: str) -> RemoteLog[Any]: ...
+    @overload
+    def log(self, name: str, of: type[V]) -> RemoteLog[V]: ...
+    def log(self, name: str, of: Any = Any) -> RemoteLog[Any]:
+        """One of its logs, whose entries have the type `of`."""
+        return RemoteLog(self, Named(self, "log", name, of))
+
+    @overload
+    def map(self, name: str) -> RemoteMap[Any]: ...
+    @overload
+    def map(self, name: str, of: type[V]) -> RemoteMap[V]: ...
+    def map(self, name: str, of: Any = Any) -> RemoteMap[Any]:
+        """One of its maps, whose entries have the type `of`."""
+        return RemoteMap(self, Named(self, "map", name, of))
+
+    async def call(
+        self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
+    ) -> Any:
+        """Like `Method.call`, for a method that has no definition here. Arguments and result are plain JSON."""
+        return await self._call(method, arguments).with_options(idempotency_key, timeout).run()
+
+    def call_blocking(
+        self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
+    ) -> Any:
+        """Like `call`."""
+        return self._call(method, arguments).with_options(idempotency_key, timeout).run_blocking()
+
+    def _call(self, method: str, arguments: tuple[object, ...]) -> Call:
+        check_name("method", method)
+        return Call(self._requests(), method_line(self._kind.name, self._key, method, list(arguments)), values_of(Any))
+
+    def _line(self, request: str, timeout: float) -> Message:
+        return {"type": request, "kind": self._kind.name, "key": self._key, "timeout_ms": timeout_ms(timeout)}
+
+    def _decode(self, data: Encoded | None) -> T:
+        state: T = self._kind.decode(self._key, data)
+        return state
+
+    def __str__(self) -> str:
+        return f"{self._kind.name} {self._key!r}"
+
+
+class RemoteEntries(Generic[P, V]):
+    def __init__(self, of: RemoteObject[Any], named: Named) -> None:
+        self._object, self._named = of, named
+
+    async def get(self, position: P, /, *, timeout: float = DEFAULT_TIMEOUT_S) -> V | None:
+        """The entry with this number or key, or `None`."""
+        answer = await self._object._requests().ask(self._line(self._named.only(position), timeout))
+        return next((value for _, value in self._decoded(answer)), None)
+
+    def get_blocking(self, position: P, /, *, timeout: float = DEFAULT_TIMEOUT_S) -> V | None:
+        """Like `get`."""
+        answer = self._object._requests().ask_blocking(self._line(self._named.only(position), timeout))
+        return next((value for _, value in self._decoded(answer)), None)
+
+    async def page(
+        self,
+        *,
+        after: P | None = None,
+        before: P | None = None,
+        limit: int = 100,
+        reverse: bool = False,
+        timeout: float = DEFAULT_TIMEOUT_S,
+    ) -> list[tuple[P, V]]:
+        """Entries in order, each with its number or key. It ends at about 4 MiB, and is empty only at the end.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            limit: The most entries, 1 to 1,000.
+            reverse: Begins with the last.
+            timeout: For how many seconds it waits for the owner.
+        """
+        line = self._line(self._named.range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
+        return self._decoded(await self._object._requests().ask(line))
+
+    def page_blocking(
+        self,
+        *,
+        after: P | None = None,
+        before: P | None = None,
+        limit: int = 100,
+        reverse: bool = False,
+        timeout: float = DEFAULT_TIMEOUT_S,
+    ) -> list[tuple[P, V]]:
+        """Like `page`."""
+        line = self._line(self._named.range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
+        return self._decoded(self._object._requests().ask_blocking(line))
+
+    def _line(self, fields: Message, timeout: float) -> Message:
+        return self._object._line("page", timeout) | fields
+
+    def _decoded(self, answer: Message) -> list[tuple[P, V]]:
+        return [(position, self._named.decode(position, text)) for position, text in answer["entries"]]
+
+
+class RemoteMap(RemoteEntries[str, V]):
+    """A map of an object, from any process."""
+
+
+class RemoteLog(RemoteEntries[int, V]):
+    """A log of an object, from any process."""
+
+    def follow(self, *, after: str | None = None, last: int | None = None) -> AsyncGenerator[tuple[Cursor, V], None]:
+        """Yields each appended entry once and in order, with its cursor, through moves and crashes. It gets no edits.
+
+        The followers in one process share each decoded entry, so they must not change it. Raises `CursorLost` if the
+        object was deleted, what it has missed was trimmed, or the database has gone back.
+
+        Args:
+            after: A cursor of an earlier follower. It goes on with the next entry.
+            last: Without a cursor, it begins with so many of the last entries, 0 to 1,000. Default: with the oldest.
+        """
+        if after is not None:
+            check_key("after", after, MAX_CURSOR_BYTES)
+        if last is not None:
+            check_number("last", last, 0, MAX_PAGE)
+        line = self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}
+        return feeds.follow(self._object._requests(), line, self._named, (after, last))

@@ -1,0 +1,140 @@
+"""What an executor or a worker asks of the owners of objects, through its holder."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import CancelledError
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Protocol
+
+from .._core.caller import current, noted
+from .._core.channel import Message
+from .._core.clock import now
+from .channel import ANSWER_MARGIN_S, StoreChannel
+from .errors import NotRun, remote_error
+from .pacer import Pacer
+
+if TYPE_CHECKING:
+    from .store import Store
+
+DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
+# How long the owner may hold a request back until there is something new.
+LONG_POLL_S = 20.0
+LONGEST_SERVE_MS = round(MAX_TIMEOUT_S + LONG_POLL_S) * 1000
+# The feature of the holder that each request needs.
+NEEDS = {"call": "calls", "serve": "calls", "read": "follow", "page": "follow", "follow": "follow"}
+
+# Whether this is the callback of an alarm, for which a hand-over waits.
+in_alarm: ContextVar[bool] = ContextVar("leasehold.alarm", default=False)
+
+
+class Place(Protocol):
+    """A process that has a holder. `interface.Membership` says what each member means."""
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop: ...
+    @property
+    def ended(self) -> bool: ...
+    def why_unusable(self) -> str | None: ...
+    def is_loop_thread(self) -> bool: ...
+
+
+class Binding(Protocol):
+    """The executor or the worker that a kind was given to."""
+
+    @property
+    def requests(self) -> Requests: ...
+    @property
+    def store(self) -> Store: ...
+
+
+def timeout_ms(timeout: object) -> int:
+    if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0.001 <= timeout <= MAX_TIMEOUT_S:
+        raise NotRun("INVALID_FIELD", f"timeout must be a number of seconds from 0.001 to 3600, not {timeout!r:.64}")
+    return round(timeout * 1000)
+
+
+def note_call(line: Message) -> None:
+    """M3: the request that makes a call counts as entered, and says whether it holds up a hand-over."""
+    caller = current.get()
+    if caller is not None:
+        caller.entered = True
+        if caller.barred_until and now() < caller.barred_until:
+            raise NotRun("UNREACHABLE", "this request was refused already, and may be repeated")
+    if caller is not None and caller.held or in_alarm.get():
+        line["holds"] = True
+
+
+class Requests:
+    """A line has `timeout_ms`. Each answer that is an error is raised as an `ObjectError`."""
+
+    def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer) -> None:
+        self.place, self._channel, self.pacer = place, channel, pacer
+        # What the followers of a log, or the watchers of a state, share.
+        self.feeds: dict[tuple[object, ...], Any] = {}
+
+    def is_closed(self) -> bool:
+        """A process that has left the cluster can still call, until its connection ends."""
+        return self.place.ended and self._channel.write is None
+
+    async def ask(self, line: Message) -> Message:
+        """On any event loop."""
+        self._check_open()
+        if self.place.is_loop_thread():
+            return checked(await self.exchange(line))
+        return checked(
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.exchange(line), self.place.loop))
+        )
+
+    def ask_blocking(self, line: Message) -> Message:
+        self._check_open()
+        if self.place.is_loop_thread():
+            raise RuntimeError("a blocking call would block the event loop; await the call instead")
+        answer = asyncio.run_coroutine_threadsafe(self.exchange(line), self.place.loop)
+        try:
+            return checked(answer.result(line["timeout_ms"] / 1000 + 2 * ANSWER_MARGIN_S))
+        except (TimeoutError, CancelledError):
+            answer.cancel()
+            code = "OUTCOME_UNKNOWN" if line["type"] == "call" else "UNREACHABLE"
+            raise noted(remote_error(code, "the event loop is blocked or has stopped")) from None
+
+    def check_loop(self) -> None:
+        self._check_open()
+        if not self.place.is_loop_thread():
+            raise RuntimeError("follow and watch on the event loop on which the process joined or connected")
+
+    def _check_open(self) -> None:
+        why = self.place.why_unusable()
+        if why or self.is_closed() or self.place.loop.is_closed():
+            raise noted(NotRun("UNREACHABLE", why or "this process has left the cluster"))
+
+    async def exchange(self, line: Message) -> Message:
+        """Returns errors too. If it is cancelled, a call that was sent goes on."""
+        answered: asyncio.Future[Message] = self.place.loop.create_future()
+        waits = line.get("wait") or "seen" in line
+        pending = self._channel.ask(
+            line,
+            lambda answer: None if answered.done() else answered.set_result(answer),
+            size=len(line.get("args") or line.get("body") or ""),
+            needs=NEEDS[line["type"]],
+            timeout=line["timeout_ms"] / 1000 + (LONG_POLL_S if waits else 0),
+        )
+        try:
+            return await answered
+        finally:
+            self._channel.abandon(pending)
+
+    async def serve(self, proof: str, body: str) -> tuple[int, str]:
+        """The status and the body that answer another process's request at the reserved path."""
+        if self._channel.write is None:
+            return 503, ""
+        answer = await self.exchange({"type": "serve", "proof": proof, "body": body, "timeout_ms": LONGEST_SERVE_MS})
+        if answer["type"] != "error":
+            return answer["status"], answer["body"]
+        return {"OUTCOME_UNKNOWN": 504, "UNSUPPORTED": 404}.get(answer["code"], 503), ""
+
+
+def checked(answer: Message) -> Message:
+    if answer["type"] == "error":
+        raise noted(remote_error(answer["code"], answer["message"]))
+    return answer

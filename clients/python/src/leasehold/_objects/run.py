@@ -1,0 +1,116 @@
+"""One run of a method: a call or a message that the holder has given to this process."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from .._core.channel import Message
+from .block import Base, Block, TurnAccess
+from .change import Change
+from .errors import NotRun, ObjectError, Rejected
+from .json import BadValue
+from .tracing import RunTrace
+from .turn import Turn, begin_turn, change_of
+
+if TYPE_CHECKING:
+    from .method import Method
+
+log = logging.getLogger("leasehold")
+
+MAX_ERROR_CHARS = 2000
+# When one of these leaves a method, its turn has failed, and not the method's own code.
+REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "OVERLOADED", "STORE_UNAVAILABLE", "TURN_CANCELLED", "UNSUPPORTED")
+
+
+class Run:
+    """`attempt` may come again, if a shared commit was refused."""
+
+    __slots__ = ("_arguments", "_result", "change", "failure", "is_error", "line", "method", "outcome", "trace")
+
+    def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
+        """Raises `ObjectError` if the arguments do not fit."""
+        self.line, self.method = line, method
+        self._arguments: list[Any] | None = method._arguments(line["args"])
+        self.trace = RunTrace.of(line)
+        # What the last attempt gave: a refusal, or else an outcome, with a change if the method has returned.
+        self.failure: ObjectError | None = None
+        self.outcome, self.is_error = "", False
+        self.change: Change | None = None
+
+    def must_be_stored(self) -> bool:
+        """Whether its outcome is committed even if nothing has changed."""
+        return self.failure is None and bool(self.line.get("keep") or self.line.get("message") and not self.is_error)
+
+    def attempt(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> None:
+        """Runs a plain method."""
+        with self._turn(access, base, load) as turn:
+            if turn is not None:
+                self._result = self.method.function(turn, *self._take_arguments())
+                if inspect.iscoroutine(self._result):
+                    self._result.close()
+                    raise TypeError(f"{self.method} returned a coroutine; its decorators must be `async def` too")
+
+    async def attempt_async(self, access: TurnAccess, load: tuple[int, int] | None) -> None:
+        with self._turn(access, access.cached, load) as turn:
+            if turn is not None:
+                self._result = await self.method.function(turn, *self._take_arguments())
+
+    def _take_arguments(self) -> list[Any]:
+        """The method may change them, so another attempt decodes them again."""
+        arguments, self._arguments = self._arguments, None
+        return self.method._arguments(self.line["args"]) if arguments is None else arguments
+
+    @contextmanager
+    def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:
+        self.failure, self.change, self.is_error = None, None, False
+        block = Block(access, base)
+        block.due, block.spare = self.line.get("due"), "message" in self.line
+        try:
+            turn = begin_turn(block)
+            block.note_start(turn.state)
+        except ObjectError as error:
+            self.failure = error
+            yield None
+            return
+        try:
+            if self.trace is None:
+                yield turn
+            else:
+                with self.trace.method(load):
+                    yield turn
+            self.outcome, self.change = self._returned(access), change_of(turn)
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            self._raised(access, error)
+        finally:
+            block.is_over, self._result = True, None
+
+    def _returned(self, access: TurnAccess) -> str:
+        try:
+            return f'{{"result":{self.method._types[1].encode(self._result)}}}'
+        except BadValue as error:
+            rest = f"{error.path} of {self.method} cannot be encoded: {error}"
+            raise access.cached.kind.invalid(access.cached.key, "result", rest) from error
+
+    def _raised(self, access: TurnAccess, error: Exception) -> None:
+        if isinstance(error, Rejected):
+            self.outcome = json.dumps({"rejected": {"code": _cut(error.code), "message": _cut(error.message)}})
+        elif (
+            type(error) is ObjectError
+            and error.code in REFUSALS
+            or isinstance(error, NotRun)
+            and error.code == "INVALID_FIELD"
+        ):
+            self.failure = error
+        else:
+            log.error("%s failed on %s", self.method, access.cached, exc_info=error)
+            self.is_error = True
+            self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(str(error))}})
+
+
+def _cut(text: str) -> str:
+    return text[:MAX_ERROR_CHARS].encode(errors="replace").decode()

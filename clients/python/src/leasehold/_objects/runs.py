@@ -1,0 +1,85 @@
+"""Takes the holder's runs of methods into the queues of their keys, and answers each of them once."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from .._core.caller import without_caller
+from .._core.channel import Message
+from .._core.tasks import start_task
+from .batch import Batch, not_here
+from .block import MAX_WAITING_TURNS
+from .errors import ObjectError
+from .json import SURROGATE
+from .run import MAX_ERROR_CHARS, Run
+
+if TYPE_CHECKING:
+    from .store import Store
+
+
+class Runs:
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        # The runs of this connection that have no answer yet.
+        self._open: dict[int, tuple[Run, Batch]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def receive(self, line: Message) -> None:
+        try:
+            self._enqueue(line)
+        except ObjectError as refusal:
+            if kind := self._store.kinds.get(line["kind"]):
+                kind.turns["refused"] += 1
+            self._tell_refusal(line["run"], refusal)
+
+    def _enqueue(self, line: Message) -> None:
+        store, key = self._store, line["key"]
+        kind = store.kinds.get(line["kind"])
+        if kind is None or (method := kind.methods.get(line["method"])) is None:
+            what = f"the kind {line['kind']}" if kind is None else f"the method {kind.name}.{line['method']}"
+            raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks {what}")
+        assignment = store.membership.held(store.membership.shard_of(key))
+        if assignment is None or assignment.epoch != line["epoch"] or assignment.ended:
+            raise not_here()
+        if not assignment.admits and not ("holds" in line and assignment.awaits_calls()):
+            raise not_here()
+        cached = store.cache.objects.get((kind, key))
+        if cached is not None and len(cached.turns) + cached.sharing > MAX_WAITING_TURNS:
+            raise ObjectError("OVERLOADED", f"{cached}: {MAX_WAITING_TURNS} turns wait already")
+        run, batch = Run(line, method), cached.turns[-1] if cached is not None and cached.turns else None
+        if not isinstance(batch, Batch) or not batch.take(run):
+            batch = Batch(store, assignment, kind, run)
+            batch.join_queue()
+            task = start_task(batch.serve(), context=without_caller())
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        self._open[line["run"]] = (run, batch)
+
+    def withdraw(self, number: int) -> None:
+        if number in self._open:
+            why = "the call waited for its turn until its deadline, or its timer was cancelled"
+            self._open[number][1].refuse(number, ObjectError("WITHDRAWN", why))
+
+    def forget_all(self) -> None:
+        """The connection has ended. The holder refuses the commits of the runs that have begun."""
+        earlier, self._open = self._open, {}
+        for number, (_, batch) in earlier.items():
+            batch.refuse(number, not_here())
+
+    def answer(self, run: Run, failure: ObjectError | None) -> None:
+        number = run.line["run"]
+        if run.trace is not None:
+            run.trace.end(str(failure) if failure else "the method failed" if run.is_error else None)
+        # Another holder may have given this number to another run.
+        if self._open.get(number, (None,))[0] is not run:
+            return
+        del self._open[number]
+        if failure is None:
+            self._store.channel.tell({"type": "ran", "run": number, "outcome": run.outcome})
+        else:
+            self._tell_refusal(number, failure)
+
+    def _tell_refusal(self, number: int, refusal: ObjectError) -> None:
+        message = SURROGATE.sub("?", refusal.message[:MAX_ERROR_CHARS])
+        self._store.channel.tell({"type": "ran", "run": number, "code": refusal.code, "message": message})

@@ -1,0 +1,81 @@
+"""M12: spans, if the application uses OpenTelemetry. The package does not import it."""
+
+import importlib
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from .._core.channel import Message
+
+
+def _api() -> Any:
+    """The module `opentelemetry.trace`, if the application has given it a provider. Frameworks import it anyway."""
+    api: Any = sys.modules.get("opentelemetry.trace")
+    if api is None or isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):
+        return None
+    return api
+
+
+def _propagator() -> Any:
+    return importlib.import_module("opentelemetry.trace.propagation.tracecontext").TraceContextTextMapPropagator()
+
+
+def _attributes(line: Message) -> dict[str, str]:
+    return {f"leasehold.{name}": line[name] for name in ("kind", "key", "method")}
+
+
+def current_trace() -> str | None:
+    """The W3C `traceparent` of the current span."""
+    carrier: dict[str, str] = {}
+    if _api() is not None:
+        _propagator().inject(carrier)
+    return carrier.get("traceparent")
+
+
+@contextmanager
+def call_span(line: Message) -> Iterator[None]:
+    """Around a call, whose line gets the span's context."""
+    if (api := _api()) is None:
+        yield
+        return
+    name, tracer = f"call {line['kind']}.{line['method']}", api.get_tracer("leasehold")
+    with tracer.start_as_current_span(name, kind=api.SpanKind.CLIENT, attributes=_attributes(line)):
+        line["trace"] = current_trace()
+        yield
+
+
+class RunTrace:
+    """The spans of one run at its owner. Times are those of `time.time_ns`."""
+
+    def __init__(self, api: Any, line: Message) -> None:
+        self._api, self._tracer, self._waiting_since = api, api.get_tracer("leasehold"), time.time_ns()
+        parent = _propagator().extract({"traceparent": line["trace"]} if "trace" in line else {})
+        kind = api.SpanKind.CONSUMER if line.get("message") else api.SpanKind.SERVER
+        self._span = self._tracer.start_span(f"run {line['kind']}.{line['method']}", parent, kind, _attributes(line))
+        self._context = api.set_span_in_context(self._span)
+
+    @staticmethod
+    def of(line: Message) -> "RunTrace | None":
+        return None if (api := _api()) is None else RunTrace(api, line)
+
+    def step(self, name: str, began: int, ended: int | None = None) -> None:
+        self._tracer.start_span(name, self._context, start_time=began).end(ended)
+
+    @contextmanager
+    def method(self, load: tuple[int, int] | None) -> Iterator[None]:
+        """Ends the wait for the turn, in which the object may have been loaded."""
+        self.step("wait", self._waiting_since)
+        if load is not None and load[1] > self._waiting_since:
+            self.step("load", max(load[0], self._waiting_since), load[1])
+        try:
+            with self._tracer.start_as_current_span("method", self._context):
+                yield
+        finally:
+            self._waiting_since = time.time_ns()
+
+    def end(self, failure: str | None) -> None:
+        if failure is not None:
+            self._span.set_status(self._api.StatusCode.ERROR, failure)
+        self._span.end()
