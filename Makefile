@@ -399,8 +399,8 @@ test-node: ## the unit tests of the TypeScript package; part of `make test`
 	@scripts/node-env.sh
 	$(NODE_TEST) --test-timeout=120000 clients/typescript/build/test/*.test.js
 
-test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles, the examples of objects
-	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs clients/typescript/e2e/objects.test.mjs
+test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles, the examples of objects, a worker
+	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs clients/typescript/e2e/objects.test.mjs clients/typescript/e2e/calls.test.mjs
 
 npm: ## pack the TypeScript package with both binaries into target/dist
 	scripts/npm-pack.sh

@@ -18,7 +18,8 @@ export interface Client extends AsyncDisposable {
 
 /**
  * Lets this process call, read and follow the objects of `kinds` in the cluster of `managers` (`host:port`, separated by
- * commas; `null` with the option `via`). The process then stays alive until it closes the client.
+ * commas; `null` with the option `via`). It does not wait for a manager; each call does, until its timeout. The process
+ * stays alive until it closes the client.
  * @throws LeaseholdError
  */
 export async function connect(managers: string | readonly string[] | null, options: ConnectOptions): Promise<Client> {

@@ -1,5 +1,6 @@
 /** One object as any process sees it: through its owner, and without holding a shard (M7). */
 
+import { MAX_U32 } from "../core/wire.js";
 import type { Appended, CallOptions, FollowOptions, WatchOptions } from "./api.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "./checks.js";
@@ -86,7 +87,7 @@ export class RemoteObject<T, E = AnyEntries> {
     try {
       const { after, last, signal } = options;
       const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
-      if (last !== undefined) checkWhole("last", last, 0);
+      if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
       if ((after ?? "") === "") start.last = last;
       else start.cursor = checkKey("after", after);
       yield* this.#kind.binding.caller.feeds.follow(start, signal) as AsyncGenerator<Appended<V>, void, undefined>;

@@ -1,0 +1,32 @@
+// The kinds of calls.test.mjs. As a program it is an executor that has no route of its own: MANAGERS PORT STORE.
+import { createServer } from "node:http";
+import { fileURLToPath } from "node:url";
+import express from "express";
+import { join, Kind, Rejected, ShardMiddleware } from "leasehold";
+
+export const rooms = new Kind("room", { initial: () => ({ rung: false }) });
+export const users = new Kind("user", { initial: () => ({ points: 0 }) });
+
+export const say = rooms.method("say", (room, text) => {
+  if (!text) throw new Rejected("say something", { code: "EMPTY" });
+  room.send(award, "ann");
+  room.schedule({ afterMs: 200, name: "ring" }, ring, room.key);
+  room.map("said").put(text, true);
+  return room.log("chat").append(text);
+});
+export const trim = rooms.method("trim", async (room, before) => room.log("chat").deleteRange({ before }));
+export const fail = rooms.method("fail", () => null.length);
+const ring = rooms.method("ring", (room) => {
+  room.state.rung = room.due <= room.now();
+});
+const award = users.method("award", (user) => ++user.state.points);
+
+if (process.argv[1] === fileURLToPath(import.meta.url)) {
+  const [managers, port, store] = process.argv.slice(2);
+  const shards = await join(managers, { address: `127.0.0.1:${port}`, store, kinds: [rooms, users] });
+  const app = express().use(express.raw({ type: "*/*" }), (_, response) => response.send("a catch-all route"));
+  const server = new ShardMiddleware(shards).attach(createServer(app)).listen(Number(port), "127.0.0.1");
+  await say.call(`room of ${port}`, "from an executor");
+  console.log("serving");
+  await shards.runUntilSignal(server);
+}

@@ -1,0 +1,70 @@
+// Two executors and a worker, with real holders and SQLite. BIN names the folder of the binaries.
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { join } from "node:path";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { connect } from "leasehold";
+import { fail, rooms, say, trim, users } from "./calls-service.mjs";
+import { BIN, freePort, Processes } from "./processes.mjs";
+
+const SERVICE = fileURLToPath(new URL("calls-service.mjs", import.meta.url));
+process.env.LEASEHOLD_EXECUTOR = join(BIN, "shard-executor");
+
+async function find(states, isWanted) {
+  for await (const state of states) if (isWanted(state)) return state;
+}
+
+test("M1, M7, M8: a worker calls and follows through a move, a kill and a new holder", {
+  timeout: 120_000,
+}, async (t) => {
+  const processes = new Processes(t, { LEASEHOLD_EXECUTOR: process.env.LEASEHOLD_EXECUTOR });
+  const { managers } = await processes.dev(join(BIN, "shard-manager"), ["dev", "--bare", "--shards", 8]);
+  const store = `sqlite:${processes.folder}/test.db`;
+  const start = async () => {
+    const executor = processes.start(process.execPath, [SERVICE, managers, await freePort(), store]);
+    await processes.until("an executor", () => executor.log.includes("serving"));
+    return executor;
+  };
+  const executors = [await start(), await start()];
+  const client = await connect(managers, { kinds: [rooms, users], store, logger: { warn() {}, error: assert.fail } });
+  t.after(() => client.close());
+
+  const lobby = rooms.at("lobby");
+  const followed = [];
+  const following = (async () => {
+    for await (const entry of lobby.log("chat").follow()) followed.push(entry);
+  })();
+  const said = [];
+  const sayMany = (what) =>
+    Promise.all(
+      Array.from({ length: 50 }, async (_, at) => {
+        said[(await say.call("lobby", `${what} ${at}`)) - 1] = `${what} ${at}`;
+      }),
+    );
+  await sayMany("zoë");
+  for (const signal of ["SIGTERM", "SIGKILL"]) {
+    const saying = sayMany(signal);
+    executors.shift().kill(signal);
+    executors.push(await start());
+    await saying;
+  }
+  const children = execFileSync("ps", ["-o", "pid=,args=", "--ppid", process.pid], { encoding: "utf8" });
+  process.kill(Number(/(\d+) .* hold --child/.exec(children)[1]), "SIGKILL");
+  await lobby.read();
+  await sayMany("a new holder");
+
+  await processes.until("the follower", () => followed.length >= 200);
+  assert.deepEqual([followed.map(({ value }) => value), said.length], [said, 200]);
+  assert.deepEqual(await find(users.at("ann").watch(), ({ points }) => points >= 204), { points: 204 });
+  assert.deepEqual(await find(lobby.watch(), ({ rung }) => rung), { rung: true });
+  assert.deepEqual(await lobby.map("said").page({ reverse: true, limit: 1 }), [["zoë 9", true]]);
+  assert.deepEqual([await trim.call("lobby", -1), await trim.call("lobby", 11)], [0, 10]);
+  await assert.rejects(lobby.log("chat").follow({ after: followed[0].cursor }).next(), { code: "LOG_TRIMMED" });
+  await assert.rejects(say.call("lobby", ""), { name: "Rejected", code: "EMPTY" });
+  await assert.rejects(fail.call("lobby"), { name: "MethodError", errorName: "TypeError" });
+  await assert.rejects(lobby.call("shout"), { name: "NotRun", code: "UNKNOWN_METHOD" });
+  await assert.rejects(rooms.read("lobby"), /a worker holds no/);
+  await client.close();
+  await following;
+});
