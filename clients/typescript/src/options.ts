@@ -16,6 +16,8 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   store?: string;
   /** The kinds whose methods this executor runs and calls. They need `store`, and a `ShardMiddleware` at `address`. */
   kinds?: readonly AnyKind[];
+  /** Whether executors serve HTTPS at their addresses. Calls of methods then use the TLS options. Default: `false`. */
+  callsOverHttps?: boolean;
   /** Separates the objects of clusters that share a database. Default: the cluster's name. */
   namespace?: string;
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
@@ -120,6 +122,7 @@ export interface ConnectOptions
     | "via"
     | "cluster"
     | "namespace"
+    | "callsOverHttps"
     | "logger"
     | "joinTimeoutMs"
     | "callTimeoutMs"
@@ -143,6 +146,7 @@ const isText = (value: unknown): boolean => typeof value === "string" && value !
 const hasMethod = (value: unknown, name: string): boolean => typeof Object(value)[name] === "function";
 const TEXT: Kind = ["a string that is not empty", isText];
 const COUNT: Kind = ["a whole number, 0 or more", (value) => Number.isSafeInteger(value) && Number(value) >= 0];
+const FLAG: Kind = ["true or false", (value) => typeof value === "boolean"];
 const LIST: Kind = ["host:port, or several", (value) => [value].flat().length > 0 && [value].flat().every(isText)];
 
 const SHARED_KINDS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "managers", Kind> = {
@@ -152,7 +156,8 @@ const SHARED_KINDS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "manage
   cluster: TEXT,
   joinTimeoutMs: COUNT,
   callTimeoutMs: COUNT,
-  proxyFromEnv: ["true or false", (value) => typeof value === "boolean"],
+  proxyFromEnv: FLAG,
+  callsOverHttps: FLAG,
   joinTokenFile: TEXT,
   tlsCaFile: TEXT,
   tlsCertFile: TEXT,

@@ -169,9 +169,12 @@ test("M2: when the connection breaks, a call is unknown, a read is sent again, a
   await silent();
 });
 
-test("M2: a result that only the caller refuses is not reported as an error that stored nothing", async (t) => {
+test("M2: a result that only the caller refuses says that the method has run", async (t) => {
   const { add, expect } = await scripted(t);
-  const call = assert.rejects(add.call("a", 1), { name: "OutcomeUnknown", message: /has run, .* result: / });
+  const call = assert.rejects(add.call("a", 1), {
+    code: "INVALID_RESULT",
+    message: /^counter.add has run, .* result: /,
+  });
   await Promise.all([call, expect("call", { type: "outcome", outcome: result("one") })]);
 });
 

@@ -5,7 +5,7 @@ import { blockAssignment, currentScope, holdsShard, noteCall } from "../core/sco
 import type { CallOptions } from "./api.js";
 import { checkKey, checkName } from "./checks.js";
 import { encodeArguments, type MethodDefinition } from "./definition.js";
-import { MethodError, NotRun, noted, ObjectError, OutcomeUnknown, Rejected } from "./errors.js";
+import { MethodError, NotRun, noted, ObjectError, Rejected } from "./errors.js";
 import { Feeds } from "./feed.js";
 import { fromJson } from "./json.js";
 import type { Pacer } from "./pacer.js";
@@ -47,7 +47,7 @@ export class Caller {
       return await traceCall(line, async (trace) => {
         line.trace = trace;
         if (!this.store.connected) line.timeout_ms = await this.#reconnect(timeoutMs);
-        return resultOf(await this.store.ask(line), definition);
+        return resultOf(line, await this.store.ask(line), definition);
       });
     } catch (error) {
       throw noted(error);
@@ -87,14 +87,18 @@ function enter(): void {
   noteCall(scope);
 }
 
-function resultOf(answer: Answers["call"], method: MethodDefinition | undefined): unknown {
+function resultOf(
+  { kind, method: name }: Call,
+  answer: Answers["call"],
+  method: MethodDefinition | undefined,
+): unknown {
   let outcome: Outcome;
   try {
     outcome = fromJson(answer.outcome) as Outcome;
     if ("result" in outcome) return method ? method.checkResult(outcome.result) : outcome.result;
-  } catch (error) {
-    // Every other error would promise that nothing was stored.
-    throw new OutcomeUnknown(`the method has run, but its result is not accepted here: ${describe(error)}`);
+  } catch (cause) {
+    const message = `${kind}.${name} has run, but its result is not accepted here: ${describe(cause)}`;
+    throw new ObjectError("INVALID_RESULT", message, { cause });
   }
   if ("rejected" in outcome) throw new Rejected(outcome.rejected.message, { code: outcome.rejected.code });
   throw new MethodError(outcome.error.name, outcome.error.message);

@@ -25,6 +25,7 @@ const RESPONSES = {
   BACKLOG_FULL: [429, "too many messages wait for their receiver"],
   INVALID_STATE: [500, "a value is too large, or cannot be encoded or decoded"],
   NESTED_TURN: [500, "a turn was opened inside a turn"],
+  INVALID_RESULT: [500, "the method has run, but its result is not accepted"],
   METHOD_ERROR: [500, "the method failed"],
   BAD_SECRET: [500, "the owner has another secret"],
   UNSUPPORTED: [500, "the holder is too old"],
@@ -41,7 +42,7 @@ const RESPONSES = {
  */
 export type ObjectErrorCode = keyof typeof RESPONSES;
 
-/** A turn, call, read or watch failed. It stored nothing, unless the error is an `OutcomeUnknown`. */
+/** A turn, call, read or watch failed. It stored nothing, unless it is an `OutcomeUnknown` or `INVALID_RESULT`. */
 export class ObjectError extends LeaseholdError {
   /** The name of the class. */
   override name = "ObjectError";

@@ -31,7 +31,9 @@ export class Method<Args extends unknown[] = any, Result = unknown> {
 
   /**
    * Runs the method once at the owner of `key`, through moves and crashes. It returns when the turn is durable.
-   * @throws Rejected, MethodError, NotRun or OutcomeUnknown. Inside a turn it throws `NESTED_TURN`: use `send` there.
+   * @throws Rejected, MethodError, NotRun or OutcomeUnknown.
+   * @throws ObjectError `NESTED_TURN` inside a turn: use `send` there. `INVALID_RESULT` if the method has run, but this
+   * process cannot accept its result.
    */
   async call(key: string, ...args: Args): Promise<Result> {
     const { definition } = this;
