@@ -1,23 +1,15 @@
 // The twin of app.py, which describes it, on the TypeScript package.
 
 import { once } from "node:events";
-import { existsSync, writeSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
-import { join, ShardMiddleware } from "../../clients/typescript/dist/index.js";
+import { connect, join, ObjectError, ShardMiddleware } from "../../clients/typescript/dist/index.js";
+import { log, PlannedFailure, released } from "./events.mjs";
 import { profileRoute } from "./profiles.mjs";
+import { roomRoutes, roomsOfRelease } from "./rooms.mjs";
 
-const POLL_MS = 10;
 const DURATIONS = ["grace", "stall_timeout", "store_timeout", "cache_idle"];
-
-class PlannedFailure extends Error {}
-
-const log = (event, value) => writeSync(1, `event ${event} ${value}\n`);
-
-async function released(name) {
-  while (existsSync(`hold-${name}`)) await sleep(POLL_MS);
-}
 
 function decode(state) {
   if (!Number.isInteger(state.n)) throw new TypeError("n is no integer");
@@ -89,26 +81,41 @@ function translate([name, value]) {
   return DURATIONS.includes(name) ? [`${camelCase}Ms`, value * 1000] : [camelCase, value];
 }
 
-const server = createServer(async (request, response) => {
+/** In an executor, the middleware answers for an error. */
+async function respond(request, response) {
   const body = request.method === "POST" ? await json(request) : undefined;
-  response.end(await routes[request.url.slice(1)](body, response));
-});
+  try {
+    response.end(await routes[request.url.slice(1)](body, response));
+  } catch (error) {
+    if (!(worker && error instanceof ObjectError)) throw error;
+    error.respond(response);
+  }
+}
+
+const server = createServer(respond);
 await once(server.listen(0, "127.0.0.1"), "listening");
 const address = `127.0.0.1:${server.address().port}`;
-const given = Object.entries(JSON.parse(process.argv[2]));
-const { managers, maxAlarms, release = 1, ...options } = Object.fromEntries(given.map(translate));
-const shards = await join(managers, { address, service: "objects", ...options });
-const counters = shards.objects("counter", {
-  initial: () => ({ n: 0, text: "" }),
-  codec: { encode: (state) => state, decode },
-  onAlarm,
-  maxAlarms,
-});
-const blobs = shards.objects("blob", {
-  initial: () => [],
-  codec: { encode: (numbers) => Uint8Array.from(numbers), decode: (bytes) => [...bytes] },
-});
-routes.profile = profileRoute(shards, release);
-new ShardMiddleware(shards).attach(server);
+const given = Object.fromEntries(Object.entries(JSON.parse(process.argv[2])).map(translate));
+const { managers, maxAlarms, release = 1, worker, advertise = address, ...rest } = given;
+const options = { kinds: [roomsOfRelease(release)], ...rest };
+let shards, counters, blobs;
+if (worker) {
+  await connect(managers, options);
+} else {
+  shards = await join(managers, { address: advertise, service: "objects", ...options });
+  counters = shards.objects("counter", {
+    initial: () => ({ n: 0, text: "" }),
+    codec: { encode: (state) => state, decode },
+    onAlarm,
+    maxAlarms,
+  });
+  blobs = shards.objects("blob", {
+    initial: () => [],
+    codec: { encode: (numbers) => Uint8Array.from(numbers), decode: (bytes) => [...bytes] },
+  });
+  routes.profile = profileRoute(shards, release);
+  new ShardMiddleware(shards).attach(server);
+}
+Object.assign(routes, roomRoutes(shards));
 log("joined", address);
-await shards.runUntilSignal(server);
+await shards?.runUntilSignal(server);

@@ -2,15 +2,20 @@
 
 Its one argument is JSON. Times are seconds, perhaps with a fraction.
   always    managers, name, store, grace
-  optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust)
+  optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust),
+            via (as in `join`), advertise (the address with which it joins, instead of its own)
+  a worker  managers, `worker: true`, and store or secret_file; optional: namespace, via. It uses `connect` instead of
+            `join`, and serves only /call, /ask and /follow.
 
 It listens on a free port of 127.0.0.1, and joins with that address as the service `objects`, without a handler. If it
 cannot, it prints the error and exits with 1. Its middleware has no key. The tests end it with SIGKILL.
 
 It prints each event as one line, such as `event begun a`:
-  joined ADDRESS   it has joined, and serves
+  joined ADDRESS   it has joined or connected, and serves there
   begun TAG        the block of a turn with a `tag` has made its changes
-  alarm KEY        `on_alarm` was called
+  alarm KEY        a counter's `on_alarm` was called
+  ran TAG          a turn of a room has reached the step `say`
+  error TEXT       /call, /open or /ask passes on an error of objects, whose whole text (as for a log) this is
 
 Kind `counter` is `{"n": 0, "text": ""}` at first. A row whose `n` is no integer cannot be decoded. Its `on_alarm`
 prints its event, waits while the file `hold-KEY` exists, fails if `fail-KEY` exists, and then adds 1 to `n` in a turn.
@@ -37,6 +42,51 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
   POST /profile  See profiles.py. The option `release` chooses one of its releases, by default 1.
   GET /held      `[[SHARD, EPOCH], …]`, from `shards.held()`
   GET /metrics   `shards.metrics()`
+
+Kind `room` is a `Kind`, and `{"n": 0}` at first. Its `on_alarm` calls `run` of its key with `[["append", "log", "alarm"]]`.
+  add(by)            Not async. `by` is an integer, and is checked. It adds that to `n`, and returns `n`.
+  run(steps)         Not async. It takes a list of steps in order, and returns the list of their values.
+  run_async(steps)   The same, and async.
+  newer(steps)       As `run`. Only a process with `release` 2 or higher serves it, but each can send to it.
+
+A step is a list. Its value is null unless it has `->`. It passes every error on. FORM is "log" or "map", AT is a number
+or a key, and RANGE is an object with any of `after`, `before`, `limit` and, for a page, `reverse`. MS is Unix milliseconds.
+  ["add", N] -> n
+  ["append", NAME, VALUE] -> its number
+  ["last", NAME] -> the log's last number
+  ["put", FORM, NAME, AT, VALUE]
+  ["remove", FORM, NAME, AT]
+  ["send", METHOD, KEY, STEPS]          METHOD is run, run_async or newer
+  ["timer", METHOD, KEY, STEPS, WHEN]   WHEN has `at` (MS) or `after` (milliseconds), and perhaps `name`. `after` counts
+                                        from the turn's `due` if it has one, and is otherwise the package's own delay.
+  ["cancel", NAME]
+  ["due"] -> MS or null
+  ["alarm", MS]
+  ["delete"]
+  ["text", N] -> N times "x"
+  ["times", N, STEP] -> the last value  STEP is none of the async ones
+  ["say", TAG]                          prints its event
+  ["reject", CODE]                      refuses on purpose, with that code and the message "no"
+  ["fail", TAG]                         if the file `fail-TAG` exists, fails with the message "planned failure"
+  ["crash", TAG]                        if the file `crash-TAG` exists, ends the process at once
+Only in run_async and /open:
+  ["get", FORM, NAME, AT] -> the value or null
+  ["page", FORM, NAME, RANGE] -> [[AT, VALUE], …]
+  ["trim", FORM, NAME, RANGE] -> how many the range delete has removed
+  ["hold", TAG]                         prints `begun TAG`, and waits while the file `hold-TAG` exists
+  ["call", KEY]                         calls `add` of that room with 1, which a turn must not do
+  ["ask", KEY] -> `n` of that room, read through its owner
+
+  POST /call     Calls `method` with the list `args`, and answers the result. If that is `add` with one integer, it uses
+                 the definition, and otherwise the name and plain JSON. Optional: `once` (the idempotency key), `timeout`,
+                 and `blocking` (Python then calls from a thread; the others ignore it). With `enter: KEY`, the request
+                 first enters that key's shard, takes the step `hold` with `tag`, and then calls, before it leaves.
+  POST /open     Takes `steps` in a turn of `open`, and answers their values. No test has it fail or reject.
+  POST /ask      Reads through the owner. It answers the value of `step`, a `get` or a `page`; without one, the state.
+  POST /follow   Follows `log` through the owner, with the optional `after` and `last`. It sends the head at once, and a
+                 line of JSON for each entry: `[CURSOR, NUMBER, VALUE]`. Without `log` it watches, and each line is a
+                 state. After each line it waits while `hold-TAG` exists, if it has a `tag`. An error, also at the start,
+                 ends the stream with the line `{"error": CODE}`. When the caller leaves, the follower ends.
 """
 
 import asyncio
@@ -50,7 +100,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import leasehold
+import rooms
 import uvicorn
+from events import PlannedFailure, log, released
 from leasehold.asgi import ShardMiddleware
 from profiles import profile_endpoint
 from starlette.applications import Starlette
@@ -58,21 +110,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-POLL = 0.01
 UNIX_EPOCH, MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
-
-
-class PlannedFailure(Exception):
-    pass
-
-
-def log(event: str, value: str) -> None:
-    os.write(1, f"event {event} {value}\n".encode())
-
-
-async def released(name: str) -> None:
-    while os.access(f"hold-{name}", os.F_OK):
-        await asyncio.sleep(POLL)
 
 
 def decode(state: Any) -> Any:
@@ -160,22 +198,29 @@ async def metrics(_: Request) -> Response:
     return Response(await shards.metrics())
 
 
-async def main() -> None:
-    routes = [Route(f"/{it.__name__}", it, methods=["GET", "POST"]) for it in (turn, read, watch, blob, held, metrics)]
-    app = Starlette(routes=[*routes, Route("/profile", profile_endpoint(shards, release), methods=["POST"])])
-    app.add_middleware(ShardMiddleware, shards=shards)
-    async with shards:
+async def serve(app: Starlette, member: contextlib.AbstractAsyncContextManager[object]) -> None:
+    async with member:
         log("joined", address)
         await uvicorn.Server(uvicorn.Config(app, log_level="warning")).serve([listener])
 
 
+async def pass_on(_: Request, error: Any) -> Response:
+    """What the middleware does in an executor."""
+    return Response(error.body, error.status, error.headers)
+
+
 options = json.loads(sys.argv[1])
 alarm_options = {"max_alarms": options.pop("max_alarms")} if "max_alarms" in options else {}
-release = options.pop("release", 1)
+managers, release = options.pop("managers"), options.pop("release", 1)
 listener = socket.create_server(("127.0.0.1", 0))
 listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
 address = f"127.0.0.1:{listener.getsockname()[1]}"
-shards = leasehold.join(options.pop("managers"), address=address, service="objects", **options)
+kinds = [rooms.of_release(release)]
+if options.pop("worker", False):
+    app = Starlette(routes=rooms.ROUTES, exception_handlers={leasehold.ObjectError: pass_on})
+    sys.exit(asyncio.run(serve(app, leasehold.connect(managers, kinds=kinds, **options))))
+
+shards = leasehold.join(managers, address=options.pop("advertise", address), service="objects", kinds=kinds, **options)
 counters = shards.objects(
     "counter",
     initial=lambda: {"n": 0, "text": ""},
@@ -184,4 +229,8 @@ counters = shards.objects(
     **alarm_options,
 )
 blobs = shards.objects("blob", initial=bytes, codec=leasehold.Codec(encode=bytes, decode=bytes))
-asyncio.run(main())
+routes = [Route(f"/{it.__name__}", it, methods=["GET", "POST"]) for it in (turn, read, watch, blob, held, metrics)]
+app = Starlette(routes=[*routes, *rooms.ROUTES, Route("/profile", profile_endpoint(shards, release), methods=["POST"])])
+app.state.shards = shards
+app.add_middleware(ShardMiddleware, shards=shards)
+asyncio.run(serve(app, shards))
