@@ -106,6 +106,7 @@ class Shards(Generic[S]):
         self.handler = handler
         """The handler that `join` got, or one that does nothing."""
         self._options, self._connect = options, connect
+        self._kinds: list[Kind[Any]] = []
         self._executor = Executor(HandlerService(handler, self), options, self._begin_membership)
         self._objects = Runtime(self._executor.membership, options, in_our_names)
 
@@ -117,7 +118,8 @@ class Shards(Generic[S]):
             raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
 
     def _serve(self, kinds: Iterable[Kind[Any]]) -> None:
-        for kind in checked_kinds(kinds):
+        self._kinds = checked_kinds(kinds)
+        for kind in self._kinds:
             self._check_store()
             self._objects.declare(kind._kind)
             kind._runtime = self._objects

@@ -7,22 +7,31 @@
             ...
         assert (await test.revoke(shard)).handed_over
 
-`without_manager` does the same for a whole application. Objects are kept in memory, across moves.
+Objects are kept in memory, across moves. Their calls, messages, timers and followers work as in a cluster:
+
+    async with TestShards(kinds=[carts, stock]) as test:
+        await test.assign_all()
+        await take.call("tea", "ann", 2)
+        await test.advance(timedelta(minutes=30))  # raises if a message or a timer fails
+
+`without_manager` does the same for a whole application.
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, Generic, Self, TypeVar, overload
 
 from ._core.assignment import Assignment, Stage
+from ._core.clock import now
 from ._core.errors import LeaseholdError, LeaseOver, Lost, Over
 from ._core.grace import holders_grace_ms
 from ._core.member import Member
 from ._handler import Handler, callback, checked_handler
 from ._lease import Lease
 from ._objects.definition import MILLISECOND
+from ._objects.kind import Kind
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 
@@ -35,26 +44,48 @@ class TestShards(Generic[S]):
     """A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
 
     A step that makes no sense raises `ValueError`. One that takes longer than `timeout` seconds raises `TimeoutError`.
+
+    A message or a timer that fails raises `LeaseholdError` in `deliver` or `advance`, or else at the end of the block.
+    One that is `Rejected` is only logged. A call or a read waits for its shard until its timeout, in real time.
     """
 
     __test__ = False  # Not a test class for pytest.
 
     @overload
     def __init__(
-        self, handler: Handler[S], shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+        self,
+        handler: Handler[S],
+        shard_count: int = 16,
+        *,
+        kinds: Iterable[Kind[Any]] = (),
+        grace: float = 10,
+        timeout: float = 30,
     ) -> None: ...
     @overload
     def __init__(
-        self: "TestShards[None]", handler: None = None, shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+        self: "TestShards[None]",
+        handler: None = None,
+        shard_count: int = 16,
+        *,
+        kinds: Iterable[Kind[Any]] = (),
+        grace: float = 10,
+        timeout: float = 30,
     ) -> None: ...
     def __init__(
-        self, handler: Handler[Any] | None = None, shard_count: int = 16, *, grace: float = 10, timeout: float = 30
+        self,
+        handler: Handler[Any] | None = None,
+        shard_count: int = 16,
+        *,
+        kinds: Iterable[Kind[Any]] = (),
+        grace: float = 10,
+        timeout: float = 30,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
 
         Args:
             handler: The handler under test. Objects need none.
             shard_count: How many shards the cluster has, 1 to 65,536.
+            kinds: The kinds of object that it serves and calls, as in `join`.
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
         """
@@ -66,6 +97,7 @@ class TestShards(Generic[S]):
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
+        self.shards._serve(kinds)
         self._timeout = timeout
 
     @property
@@ -82,6 +114,8 @@ class TestShards(Generic[S]):
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         await self.shards.__aexit__(kind, error, traceback)
+        if error is None:
+            self._holder.database.outbox.raise_failure()
 
     async def assign(self, shard: int) -> Lease:
         """Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
@@ -99,6 +133,12 @@ class TestShards(Generic[S]):
             raise LeaseOver(await self._released(assignment))
         lease: Lease = assignment.lease
         return lease
+
+    async def assign_all(self) -> None:
+        """Assigns each shard that is not assigned, and waits until all are loaded."""
+        for shard in range(self.shards.shard_count):
+            if shard not in self._last or self._last[shard].ending:
+                await self.assign(shard)
 
     async def revoke(self, shard: int) -> Over:
         """Moves `shard` away in order, and waits until it is released. Returns how its lease ended."""
@@ -170,24 +210,53 @@ class TestShards(Generic[S]):
         """
         self._holder.define_quota(name, PretendQuota(limit, slots, reject))
 
-    async def advance(self, by: timedelta | float = 0) -> None:
-        """Moves `Objects.now()` on in one step, and returns when the due alarms of the assigned shards have run.
+    async def deliver(self) -> None:
+        """Waits until the due messages and timers have run, and the messages that they send. They also run without this.
 
-        Stored results and the pauses of failed alarms also go by this clock; leases do not.
+        One waits while the shard of its sender or its receiver is not assigned. Raises `LeaseholdError` if one has failed.
+        """
+        await self._run_due(now() + self._timeout, alarms=False)
+
+    async def advance(self, by: timedelta | float = 0) -> None:
+        """Moves `Objects.now()` on, and returns when the due messages, timers and alarms of the assigned shards have run.
+
+        The clock stops at each timer on its way, and otherwise moves in one step. Stored results and the pauses after
+        failures also go by it; leases and timeouts do not.
+
+        Raises `LeaseholdError` if a message or a timer has failed. The clock then stays at the time of that failure.
 
         Args:
-            by: How far. A number is in seconds, and 0 runs the alarms that are due now.
+            by: How far. A number is in seconds, and 0 runs what is due now.
         """
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
             raise ValueError(f"by must not be negative, but is {by!r}")
         database = self._holder.database
-        database.unix_ms += step // MILLISECOND
-        database.send_alarms()
-        await self._until(database.alarms_are_done, "running the due alarms")
+        end, deadline = database.unix_ms + step // MILLISECOND, now() + self._timeout
+        await self._run_due(deadline, alarms=False)
+        while True:
+            database.unix_ms = max(database.unix_ms, min(end, database.outbox.next_time() or end))
+            await self._run_due(deadline, alarms=True)
+            if database.unix_ms >= end:
+                return
+
+    async def _run_due(self, deadline: float, *, alarms: bool) -> None:
+        database = self._holder.database
+
+        def is_done() -> bool:
+            return database.outbox.is_idle() and (not alarms or database.alarms_are_done())
+
+        database.start_due()
+        ended = await self._member.changes.until(lambda: database.outbox.failure or is_done(), deadline - now())
+        database.outbox.raise_failure()
+        if not ended:
+            what = "alarms" if database.outbox.is_idle() else "messages and timers"
+            raise TimeoutError(f"running the due {what} took longer than {self._timeout:g} s")
 
     def fail_next_commit(self, *, stored: bool) -> None:
         """Makes the next commit of any object raise `OutcomeUnknown`.
+
+        A call is then repeated once, and a message until it succeeds. Each has one effect.
 
         Args:
             stored: Whether the commit lands all the same.
@@ -238,6 +307,7 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
             client.portal.call(test.revoke, 3)
 
     Run the steps of `test` on the application's event loop. If nothing else joins, `async with test` does.
+    The end of the block raises `LeaseholdError` for a failed message or timer that no step has raised.
 
     Args:
         shards: What `leasehold.join` returned. They must not have joined yet.
@@ -249,9 +319,12 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
         raise ValueError("shards have joined already; use without_manager before the application starts")
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
     test = TestShards(shards.handler, count, grace=shards._options.get("grace_ms", 10_000) / 1000)
+    # A worker or another test may have had the kinds since `join`.
+    shards._serve(shards._kinds)
     test.shards, connect = shards, shards._connect
     shards._connect = lambda member, store: test._holder.attach(member, store, range(count))
     try:
         yield test
     finally:
         shards._connect = connect
+    test._holder.database.outbox.raise_failure()

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from .._core.channel import Message, failure
 from .._core.clock import now
 from .._core.interface import HeldShard
+from .errors import RESPONSES
 
 log = logging.getLogger("leasehold")
 
@@ -111,7 +112,10 @@ class StoreChannel:
         if pending := self._sent.pop(message["to"], None):
             self._finish(pending, message)
         elif message["type"] == "error":
-            log.debug("the holder refused a line that nobody waits for: %s", message["message"])
+            # A call or a read that was abandoned may still fail as calls do.
+            is_usual = message["code"] in RESPONSES and message["code"] != "INVALID_FIELD"
+            level = logging.DEBUG if is_usual else logging.WARNING
+            log.log(level, "the holder refused a line that nobody waits for: %s", message["message"])
 
     def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
         self.write, self._features = write, features

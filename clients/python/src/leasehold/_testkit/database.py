@@ -1,53 +1,71 @@
-"""The testkit's database. It speaks the lines of the holder's second connection, and keeps the rows in memory."""
+"""The testkit's side of the holder's second connection. It answers each line from memory, and runs what is due."""
 
 import json
 from collections import Counter, deque
 from collections.abc import Iterator
-from time import time_ns
+from contextvars import copy_context
 
 from .._core.channel import Message, failure
 from .._core.member import Member
 from .._objects.store import Store
+from .calls import Calls
+from .outbox import Outbox
+from .reads import Reads
+from .runner import Runner
+from .tables import Name, Tables, name_in, next_pause
 
-KEEP_RESULTS_MS = 24 * 3600 * 1000
-MIN_BACKOFF_MS, MAX_BACKOFF_MS = 1000, 300_000
-
-# A kind and a key.
-Name = tuple[str, str]
+FEATURES = ("entries", "calls", "messages", "follow")
 
 
-class PretendStore:
-    """Rows, results and the clock outlive memberships. The clock moves only when the test moves it."""
+class PretendStore(Tables):
+    """Rows, messages and the clock outlive memberships."""
 
     _member: Member
     _store: Store
 
     def __init__(self) -> None:
-        self.unix_ms = time_ns() // 1_000_000
-        # Each row has the fields of the line `object`.
-        self.rows: dict[Name, Message] = {}
+        super().__init__()
+        self.outbox = Outbox(self)
         # For each of the next commits that end as unknown: whether it lands.
         self.unknown_commits: deque[bool] = deque()
-        self._results: dict[tuple[Name, str], tuple[str, int]] = {}
-        self._alarms: dict[Name, int] = {}
         self._max_alarms: dict[str, int] = {}
         self._unanswered: set[Name] = set()
         # The last pause of an alarm that has failed, and its end.
         self._backoffs: dict[Name, tuple[int, int]] = {}
+        self._runner: Runner | None = None
 
     def connect(self, member: Member, store: Store) -> None:
         def write(lines: bytes) -> None:
-            member.loop.call_soon(self._read, lines)
+            member.loop.call_soon(self._read, runner, lines, context=context)
 
+        # As with a socket, a method does not see the context of its caller.
+        context = copy_context()
         self._member, self._store = member, store
         self._max_alarms, self._unanswered, self._backoffs = {}, set(), {}
+        runner = self._runner = Runner(member, store)
+        self._calls, self._reads = Calls(self, runner), Reads(self, runner)
+        self.outbox.connect(runner)
         store.unix_ms = lambda: self.unix_ms
-        store.connected(write)
+        store.connected(write, FEATURES)
+
+    def disconnect(self) -> None:
+        if self._runner is not None:
+            self._runner = None
+            self._calls.close()
+            self._reads.close()
+
+    def start_due(self) -> None:
+        """Comes after each change of the rows, the shards or the clock."""
+        if self._runner is not None:
+            self._send_alarms()
+            self.outbox.start_due()
+            self._calls.start_waiting()
+            self._reads.answer_waiting()
 
     def alarms_are_done(self) -> bool:
         return not self._unanswered and not any(self._due_alarms())
 
-    def send_alarms(self) -> None:
+    def _send_alarms(self) -> None:
         running = Counter(kind for kind, _ in self._unanswered)
         for alarm, kind, key, epoch in sorted(self._due_alarms()):
             if running[kind] < self._max_alarms.get(kind, 0):
@@ -56,7 +74,7 @@ class PretendStore:
                 self._store.receive({"type": "alarm", "kind": kind, "key": key, "epoch": epoch, "alarm": alarm})
 
     def _due_alarms(self) -> Iterator[tuple[int, str, str, int]]:
-        for (kind, key), alarm in self._alarms.items():
+        for (kind, key), alarm in self.alarms.items():
             _, paused_until = self._backoffs.get((kind, key), (0, 0))
             member = self._member
             if max(alarm, paused_until) <= self.unix_ms and (kind, key) not in self._unanswered and member.serving:
@@ -64,58 +82,71 @@ class PretendStore:
                 if assignment and assignment.lease.valid_for and self._store.kinds[kind].on_alarm:
                     yield alarm, kind, key, assignment.epoch
 
-    def _read(self, lines: bytes) -> None:
-        for line in lines.splitlines():
-            self.handle(json.loads(line))
-        self.send_alarms()
-        self._member.changes.notify()
+    def _read(self, runner: Runner, lines: bytes) -> None:
+        if runner is self._runner:
+            for line in lines.splitlines():
+                self.handle(json.loads(line))
+            self.start_due()
+            self._member.changes.notify()
 
     def handle(self, line: Message) -> None:
-        if line["type"] == "alarms":
-            self._max_alarms[line["kind"]] = line["max"]
-        elif line["type"] == "alarm_done":
-            self._alarm_done((line["kind"], line["key"]), failed=line.get("failed", False))
-        else:
-            self._store.receive(self.answer(line) | {"to": line["line"]})
+        assert self._runner is not None
+        match line["type"]:
+            case "alarms":
+                self._max_alarms[line["kind"]] = line["max"]
+            case "alarm_done":
+                self._alarm_done(name_in(line), failed=line.get("failed", False))
+            case "call":
+                self._calls.receive(line)
+            case "ran":
+                self._runner.jobs.pop(line["run"]).ran(line)
+            case "read" | "page" | "follow":
+                self._reads.receive(line)
+            case "abandon":
+                self._reads.abandon(line["request"])
+            case _:
+                self._runner.reply(line, self.answer(line))
 
     def _alarm_done(self, name: Name, *, failed: bool) -> None:
         self._unanswered.discard(name)
         last_pause, _ = self._backoffs.pop(name, (0, 0))
         if failed:
-            pause = min(max(2 * last_pause, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
-            self._backoffs[name] = (pause, self.unix_ms + pause)
+            self._backoffs[name] = (pause := next_pause(last_pause), self.unix_ms + pause)
 
     def answer(self, request: Message) -> Message:
-        name = (request["kind"], request["key"])
-        row = self.rows.get(name, {"version": 0})
-        if request["type"] == "load":
-            return {"type": "object", **row}
-        if request["type"] == "result":
-            result, kept_until = self._results.get((name, request["idempotency_key"]), ("", 0))
-            return {"type": "result"} | ({"result": result} if self.unix_ms < kept_until else {})
-        if request["version"] != row["version"]:
-            return failure("VERSION_CONFLICT", "somebody else has changed the row")
-        if not self.unknown_commits:
-            return {"type": "committed", "version": self._commit(name, row, request)}
-        if self.unknown_commits.popleft():
-            self._commit(name, row, request)
-        return failure("OUTCOME_UNKNOWN", "the test has called fail_next_commit")
+        match request["type"]:
+            case "serve":
+                # No other process knows the secret of a pretend cluster.
+                return {"type": "served", "status": 403, "body": ""}
+            case "load":
+                logs = self.life(name_in(request)).logs
+                return {"type": "object", **self.row(name_in(request))} | ({"logs": dict(logs)} if logs else {})
+            case "result":
+                result = self.result(name_in(request), None, request["idempotency_key"])
+                return {"type": "result"} | ({} if result is None else {"result": result})
+            case "entries":
+                return {"type": "entries", "entries": self.entries(request)}
+            case _:
+                return self._answer_commit(request)
 
-    def _commit(self, name: Name, row: Message, request: Message) -> int:
-        """Returns the new version."""
-        if "idempotency_key" in request:
-            self._results[name, request["idempotency_key"]] = (request["result"], self.unix_ms + KEEP_RESULTS_MS)
-        changes = {field: request[field] for field in ("json", "bytes", "alarm") if field in request}
-        if "alarm" in changes or request.get("delete"):
-            self._alarms.pop(name, None)
-        if request.get("delete"):
-            self.rows.pop(name, None)
-            self._backoffs.pop(name, None)
-            return 0
-        if changes:
-            replaced = {"json": None, "bytes": None} if changes.keys() - {"alarm"} else {}
-            row = row | replaced | changes | {"version": row["version"] + 1}
-            self.rows[name] = {field: value for field, value in row.items() if value is not None}
-        if changes.get("alarm") is not None:
-            self._alarms[name] = changes["alarm"]
-        return int(row["version"])
+    def _answer_commit(self, request: Message) -> Message:
+        assert self._runner is not None
+        name = name_in(request)
+        completed = [(self._runner.jobs[it["run"]], it["outcome"]) for it in request.get("runs", ())]
+        if request["version"] != self.row(name)["version"]:
+            return failure("VERSION_CONFLICT", "somebody else has changed the row")
+        if not all(job.is_wanted() for job, _ in completed):
+            return failure("VERSION_CONFLICT", "the timer was cancelled")
+        if why := self.outbox.overflow(request):
+            return failure("BACKLOG_FULL", why)
+        is_unknown = bool(self.unknown_commits)
+        if not is_unknown or self.unknown_commits.popleft():
+            for job, outcome in completed:
+                job.committed(outcome)
+            self.commit(request)
+            self.outbox.commit(request)
+            if request.get("delete"):
+                self._backoffs.pop(name, None)
+        if is_unknown:
+            return failure("OUTCOME_UNKNOWN", "the test has called fail_next_commit")
+        return {"type": "committed", "version": self.row(name)["version"]}

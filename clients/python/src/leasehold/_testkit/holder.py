@@ -16,6 +16,8 @@ from .database import PretendStore
 
 # Long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
+# How long a process that leaves may still deliver what is due, so that a failing message is not missed.
+LAST_DELIVERIES_S = 1.0
 OTHER_ID = "00000000-0000-4000-8000-000000000001"
 
 
@@ -54,6 +56,8 @@ class PretendHolder:
         self._coming: set[int] = set()
         self._said: Message = {}
         self._waiting: dict[int, Message] = {}
+        self._asked_to_leave = asyncio.Event()
+        self._lets_go = False
 
     def attach(self, member: Member, store: Store, shards: Iterable[int] = ()) -> Self:
         """Begins a membership, which is ready once `shards` are loaded or refused. Epochs and quotas carry over."""
@@ -67,10 +71,16 @@ class PretendHolder:
     async def run(self) -> None:
         self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
         self.database.connect(self._member, self._store)
+        await self._asked_to_leave.wait()
+        if not self._lets_go:
+            await self._member.changes.until(self.database.outbox.is_idle, LAST_DELIVERIES_S)
+            self._lets_go = True
+            self._take_claim(self._claim)
         await asyncio.Future()
 
     async def close(self) -> None:
         self._member.channel.disconnect()
+        self.database.disconnect()
         self._store.disconnected()
 
     def lists(self, shard: int) -> bool:
@@ -129,7 +139,7 @@ class PretendHolder:
             case "claim":
                 self._claim, self._claimed_at = message, sent_at
                 self._take_claim(message)
-                self.database.send_alarms()
+                self.database.start_due()
             case "locate":
                 self._reply(line, self._location(message["shard"]))
             case "reserve":
@@ -150,7 +160,10 @@ class PretendHolder:
             self._drop(shard)
             if self._starting:
                 self._offer(shard)
-        for shard in [*self._own] if claim.get("leave") else claim.get("refuse", ()):
+        if claim.get("leave"):
+            self._lets_go |= self.database.outbox.is_idle()
+            self._asked_to_leave.set()
+        for shard in [*self._own] if self._lets_go else claim.get("refuse", ()):
             self._begin_leaving(shard)
         for shard in self._leaving.keys() - claim["have"]:
             self._drop(shard)

@@ -1,0 +1,107 @@
+"""M2: carries out the calls of the code under test, with one effect each, through moves and unknown commits."""
+
+from __future__ import annotations
+
+from .._core.assignment import Assignment
+from .._core.channel import Message, failure
+from .runner import PASSING, Runner, not_served
+from .tables import Name, Tables, name_in
+
+# A call that waits for its turn is withdrawn so long before its deadline, or a tenth of its timeout if that is less.
+LONGEST_MARGIN_S = 0.25
+
+
+class Calls:
+    """It belongs to one membership. Deadlines go by real time."""
+
+    def __init__(self, tables: Tables, runner: Runner) -> None:
+        self.tables, self.runner = tables, runner
+        # Those without an answer, in order of arrival.
+        self.open: dict[PretendCall, None] = {}
+        # The idempotency keys that have a run.
+        self.running: set[tuple[Name, str, str]] = set()
+
+    def receive(self, line: Message) -> None:
+        call = PretendCall(self, line)
+        self.open[call] = None
+        call.try_to_start()
+
+    def start_waiting(self) -> None:
+        for call in list(self.open):
+            call.try_to_start()
+
+    def close(self) -> None:
+        for call in self.open:
+            call.timer.cancel()
+
+
+class PretendCall:
+    """Implements `runner.Job`."""
+
+    def __init__(self, calls: Calls, line: Message) -> None:
+        self._calls, self._line = calls, line
+        self._id = (name_in(line), line["method"], line["idempotency_key"]) if "idempotency_key" in line else None
+        self._outcome: str | None = None
+        self._run: int | None = None
+        self._may_have_run = self._is_late = False
+        # Where it was last tried. A shard that is leaving gets one attempt.
+        self._tried: Assignment | None = None
+        timeout = line["timeout_ms"] / 1000
+        margin = min(timeout / 10, LONGEST_MARGIN_S)
+        self.timer = calls.runner.loop.call_later(timeout - margin, self._withdraw, margin)
+
+    def try_to_start(self) -> None:
+        calls, line = self._calls, self._line
+        if self._run is not None or self._id in calls.running or (held := calls.runner.held(line["key"])) is None:
+            return
+        if held.ending and (not line.get("holds") or held is self._tried):
+            return
+        outcome = self._outcome if self._id is None else calls.tables.result(*self._id)
+        if outcome is not None:
+            self._answer({"type": "outcome", "outcome": outcome})
+            return
+        if self._id is not None:
+            calls.running.add(self._id)
+        self._tried = held
+        self._run = calls.runner.start(self, line, held.epoch, {"keep": self._may_have_run or self._id is not None})
+
+    def is_wanted(self) -> bool:
+        return True
+
+    def committed(self, outcome: str) -> None:
+        self._outcome = outcome
+        if self._id is not None:
+            self._calls.tables.keep_result(*self._id, outcome)
+
+    def ran(self, line: Message) -> None:
+        self._run = None
+        if self._id is not None:
+            self._calls.running.remove(self._id)
+        if "outcome" in line:
+            self._answer({"type": "outcome", "outcome": line["outcome"]})
+        elif line["code"] == "OUTCOME_UNKNOWN" and not self._may_have_run and not self._is_late:
+            self._may_have_run = True
+        elif line["code"] not in PASSING:
+            self._fail(line["code"], line["message"])
+        elif self._is_late:
+            self._fail("UNREACHABLE", line["message"])
+
+    def _withdraw(self, margin: float) -> None:
+        runner, self._is_late = self._calls.runner, True
+        if self._run is not None:
+            runner.withdraw(self._run)
+            why = "the method was still running at the call's deadline"
+            self.timer = runner.loop.call_later(margin, self._fail, "OUTCOME_UNKNOWN", why)
+        elif self._id in self._calls.running:
+            self._fail("OUTCOME_UNKNOWN", "another call under this idempotency key was still running at the deadline")
+        else:
+            self._fail("UNREACHABLE", not_served(self._line))
+
+    def _fail(self, code: str, why: str) -> None:
+        self._answer(failure("OUTCOME_UNKNOWN" if self._may_have_run else code, why))
+
+    def _answer(self, answer: Message) -> None:
+        self.timer.cancel()
+        if self in self._calls.open:
+            del self._calls.open[self]
+            self._calls.runner.reply(self._line, answer)

@@ -1,0 +1,64 @@
+"""Sends `run` lines to the executor under test, and knows which call or message each stands for."""
+
+import itertools
+from typing import Protocol
+
+from .._core.assignment import Assignment
+from .._core.channel import Message
+from .._core.member import Member
+from .._objects.store import Store
+
+# After a `ran` with one of these codes nothing was stored, and the holder simply tries again.
+PASSING = ("NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT", "WITHDRAWN")
+
+
+class Job(Protocol):
+    """A call or a message."""
+
+    def is_wanted(self) -> bool:
+        """Whether a commit may still complete it."""
+
+    def committed(self, outcome: str) -> None:
+        """A commit has completed it."""
+
+    def ran(self, line: Message) -> None:
+        """Its run has ended."""
+
+
+class Runner:
+    """It belongs to one membership."""
+
+    def __init__(self, member: Member, store: Store) -> None:
+        self._member, self._store, self.loop = member, store, member.loop
+        self._numbers = itertools.count(1)
+        self.jobs: dict[int, Job] = {}
+
+    def held(self, key: str) -> Assignment | None:
+        """The shard of `key`, if it is loaded under a valid lease. It may be leaving."""
+        assignment = self._member.assignments.get(self._store.membership.shard_of(key))
+        if assignment is None or not assignment.time_left():
+            return None
+        return assignment if assignment.admits or assignment.ending else None
+
+    def serving(self, key: str) -> Assignment | None:
+        """Like `held`, unless it is leaving."""
+        assignment = self.held(key)
+        return assignment if assignment and assignment.admits else None
+
+    def start(self, job: Job, of: Message, epoch: int, fields: Message) -> int:
+        """`of` is a call or a send. Returns the number of the run."""
+        number = next(self._numbers)
+        self.jobs[number] = job
+        line = {name: of[name] for name in ("kind", "key", "method", "args", "holds", "trace") if name in of}
+        self._store.receive(line | fields | {"type": "run", "run": number, "epoch": epoch})
+        return number
+
+    def withdraw(self, number: int) -> None:
+        self._store.receive({"type": "withdraw", "run": number})
+
+    def reply(self, request: Message, answer: Message) -> None:
+        self._store.receive(answer | {"to": request["line"]})
+
+
+def not_served(request: Message) -> str:
+    return f"{request['kind']} {request['key']!r}: the test has not assigned its shard"

@@ -1,0 +1,121 @@
+"""What the testkit's database holds, except messages: rows, entries and results, with the clock."""
+
+import itertools
+from dataclasses import dataclass, field
+from time import time_ns
+from typing import Any
+
+from .._core.channel import Message
+from .._objects.draft import Collection
+from .._objects.json import size_of
+
+KEEP_RESULTS_MS = 24 * 3600 * 1000
+MIN_BACKOFF_MS, MAX_BACKOFF_MS = 1000, 300_000
+MAX_PAGE_BYTES = 4 * 1024 * 1024
+
+# A kind and a key.
+Name = tuple[str, str]
+
+
+def name_in(line: Message) -> Name:
+    return line["kind"], line["key"]
+
+
+def next_pause(last_pause: int) -> int:
+    """The milliseconds that an alarm or a message waits after a failure."""
+    return min(max(2 * last_pause, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
+
+
+@dataclass
+class Life:
+    """The entries of an object, until its row is deleted. Its id is 0 if it never had any."""
+
+    id: int = 0
+    entries: dict[Collection, dict[Any, str]] = field(default_factory=dict)
+    # The last number of each log.
+    logs: dict[str, int] = field(default_factory=dict)
+
+
+class Tables:
+    """It outlives memberships. The clock moves only when the test moves it."""
+
+    def __init__(self) -> None:
+        self.unix_ms = time_ns() // 1_000_000
+        # Each row has the fields of the line `object`. A commit replaces it, and never changes it in place.
+        self.rows: dict[Name, Message] = {}
+        self.alarms: dict[Name, int] = {}
+        self._lives: dict[Name, Life] = {}
+        self._life_ids = itertools.count(1)
+        self._results: dict[tuple[Name, str | None, str], tuple[str, int]] = {}
+
+    def row(self, name: Name) -> Message:
+        return self.rows.get(name, {"version": 0})
+
+    def life(self, name: Name) -> Life:
+        return self._lives.get(name) or Life()
+
+    def result(self, name: Name, method: str | None, idempotency_key: str) -> str | None:
+        """`method` is `None` for a turn of `open`."""
+        result, kept_until = self._results.get((name, method, idempotency_key), ("", 0))
+        return result if self.unix_ms < kept_until else None
+
+    def keep_result(self, name: Name, method: str | None, idempotency_key: str, result: str) -> None:
+        self._results[name, method, idempotency_key] = (result, self.unix_ms + KEEP_RESULTS_MS)
+
+    def entries(self, request: Message) -> list[list[Any]]:
+        """The entries in the range of a line `entries` or `page`, after the changes that it brings."""
+        of = _collection_in(request)
+        merged = self.life(name_in(request)).entries.get(of, {}) | dict(request.get("changes", ()))
+        if "only" in request:
+            text = merged.get(request["only"])
+            return [] if text is None else [[request["only"], text]]
+        after, before = request.get("after"), request.get("before")
+        # Python orders strings as the database orders their bytes in UTF-8.
+        positions = sorted(
+            (
+                position
+                for position, text in merged.items()
+                if text is not None and (after is None or after < position) and (before is None or position < before)
+            ),
+            reverse=request.get("reverse", False),
+        )[: request["limit"]]
+        if request.get("keys_only"):
+            return [[position, None] for position in positions]
+        sizes = itertools.accumulate((size_of(merged[position]) for position in positions), initial=0)
+        return [[position, merged[position]] for position, size in zip(positions, sizes) if size < MAX_PAGE_BYTES]
+
+    def commit(self, request: Message) -> None:
+        name = name_in(request)
+        if "idempotency_key" in request:
+            self.keep_result(name, None, request["idempotency_key"], request["result"])
+        changes = {field: request[field] for field in ("json", "bytes", "alarm") if field in request}
+        if "alarm" in changes or request.get("delete"):
+            self.alarms.pop(name, None)
+        if request.get("delete"):
+            self.rows.pop(name, None)
+            self._lives.pop(name, None)
+        elif changes or "entries" in request:
+            replaced = {"json": None, "bytes": None} if changes.keys() - {"alarm"} else {}
+            row = self.row(name) | replaced | changes | {"version": self.row(name)["version"] + 1}
+            self.rows[name] = {field: value for field, value in row.items() if value is not None}
+        if changes.get("alarm") is not None:
+            self.alarms[name] = changes["alarm"]
+        for changed in request.get("entries", ()):
+            self._change_entries(name, changed)
+
+    def _change_entries(self, name: Name, changed: Message) -> None:
+        if name not in self._lives:
+            self._lives[name] = Life(next(self._life_ids))
+        life = self._lives[name]
+        if "log" in changed:
+            life.logs[changed["log"]] = changed["last"]
+        entries = life.entries.setdefault(_collection_in(changed), {})
+        for position, text in changed["changes"]:
+            if text is None:
+                entries.pop(position, None)
+            else:
+                entries[position] = text
+
+
+def _collection_in(fields: Message) -> Collection:
+    return ("log", fields["log"]) if "log" in fields else ("map", fields["map"])
