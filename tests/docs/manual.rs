@@ -14,6 +14,23 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
     }
 }
 
+/// `tests/objects/test_manual.py` runs the samples in the other languages.
+#[test]
+fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
+    let bare = |code: &str| code.split_whitespace().collect::<String>();
+    let compiled = bare(&read("tests/objects/manual.rs"));
+    let pages = ["calls", "entries", "messages"].map(|page| read(&format!("docs/build/{page}.md")));
+    let testing = read("docs/build/testing.md");
+    let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
+    for page in pages.iter().map(String::as_str).chain([testing]) {
+        let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+        assert!(!samples.is_empty(), "{page}");
+        for sample in samples {
+            assert!(compiled.contains(&bare(sample)), "tests/objects/manual.rs lacks:\n{sample}");
+        }
+    }
+}
+
 #[test]
 fn the_deployment_starts_etcd_with_pre_vote() {
     assert!(read("docs/run/deployment.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));

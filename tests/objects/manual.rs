@@ -1,0 +1,152 @@
+//! The Rust samples of the manual's pages on calls, entries, messages and testing. `tests/docs` compares them with this.
+
+#![allow(dead_code, unused_variables, clippy::let_unit_value, reason = "samples are compiled, and not all are run")]
+
+use futures::TryStreamExt;
+use leasehold_objects::testkit::TestStore;
+use leasehold_objects::{
+    Appended, Client, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Timer, Turn,
+};
+use leasehold_shards::testkit::TestShards;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+type Done = Result<(), Box<dyn std::error::Error>>;
+
+#[derive(Serialize, Deserialize)]
+struct Stock {
+    left: u32,
+}
+
+impl Default for Stock {
+    fn default() -> Self {
+        Self { left: 10 }
+    }
+}
+
+const STOCK: Kind<Stock> = Kind::new("stock");
+const TAKE: Method<Stock, (u32,), u32> = STOCK.method("take"); // state, arguments, result
+
+fn take(item: &mut Turn<Stock>, count: u32) -> MethodResult<u32> {
+    if count > item.state.left {
+        return Err(MethodError::rejected("SOLD_OUT", "not enough left"));
+    }
+    item.state.left -= count;
+    Ok(item.state.left)
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    user: String,
+    text: String,
+}
+
+const ROOMS: Kind<()> = Kind::new("room");
+const SAY: Method<(), (String, String), u64> = ROOMS.method("say");
+
+fn say(room: &mut Turn<()>, user: String, text: String) -> MethodResult<u64> {
+    let number = room.log("chat").append(&Line { user: user.clone(), text })?;
+    room.map("latest").put(&user, &number)?;
+    Ok(number)
+}
+
+const TRIM: Method<(), (u64,), usize> = ROOMS.method("trim"); // serve it with `async_method`
+
+async fn trim(room: &mut Turn<()>, keep: u64) -> MethodResult<usize> {
+    let mut chat = room.log::<Line>("chat");
+    let oldest = Page::first(1000).before((chat.last() + 1).saturating_sub(keep));
+    Ok(chat.delete_range(oldest).await?)
+}
+
+#[derive(Serialize, Deserialize)]
+struct Balance(i64);
+
+impl Default for Balance {
+    fn default() -> Self {
+        Self(100)
+    }
+}
+
+const ACCOUNTS: Kind<Balance> = Kind::new("account");
+const DEPOSIT: Method<Balance, (i64,)> = ACCOUNTS.method("deposit");
+const TRANSFER: Method<Balance, (String, i64)> = ACCOUNTS.method("transfer");
+
+fn deposit(account: &mut Turn<Balance>, amount: i64) -> MethodResult {
+    account.state.0 += amount;
+    Ok(())
+}
+
+fn transfer(account: &mut Turn<Balance>, to: String, amount: i64) -> MethodResult {
+    if !(1..=account.state.0).contains(&amount) {
+        return Err(MethodError::rejected("REJECTED", "the amount is not covered"));
+    }
+    account.state.0 -= amount;
+    Ok(account.send(DEPOSIT, &to, (amount,))?) // method, key, arguments
+}
+
+const CHARGE: Method<Balance, (i64,)> = ACCOUNTS.method("charge");
+
+fn charge(account: &mut Turn<Balance>, fee: i64) -> MethodResult {
+    account.state.0 -= fee;
+    let at = account.due().unwrap_or(account.now()) + Duration::from_secs(30 * 86_400);
+    Ok(account.schedule(Timer::at(at).name("fee"), CHARGE, &account.key(), (fee,))?)
+}
+
+fn waive(account: &mut Turn<Balance>) -> MethodResult {
+    Ok(account.cancel("fee")?)
+}
+
+async fn join(routes: axum::Router<Client>) -> Done {
+    let database = leasehold_objects::connect("postgres://app@db/shop").await?;
+    let shards = leasehold_shards::join("m1:7470").address("10.0.0.7:8080").start(()).await?;
+    let store = database.start(&shards).await?;
+    store.serve(Methods::new().method(TAKE, take))?; // once, with all methods
+    let app = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
+    let _: axum::Router = app;
+    Ok(())
+}
+
+async fn call(client: Client) -> Done {
+    let left = client.call(TAKE, "tea", (2,)).await?; // 8
+    let left = client.call(TAKE, "tea", (1,)).idempotency_key("order-17").timeout(Duration::from_secs(5)).await?; // 7
+    Ok(())
+}
+
+async fn work() -> Done {
+    let secret = Secret::store(leasehold_objects::connect("postgres://app@db/shop")); // or Secret::file(path)
+    let client = Client::for_worker(leasehold_shards::join("m1:7470"), secret).await?;
+    client.call(TAKE, "tea", (1,)).await?;
+    Ok(())
+}
+
+async fn read(client: Client) -> Done {
+    let lobby = client.at(ROOMS, "lobby");
+    let state = lobby.read().await?;
+    let newest = lobby.log::<Line>("chat").page(Page::last(20)).await?;
+    let number = lobby.map::<u64>("latest").get("ann").await?;
+    Ok(())
+}
+
+async fn follow(client: Client, seen: Option<Arc<str>>) -> Done {
+    let start = seen.map_or(Start::Last(50), Start::After);
+    let mut lines = client.at(ROOMS, "lobby").log::<Line>("chat").follow(start).await?;
+    while let Some(Appended { cursor, value, .. }) = lines.try_next().await? {
+        println!("{cursor}: {}", value.text);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_manuals_transfer_arrives() -> Done {
+    let cluster = TestShards::new((), 1);
+    cluster.assign(0).await?;
+    let test = TestStore::start(&cluster.shards()).await;
+    test.store().serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
+    let client = test.store().client();
+
+    client.call(TRANSFER, "ann", ("bob".into(), 30)).await?;
+    test.deliver().await;
+    assert_eq!(client.at(ACCOUNTS, "bob").read().await?.0, 130);
+    Ok(())
+}
