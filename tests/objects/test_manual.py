@@ -163,7 +163,7 @@ def test_the_manuals_samples_do_what_it_says(page, language, tmp_path_factory, m
         assert child.exit_code() == 0, child.log.read_text()
 
 
-@pytest.mark.only("node")
+@pytest.mark.only("python", "node")
 def test_the_manuals_test_of_messages_passes(language, tmp_path):
     steps = samples("testing", language, "Calls, messages and timers")
     assert steps
