@@ -35,26 +35,7 @@ pub async fn node_enter() -> Result<Measured> {
     script("target/node/bin/node", &["clients/typescript/build/bench/enter.js"])
 }
 
-fn objects(figure: &str) -> Result<Measured> {
+/// One of the figures of `objects/figures.py`.
+pub async fn objects(figure: &str) -> Result<Measured> {
     script(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])
-}
-
-/// `object_write_vs_upsert`.
-pub async fn object_writes() -> Result<Measured> {
-    objects("object_write_vs_upsert")
-}
-
-/// `object_read_vs_select`.
-pub async fn object_reads() -> Result<Measured> {
-    objects("object_read_vs_select")
-}
-
-/// `object_memory_growth`.
-pub async fn object_memory() -> Result<Measured> {
-    objects("object_memory_growth")
-}
-
-/// `alarm_late_ms`.
-pub async fn alarm_lateness() -> Result<Measured> {
-    objects("alarm_late_ms")
 }

@@ -62,6 +62,13 @@ macro_rules! figure {
     };
 }
 
+/// One figure that `objects/figures.py` measures under the same name.
+macro_rules! of_objects {
+    ($name:literal, $unit:literal, $bound:expr) => {
+        Figure { name: $name, unit: $unit, bound: $bound, measure: || Box::pin(crate::clients::objects($name)) }
+    };
+}
+
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
@@ -109,10 +116,18 @@ pub const FIGURES: &[Figure] = &[
     figure!("hold_crash_s", "s", Bound::AtMost(1.0), crate::clients::hold_crash),
     figure!("python_enter_us", "us", Bound::AtMost(5.0), crate::clients::python_enter),
     figure!("node_enter_us", "us", Bound::AtMost(5.0), crate::clients::node_enter),
-    figure!("object_write_vs_upsert", "requests/s", Bound::RatioAtLeast(1.0), crate::clients::object_writes),
-    figure!("object_read_vs_select", "requests/s", Bound::RatioAtLeast(1.3), crate::clients::object_reads),
-    figure!("object_memory_growth", "MiB", Bound::RatioAtMost(1.2), crate::clients::object_memory),
-    figure!("alarm_late_ms", "ms", Bound::AtMost(500.0), crate::clients::alarm_lateness),
+    of_objects!("object_write_vs_upsert", "requests/s", Bound::RatioAtLeast(1.0)),
+    of_objects!("object_write_vs_upsert_local", "requests/s", Bound::None),
+    of_objects!("object_read_vs_select", "requests/s", Bound::RatioAtLeast(1.3)),
+    of_objects!("object_memory_growth", "MiB", Bound::RatioAtMost(1.2)),
+    of_objects!("alarm_late_ms", "ms", Bound::AtMost(500.0)),
+    of_objects!("hot_key_vs_many", "requests/s", Bound::RatioAtLeast(0.7)),
+    of_objects!("hot_key_vs_workerd", "requests/s", Bound::RatioAtLeast(1.5)),
+    of_objects!("append_vs_workerd", "requests/s", Bound::RatioAtLeast(1.0)),
+    of_objects!("append_cost_growth", "ms or kB", Bound::RatioAtMost(1.5)),
+    of_objects!("call_vs_http", "calls/s", Bound::RatioAtLeast(1.0)),
+    of_objects!("message_late_ms", "ms", Bound::AtMost(250.0)),
+    of_objects!("follow_late_ms", "ms", Bound::AtMost(250.0)),
     figure!("forwarded_vs_nginx", "requests/s", Bound::RatioAtLeast(0.8), crate::nginx::forwarded),
     figure!("invocation_vs_nginx", "requests/s", Bound::RatioAtLeast(0.5), crate::nginx::invocations),
     figure!("tunnel_vs_direct", "calls/s", Bound::RatioAtLeast(0.8), crate::tunnels::against_direct),

@@ -1,9 +1,14 @@
--- For wrk: calls random counters, and prints the totals as its last line. Arguments: the method and the number of keys.
+-- For wrk: calls random keys, and prints the totals as its last line.
+-- Arguments: the method, the path before the key, the number of keys, and optionally a text for the body.
 local requests = {}
 
 function init(arguments)
-  for key = 1, tonumber(arguments[2]) do
-    requests[key] = wrk.format(arguments[1], "/counters/" .. (key - 1))
+  local method, path, keys, body = unpack(arguments)
+  if body then
+    wrk.headers["Content-Type"] = "text/plain"
+  end
+  for key = 1, tonumber(keys) do
+    requests[key] = wrk.format(method, path .. (key - 1), nil, body)
   end
 end
 

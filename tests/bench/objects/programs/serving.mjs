@@ -1,0 +1,11 @@
+// The HTTP server of each program. Each program has a twin in Python, which describes it.
+
+import { createRequire } from "node:module";
+
+export const require = createRequire(new URL("../../../../clients/typescript/", import.meta.url));
+export const app = require("fastify")();
+
+export async function serve(port) {
+  app.get("/ready", async () => true);
+  await app.listen({ port: Number(port), host: "127.0.0.1" });
+}

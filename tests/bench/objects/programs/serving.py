@@ -1,0 +1,11 @@
+"""The HTTP server of each program: FastAPI on plain uvicorn. Each program has a twin for Node.js, in Fastify."""
+
+import uvicorn
+from fastapi import FastAPI
+
+app = FastAPI()
+
+
+async def serve(port: str) -> None:
+    app.get("/ready")(lambda: True)
+    await uvicorn.Server(uvicorn.Config(app, port=int(port), log_level="warning", access_log=False)).serve()
