@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import leasehold
 import pytest
+from carts import Shop
 from leasehold.testkit import TestShards
-from shop import Shop
 from support import PATIENCE_S
 
 MINUTE = timedelta(minutes=1)

@@ -5,8 +5,8 @@ from contextlib import suppress
 from datetime import timedelta
 
 import pytest
+from carts import idle, opened
 from leasehold.testkit import TestShards
-from shop import idle, opened
 from support import until
 
 HOUR = timedelta(hours=1)

@@ -4,9 +4,9 @@ import asyncio
 from contextlib import aclosing
 
 import pytest
+from carts import fails, opened, started
 from leasehold import NotMine
 from leasehold._objects import access
-from shop import fails, opened, started
 from support import until
 
 

@@ -12,8 +12,8 @@ from uuid import UUID, uuid4
 
 import leasehold
 import pytest
+from carts import fails, opened
 from pydantic import BaseModel, Field, SecretStr
-from shop import fails, opened
 
 MIB = 1024 * 1024
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

@@ -6,8 +6,8 @@ import types
 from contextlib import asynccontextmanager
 
 import leasehold
+from carts import opened
 from leasehold.testkit import TestShards
-from shop import opened
 from support import PATIENCE_S
 
 

@@ -4,13 +4,13 @@ import asyncio
 
 import leasehold
 import pytest
+from carts import started
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from leasehold import LeaseholdError, MethodError, NotRun, ObjectError
 from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import without_manager
 from rooms import MINUTE, begun, blocked, broken, do, note, notes, opened, raises, rooms, run, step
-from shop import started
 from web import key_on
 
 

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
+from carts import fails, opened
 from fastapi import FastAPI
 from leasehold.asgi import ShardMiddleware, key_from_query
-from shop import fails, opened
 from starlette.applications import Starlette
 from starlette.middleware.base import BaseHTTPMiddleware
 from starlette.responses import JSONResponse

@@ -13,8 +13,8 @@ from zoneinfo import ZoneInfo
 
 import leasehold
 import pytest
+from carts import fails, opened
 from pydantic import AliasChoices, BaseModel, Field, RootModel, SecretStr, field_validator, model_validator
-from shop import fails, opened
 from typing_extensions import TypedDict
 
 

@@ -6,8 +6,8 @@ import os
 from contextlib import asynccontextmanager
 
 import pytest
+from carts import fails, started
 from leasehold._objects import channel as store_channel
-from shop import fails, started
 from support import PATIENCE_S, forever, joined, until
 
 

@@ -6,8 +6,8 @@ from contextlib import suppress
 from datetime import timedelta
 
 import pytest
+from carts import fails, idle, opened, started
 from leasehold import NotMine
-from shop import fails, idle, opened, started
 from support import Recorder, forever
 
 

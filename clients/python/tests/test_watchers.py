@@ -4,9 +4,9 @@ import asyncio
 import itertools
 import json
 
+from carts import opened
 from leasehold import Codec
 from leasehold._objects import pacer
-from shop import opened
 
 WATCHERS = 2000
 

@@ -54,7 +54,7 @@ class Session:
         self.ended = False
         self._hello = {"type": "hello", "version": VERSION, "application": uuid.uuid4().hex, "channel": "calls"}
         self._hello |= {"pid": self.pid, "options": options}
-        self._channel = StoreChannel(DEFAULT_TIMEOUT_S, lambda _: False)
+        self._channel = StoreChannel(DEFAULT_TIMEOUT_S, lambda _: False, lambda: self.ended)
         self.requests = Requests(self, self._channel, Pacer())
         self._process = HolderProcess()
         self._greeted: asyncio.Future[None] = self.loop.create_future()
@@ -120,8 +120,8 @@ def _refusal(error: Exception) -> LeaseholdError:
 class Worker:
     """What `connect` returns. Its kinds can be called while it is open.
 
-    In an `async with`, it uses that event loop. In a plain `with`, or after `start`, it runs one in a thread of its own,
-    and a forked child gets another at its first call.
+    In an `async with`, it uses that event loop. In a plain `with`, or after `start`, it runs one in a thread of its
+    own, and a forked child gets another at its first call.
     """
 
     def __init__(self, options: dict[str, Any], kinds: list[Kind[Any]]) -> None:

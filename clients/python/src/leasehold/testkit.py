@@ -211,17 +211,18 @@ class TestShards(Generic[S]):
         self._holder.define_quota(name, PretendQuota(limit, slots, reject))
 
     async def deliver(self) -> None:
-        """Waits until the due messages and timers have run, and the messages that they send. They also run without this.
+        """Waits until the due messages and timers have run, and the messages that they send.
 
-        One waits while the shard of its sender or its receiver is not assigned. Raises `LeaseholdError` if one has failed.
+        They also run without this. One waits while the shard of its sender or its receiver is not assigned.
+        Raises `LeaseholdError` if one has failed.
         """
         await self._run_due(now() + self._timeout, alarms=False)
 
     async def advance(self, by: timedelta | float = 0) -> None:
-        """Moves `Objects.now()` on, and returns when the due messages, timers and alarms of the assigned shards have run.
+        """Moves `Objects.now()` on, and returns when the due messages, timers and alarms have run.
 
-        The clock stops at each timer on its way, and otherwise moves in one step. Stored results and the pauses after
-        failures also go by it; leases and timeouts do not.
+        Only those of assigned shards run. The clock stops at each timer on its way, and otherwise moves in one step.
+        Stored results and the pauses after failures also go by it; leases and timeouts do not.
 
         Raises `LeaseholdError` if a message or a timer has failed. The clock then stays at the time of that failure.
 

@@ -44,8 +44,11 @@ class Pending:
 class StoreChannel:
     """It outlives connections: a request waits for the next one."""
 
-    def __init__(self, timeout: float, defer_after_stall: Callable[[Callable[[], None]], bool]) -> None:
-        self.timeout, self._defer_after_stall = timeout, defer_after_stall
+    def __init__(
+        self, timeout: float, defer_after_stall: Callable[[Callable[[], None]], bool], has_ended: Callable[[], bool]
+    ) -> None:
+        """Once `has_ended`, no further connection comes."""
+        self.timeout, self._defer_after_stall, self._has_ended = timeout, defer_after_stall, has_ended
         self.write: Callable[[bytes], None] | None = None
         self._features: Collection[str] = ()
         self._lines = itertools.count(1)
@@ -125,7 +128,7 @@ class StoreChannel:
         """What was sent and may have had an effect becomes unknown. The other requests get one more try."""
         sent, self._sent, self._notices, self.write = self._sent, {}, [], None
         for pending in reversed(sent.values()):
-            if pending.message["type"] in WRITES or pending.resent:
+            if pending.message["type"] in WRITES or pending.resent or pending.assignment is None and self._has_ended():
                 self._give_up(pending, "the connection to the holder broke")
             else:
                 pending.resent = True
@@ -163,6 +166,8 @@ class StoreChannel:
     def _refuse_if_late(self, unsent: Pending) -> bool:
         if unsent.assignment is not None and not unsent.assignment.alive():
             self._finish(unsent, failure("TURN_CANCELLED", "the lease has ended"))
+        elif self.write is None and self._has_ended():
+            self._finish(unsent, failure(_unavailable(unsent), "this process has left the cluster"))
         elif now() >= unsent.deadline:
             limit = "its timeout" if unsent.assignment is None else "store_timeout"
             self._finish(unsent, failure(_unavailable(unsent), f"no connection to the holder within {limit}"))

@@ -129,7 +129,8 @@ class LogFeed:
         while (answer := await _insist(self._requests, line)).get("cursor") == cursor:
             pass
         page = Page.of(answer, self._named)
-        if answer["type"] == "error":
+        # An object without entries has the same cursor in each of its lives, so what followed that must not be kept.
+        if answer["type"] == "error" or Cursor(cursor).number == 0:
             del self._next[cursor]
             return page
         self._kept[cursor] = page.bytes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import json
 import logging
@@ -58,7 +59,12 @@ class Run:
     async def attempt_async(self, access: TurnAccess, load: tuple[int, int] | None) -> None:
         with self._turn(access, access.cached, load) as turn:
             if turn is not None:
-                self._result = await self.method.function(turn, *self._take_arguments())
+                try:
+                    self._result = await self.method.function(turn, *self._take_arguments())
+                except asyncio.CancelledError as error:
+                    if access.task is None or access.task.cancelling():
+                        raise
+                    raise RuntimeError(f"{self.method} awaited something that was cancelled") from error
 
     def _take_arguments(self) -> list[Any]:
         """The method may change them, so another attempt decodes them again."""

@@ -41,7 +41,9 @@ class Store:
         self.cache = Cache(
             membership, options["cache_objects"], options["cache_bytes"], options["cache_idle_ms"] / 1000
         )
-        self.channel = StoreChannel(options["store_timeout_ms"] / 1000, membership.defer_after_stall)
+        self.channel = StoreChannel(
+            options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
+        )
         self.alarms = Alarms(self)
         self.runs = Runs(self)
         self.pacer = Pacer()

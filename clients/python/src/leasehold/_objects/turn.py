@@ -33,7 +33,7 @@ class Turn(Generic[T]):
         self.state = state
         """This turn's own copy of the state. Change it, or assign another."""
         self.result: Any = None
-        """In `open`: a JSON value of up to 1 MiB, which is stored under the idempotency key. A method returns its own."""
+        """In `open`: a JSON value of up to 1 MiB, stored under the idempotency key. A method returns its own."""
         self.repeated = False
         """Whether the idempotency key was used before. `result` is then the first one, and nothing is stored."""
         self._alarm, self._sets_alarm, self._deletes = alarm, False, False
@@ -122,8 +122,13 @@ class Turn(Generic[T]):
         send = method._line(key, arguments)
         if after is not None and (at is not None or not isinstance(after, timedelta)):
             raise ObjectError("INVALID_FIELD", "after must be a timedelta, and cannot be given with at")
-        if after is not None or at is not None:
-            send["at"] = cached.kind.encode_time(cached.key, "at", at if after is None else self.now() + after)
+        if after is not None:
+            try:
+                at = self.now() + after
+            except OverflowError:
+                raise cached.kind.invalid(cached.key, "after", " must give a time from 1970 to 9999") from None
+        if at is not None:
+            send["at"] = cached.kind.encode_time(cached.key, "at", at)
         if name is not None:
             check_key("name", name, MAX_TIMER_NAME_BYTES)
             if "at" not in send:

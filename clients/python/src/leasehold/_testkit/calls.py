@@ -7,8 +7,8 @@ from .._core.channel import Message, failure
 from .runner import PASSING, Runner, not_served
 from .tables import Name, Tables, name_in
 
-# A call that waits for its turn is withdrawn so long before its deadline, or a tenth of its timeout if that is less.
-LONGEST_MARGIN_S = 0.25
+# How long a call that was withdrawn at its deadline waits to hear that it has not run.
+MARGIN_S = 0.1
 
 
 class Calls:
@@ -46,9 +46,7 @@ class PretendCall:
         self._may_have_run = self._is_late = False
         # Where it was last tried. A shard that is leaving gets one attempt.
         self._tried: Assignment | None = None
-        timeout = line["timeout_ms"] / 1000
-        margin = min(timeout / 10, LONGEST_MARGIN_S)
-        self.timer = calls.runner.loop.call_later(timeout - margin, self._withdraw, margin)
+        self.timer = calls.runner.loop.call_later(line["timeout_ms"] / 1000, self._withdraw)
 
     def try_to_start(self) -> None:
         calls, line = self._calls, self._line
@@ -86,12 +84,12 @@ class PretendCall:
         elif self._is_late:
             self._fail("UNREACHABLE", line["message"])
 
-    def _withdraw(self, margin: float) -> None:
+    def _withdraw(self) -> None:
         runner, self._is_late = self._calls.runner, True
         if self._run is not None:
             runner.withdraw(self._run)
             why = "the method was still running at the call's deadline"
-            self.timer = runner.loop.call_later(margin, self._fail, "OUTCOME_UNKNOWN", why)
+            self.timer = runner.loop.call_later(MARGIN_S, self._fail, "OUTCOME_UNKNOWN", why)
         elif self._id in self._calls.running:
             self._fail("OUTCOME_UNKNOWN", "another call under this idempotency key was still running at the deadline")
         else:

@@ -1,0 +1,81 @@
+"""What mypy says about a user's methods. `make lint` checks this file, and nothing runs it.
+
+Each `type: ignore` marks a mistake that mypy must find, since it reports an ignore that is not needed.
+"""
+
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, assert_type
+
+import leasehold
+from leasehold import Cursor, Turn
+from leasehold.testkit import TestShards
+
+
+@dataclass
+class Room:
+    topic: str = ""
+
+
+@dataclass
+class Line:
+    text: str
+
+
+rooms = leasehold.Kind("room", initial=Room)
+users = leasehold.Kind("user", initial=int)
+
+
+@rooms.method
+def say(room: Turn[Room], user: str, line: Line) -> int:
+    room.send(award, user, 1)
+    room.send(tidy, room.key, after=timedelta(days=30), name="tidy")
+    room.send(award, user, "1")  # type: ignore[misc]
+    room.send(award, user)  # type: ignore[misc]
+    room.log("chat", Line).append("text")  # type: ignore[arg-type]
+    return room.log("chat", Line).append(line)
+
+
+@rooms.method(name="tidy.v2")
+async def tidy(room: Turn[Room]) -> list[Line]:
+    assert_type(await room.map("here", float).get("ann"), float | None)
+    assert_type(await room.map("here", float).get("ann", default=0.0), float)
+    await room.log("chat").get("ann")  # type: ignore[call-overload]
+    return [line for _, line in await room.log("chat", Line).page()]
+
+
+@users.method
+def award(user: Turn[int], points: int) -> None:
+    user.state += points
+
+
+@users.method
+def bonus(user: Turn[int], reason: str, points: int = 1) -> None:
+    award.function(user, points)
+
+
+@users.method  # type: ignore[arg-type]
+def of_another_kind(room: Turn[Room]) -> None: ...
+
+
+async def calls() -> None:
+    assert_type(await say.call("lobby", "ann", Line("hi"), idempotency_key="1"), int)
+    assert_type(await tidy.call("lobby"), list[Line])
+    assert_type(tidy.call_blocking("lobby", timeout=5), list[Line])
+    await bonus.call("ann", "welcome", 5)
+    await say.call("lobby", "ann", "hi")  # type: ignore[arg-type]
+    await say.call("lobby", "ann")  # type: ignore[call-arg]
+
+
+async def reads() -> None:
+    lobby = rooms.at("lobby")
+    assert_type(await lobby.read(), Room)
+    assert_type(await anext(lobby.watch()), Room)
+    assert_type(await anext(lobby.log("chat", Line).follow()), tuple[Cursor, Line])
+    assert_type(lobby.map("here").page_blocking(), list[tuple[str, Any]])
+
+
+def kinds_of_different_states_make_one_list() -> None:
+    assert_type(leasehold.join("m:1", address="a:1", store="sqlite:a", kinds=[rooms, users]), leasehold.Shards[None])
+    assert_type(leasehold.connect("m:1", store="sqlite:a", kinds=[rooms, users]), leasehold.Worker)
+    assert_type(TestShards(kinds=[rooms, users]), TestShards[None])

@@ -1,0 +1,111 @@
+"""Calls on the second connection and at the reserved path, against a holder whose lines the test writes."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import httpx2
+from carts import idle, started
+from leasehold import NotRun, ObjectError, OutcomeUnknown
+from leasehold.asgi import ShardMiddleware
+from rooms import MINUTE, begun, note, raises, rooms
+from support import PATIENCE_S, join, scripted, until
+
+PATH = "http://test/.well-known/leasehold-call"
+RUN = {"type": "run", "kind": "room", "key": "a", "epoch": 7, "method": "note", "args": '["hi"]'}
+
+
+@asynccontextmanager
+async def connected(features=("entries", "calls", "messages", "follow")):
+    """The holder's side of the second connection, and the shards."""
+    begun.clear()
+    async with asyncio.timeout(PATIENCE_S), scripted() as holder:
+        second = holder.objects
+        second.greetings = [{"type": "hello", "holder": "first"} | ({"features": features} if features else {})] * 2
+        async with join(holder, store="sqlite:x.db", store_timeout=600, kinds=[rooms]) as shards:
+            try:
+                holder.say(own=dict.fromkeys(range(16), 7))
+                await until(lambda: len(shards.held()) == 16 and shards._objects.store.channel.write)
+                yield second, shards
+            finally:
+                holder.lets_go = True
+
+
+async def answer(second, kind, number, **fields):
+    second.send({"to": (await second.request(kind, number))["line"], **fields})
+
+
+def client_of(shards):
+    async def app(*_):
+        raise AssertionError("the application got the request")
+
+    return httpx2.AsyncClient(transport=httpx2.ASGITransport(ShardMiddleware(app, shards)))
+
+
+async def m11_an_old_sidecar_is_sent_nothing_that_it_would_ignore():
+    async with connected(features=None) as (second, shards), client_of(shards) as client:
+        room = rooms.at("a")
+        for request in (note.call("a", "hi"), room.read(), room.map("m").page(), anext(room.log("l").follow())):
+            with raises(NotRun, "UNSUPPORTED", "upgrade shard-executor"):
+                await request
+        assert (await client.post(PATH, headers={"Leasehold-Proof": "p"})).status_code == 404
+        loading = asyncio.create_task(answer(second, "load", 1, type="object", version=1, json="[]"))
+        for change, feature in [
+            (lambda turn: turn.log("l").append(1), "entries"),
+            (lambda turn: turn.send(note, "b", 1, after=MINUTE), "messages"),
+            (lambda turn: turn.cancel("x"), "messages"),
+        ]:
+            with raises(ObjectError, "UNSUPPORTED", feature):
+                async with rooms.open("a") as turn:
+                    turn.state.append("lost")
+                    change(turn)
+        await loading
+        assert (await rooms.read("a"), [line["type"] for line in second.lines]) == ([], ["hello", "load"])
+
+
+async def m2_a_broken_connection_makes_a_call_unknown_repeats_a_read_and_drops_waiting_runs():
+    async with connected() as (second, _):
+        calling, reading = asyncio.create_task(note.call("b", "hi")), asyncio.create_task(rooms.at("b").read())
+        second.send(RUN | {"run": 1})
+        await until(lambda: second.sent("load") and second.sent("read"))
+        second.cut()
+        with raises(OutcomeUnknown, "OUTCOME_UNKNOWN", "broke"):
+            await calling
+        await answer(second, "load", 2, type="object", version=0)
+        await answer(second, "read", 2, type="state", tag="t", json="[1]")
+        assert (await reading, begun, len(second.sent("call")), second.sent("ran")) == ([1], [], 1, [])
+
+
+async def m2_a_run_under_another_epoch_or_of_an_unknown_kind_gets_one_refusal():
+    async with connected() as (second, _):
+        second.send(RUN | {"run": 1, "epoch": 5})
+        second.send(RUN | {"run": 2, "kind": "later"})
+        second.send({"type": "withdraw", "run": 1})
+        second.send(RUN | {"run": 3, "args": "[]"})
+        await second.request("ran", 3)
+        codes = [(line["run"], line["code"]) for line in second.sent("ran")]
+        assert codes == [(1, "NOT_MINE"), (2, "UNKNOWN_METHOD"), (3, "INVALID_ARGUMENT")]
+
+
+async def the_late_failure_of_a_cancelled_call_is_no_warning(caplog):
+    async with connected() as (second, _):
+        (await started(note.call("a", "hi"))).cancel()
+        await idle()
+        await answer(second, "call", 1, type="error", code="UNREACHABLE", message="too late")
+        second.send(RUN | {"run": 1, "epoch": 5})
+        await second.request("ran")
+        assert "too late" not in caplog.text
+
+
+async def m4_the_reserved_path_goes_to_the_holder_and_never_to_the_application():
+    proof = {"Leasehold-Proof": "p"}
+    async with connected() as (second, shards), client_of(shards) as client:
+        for headers, body, status in [({}, b"{}", 403), (proof, b"\xff", 400), (proof, b" " * (4 * 2**20 + 1), 413)]:
+            assert (await client.post(PATH, headers=headers, content=body)).status_code == status
+        posting = asyncio.create_task(client.post(PATH, headers=proof, content="é"))
+        await answer(second, "serve", 1, type="served", status=200, body="done")
+        assert [(line["proof"], line["body"]) for line in second.sent("serve")] == [("p", "é")]
+        assert ((await posting).text, (await posting).headers["content-type"]) == ("done", "application/x-leasehold")
+        posting = asyncio.create_task(client.post(PATH, headers=proof))
+        await second.request("serve", 2)
+        second.cut()
+        assert (await posting).status_code == 504

@@ -1,0 +1,153 @@
+"""Following a log and watching a state from any process."""
+
+import asyncio
+from contextlib import aclosing
+
+import pytest
+from carts import idle, started
+from leasehold import CursorLost, NotRun, ObjectError
+from leasehold._objects import feeds
+from rooms import note, opened, raises, rooms, run, say
+from support import until
+
+
+def following(of=object, **options):
+    return aclosing(rooms.at("a").log("chat", of).follow(**options))
+
+
+async def texts(follower, count):
+    return [(await anext(follower))[1] for _ in range(count)]
+
+
+async def m7_a_follower_gets_each_append_once_through_moves_and_no_edits():
+    async with opened() as shop, following() as follower:
+        await say("a")
+        assert await texts(follower, 1) == ["a"]
+        coming = await started(texts(follower, 2))
+        await run(lambda room: room.log("chat").put(1, "edited"))
+        await shop.move_and_return()
+        await say("b")
+        await shop.test.lose(0)
+        await shop.test.assign(0)
+        await say("c")
+        assert await coming == ["b", "c"]
+
+
+async def m7_a_follower_begins_at_a_cursor_or_with_the_last_entries():
+    async with opened():
+        await say(*range(1, 301))
+        async with following(last=2) as tail, following(last=0) as news, following() as whole:
+            cursor, text = await anext(tail)
+            assert (cursor.number, text) == (299, 299)
+            coming = await started(texts(news, 1))
+            await say("new")
+            async with following(after=str(cursor), last=0) as resumed:
+                assert (await texts(resumed, 2), await coming) == ([300, "new"], ["new"])
+            assert await texts(whole, 301) == [*range(1, 301), "new"]
+
+
+async def m7_followers_share_one_request_and_a_slow_one_holds_up_nobody(monkeypatch):
+    async def read(count):
+        async with following() as follower:
+            return await texts(follower, count)
+
+    monkeypatch.setattr(feeds, "KEPT_PAGES", 2)
+    async with opened() as shop, following() as slow:
+        await say(0)
+        await anext(slow)
+        shop.lines.clear()
+        quick = await started(asyncio.gather(*(read(6) for _ in range(50))))
+        for number in range(1, 6):
+            await until(lambda number=number: len(shop.sent("follow")) > number)
+            await say(number)
+        assert (await quick, len(shop.sent("follow"))) == ([list(range(6))] * 50, 6)
+        assert await texts(slow, 5) == [1, 2, 3, 4, 5]
+
+
+async def m7_the_last_follower_to_leave_abandons_the_request():
+    async with opened() as shop:
+        async with following() as follower:
+            (await started(anext(follower))).cancel()
+            await idle()
+        await idle()
+        assert [line["request"] for line in shop.sent("abandon")] == [shop.sent("follow")[-1]["line"]]
+
+
+async def m7_a_follower_is_told_of_a_trim_or_a_deletion_and_skips_single_entries():
+    async with opened():
+        await say(*"abcd")
+        async with following() as follower:
+            cursor, _ = await anext(follower)
+        await run(lambda room: room.log("chat").delete(2))
+        async with following(after=cursor) as follower:
+            assert await texts(follower, 1) == ["c"]
+        for change, code in [
+            (lambda it: it.log("chat").delete(1), "LOG_TRIMMED"),
+            (lambda it: it.delete(), "OBJECT_DELETED"),
+        ]:
+            await run(change)
+            with raises(CursorLost, code):
+                await anext(rooms.at("a").log("chat").follow(after=cursor))
+
+
+async def m7_a_follower_of_a_new_object_gets_nothing_that_was_kept_of_a_deleted_one():
+    async with opened(), following() as earlier, following() as later:
+        coming = await started(texts(earlier, 1))
+        await say("old")
+        assert await coming == ["old"]
+        await run(lambda room: room.delete())
+        coming = await started(texts(later, 1))
+        await say("new")
+        assert await coming == ["new"]
+
+
+async def m7_a_bad_cursor_or_entry_raises_after_the_entries_before_it():
+    async with opened(), following(int) as numbers, following(after="nonsense") as lost:
+        await say(1, "two")
+        assert await texts(numbers, 1) == [1]
+        with raises(ObjectError, "INVALID_STATE", "chat[2] cannot be decoded"):
+            await anext(numbers)
+        with raises(NotRun, "INVALID_FIELD", "after"):
+            await anext(lost)
+
+
+async def m7_only_a_followers_first_request_raises_a_temporary_error(monkeypatch):
+    monkeypatch.setattr(feeds, "PAUSE_S", 0)
+    async with opened() as shop, following() as first, following() as second:
+        shop.holding = {"follow"}
+        coming = await started(anext(first))
+        shop.fail(await shop.held(), "STORE_UNAVAILABLE")
+        with raises(NotRun, "STORE_UNAVAILABLE"):
+            await coming
+        coming = await started(texts(second, 1))
+        shop.pass_on(await shop.held())
+        waiting, shop.holding = await shop.held(), set()
+        shop.fail(waiting, "STORE_UNAVAILABLE")
+        await say("a")
+        assert await coming == ["a"]
+
+
+async def m7_watchers_share_one_request_get_copies_and_skip_states():
+    async with opened() as shop, aclosing(rooms.at("a").watch()) as one, aclosing(rooms.at("a").watch()) as other:
+        (await anext(one)).append("scribble")
+        assert await anext(other) == []
+        await shop.move_and_return()
+        for text in "xy":
+            await note.call("a", text)
+            assert (await anext(one))[-1] == text
+        await run(lambda room: room.log("chat").append("no change of the state"))
+        await idle()
+        assert (await anext(other), len(shop.sent("read"))) == (["x", "y"], 4)
+
+
+@pytest.mark.parametrize("begin", [lambda room: room.log("chat").follow(), lambda room: room.watch()])
+async def m7_followers_and_watchers_end_at_once_when_their_process_leaves(begin):
+    async def read():
+        async for _ in begin(rooms.at("a")):
+            pass
+
+    async with opened() as shop:
+        reading = await started(read())
+        await shop.test.__aexit__(None, None, None)
+        with raises(NotRun, "UNREACHABLE"):
+            await asyncio.wait_for(reading, 10)
