@@ -1,45 +1,64 @@
 """The examples of objects, under uvicorn and on the testkit."""
 
 import asyncio
+import json
+from contextlib import aclosing
 
 import bank
 import conversation
 import pytest
+from carts import started
+from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
 from web import calling, client_of
 
 
 @pytest.mark.parametrize("step", ["revoke", "lose"])
-async def a_conversation_goes_on_by_alarm_from_its_last_piece_after_a_move(step, monkeypatch):
-    async def model(exchanges):
-        continued.append(exchanges[-1].answer)
-        async for piece in conversation.slow_model(exchanges):
-            yield piece
+async def a_conversation_goes_on_by_alarm_from_its_last_piece_and_its_stream_outlives_the_move(step, monkeypatch):
+    async def model(context, slow=conversation.model):
+        continued.append([piece.text for piece in context])
+        async for text in slow(context):
+            yield text
             await gate.wait()
 
     async def ask(key):
         return await client.post("/conversations/a/prompts", json={"prompt": "Why?"}, headers={"Idempotency-Key": key})
 
+    async def events(stream):
+        lines = stream.aiter_lines()
+        async for line in lines:
+            event, data, _ = [await anext(lines) for _ in range(3)]
+            yield line.removeprefix("id: "), event.removeprefix("event: "), json.loads(data.removeprefix("data: "))
+
     monkeypatch.setattr(conversation, "WORD_S", 0)
-    continued, gate = [], asyncio.Event()
-    async with TestShards(shard_count=1, grace=600) as test, calling(conversation.routes(test.shards, model)) as client:
+    monkeypatch.setattr(conversation, "model", model)
+    continued, gate, path = [], asyncio.Event(), "/conversations/a/events"
+    async with (
+        TestShards(shard_count=1, kinds=[conversation.conversations], grace=600) as test,
+        calling(ShardMiddleware(conversation.app, test.shards)) as client,
+    ):
         await test.assign(0)
-        assert (await ask("1")).json() == {"number": 0}
-        async with client.stream("GET", "/conversations/a/answers/0") as stream:
-            lines = stream.aiter_lines()
-            assert [await anext(lines), await anext(lines)] == ["id: 4", 'data: "You "']
+        assert (await ask("1")).json() == {"number": 1}
+        async with client.stream("GET", path) as stream, aclosing(events(stream)) as coming:
+            seen = [await anext(coming), await anext(coming)]
             # The model holds no turn, so other calls are answered meanwhile.
-            assert ((await ask("1")).json(), (await ask("2")).status_code) == ({"number": 0}, 409)
-            moving = asyncio.create_task(getattr(test, step)(0))
-            assert [line async for line in lines] == [""]
-        gate.set()
-        await moving
-        await test.assign(0)
+            assert ((await ask("1")).json(), (await ask("2")).json()["code"]) == ({"number": 1}, "BUSY")
+            moving = await started(getattr(test, step)(0))
+            gate.set()
+            await moving
+            await test.assign(0)
+            while seen[-1][1] != "done":
+                seen.append(await anext(coming))
+        assert continued == [["Why?"], ["Why?", "You "]]
+        answer = "".join(text for _, event, text in seen if event == "answer")
+        assert answer == "You asked: Why? That is a good question, and I will take my time to answer it. "
+        async with (
+            client.stream("GET", path, headers={"Last-Event-ID": seen[3][0]}) as stream,
+            aclosing(events(stream)) as coming,
+        ):
+            assert await anext(coming) == seen[4]
+        assert (await ask("3")).json() == {"number": len(seen) + 1}
         await test.advance()
-        assert continued == ["", "You "]
-        rest = (await client.get("/conversations/a/answers/0", headers={"Last-Event-ID": "4"})).text
-        assert 'data: "asked: Why? That is' in rest and rest.endswith('answer it. "\n\nevent: done\ndata: null\n\n')
-        assert (await client.get("/conversations/a/answers/1")).status_code == 404
 
 
 async def the_bank_moves_money_once_though_the_answers_of_both_commits_are_lost():

@@ -1,0 +1,87 @@
+"""The shop's objects. Goods move between them by messages, so no crash loses or doubles any."""
+
+import uuid
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from leasehold import Kind, Rejected, Turn
+
+CART_LIFE = timedelta(minutes=30)
+WAREHOUSE = "main"
+
+# How many there are of each item.
+Items = dict[str, int]
+
+
+@dataclass
+class Order:
+    user: str = ""
+    items: Items = field(default_factory=dict)
+    shipped: bool = False
+
+
+stock = Kind("stock", initial=int)  # by item
+carts = Kind("cart", initial=Items)  # by user
+orders = Kind("order", initial=Order)  # by id
+warehouses = Kind("warehouse", initial=lambda: None)  # its log has the ids of the orders to ship
+KINDS: list[Kind[Any]] = [stock, carts, orders, warehouses]
+
+
+@stock.method
+def restock(item: Turn[int], count: int) -> None:
+    item.state += count
+
+
+@stock.method
+def take(item: Turn[int], user: str, count: int) -> None:
+    if count > item.state:
+        raise Rejected(f"only {item.state} left", code="OUT_OF_STOCK")
+    item.state -= count
+    item.send(add, user, item.key, count)
+
+
+@carts.method
+def add(cart: Turn[Items], item: str, count: int) -> None:
+    cart.state[item] = cart.state.get(item, 0) + count
+    cart.send(expire, cart.key, after=CART_LIFE, name="expire")  # replaces the earlier timer
+
+
+@carts.method
+def expire(cart: Turn[Items]) -> None:
+    for item, count in cart.state.items():
+        cart.send(restock, item, count)
+    cart.delete()
+
+
+@carts.method
+def check_out(cart: Turn[Items]) -> str:
+    """An `add` that is still on its way begins a new cart."""
+    if not cart.state:
+        raise Rejected("the cart is empty", code="EMPTY")
+    order_id = uuid.uuid4().hex
+    cart.send(place, order_id, Order(cart.key, cart.state))
+    cart.delete()  # and with it the timer
+    return order_id
+
+
+@orders.method
+def place(order: Turn[Order], placed: Order) -> None:
+    order.state = placed
+    order.send(enqueue, WAREHOUSE, order.key)
+
+
+@orders.method
+def mark_shipped(order: Turn[Order]) -> None:
+    order.state.shipped = True
+
+
+@warehouses.method
+def enqueue(warehouse: Turn[None], order_id: str) -> None:
+    warehouse.log("to-ship", str).append(order_id)
+
+
+@warehouses.method
+def finish(warehouse: Turn[None], number: int, order_id: str) -> None:
+    warehouse.log("to-ship", str).delete(number)
+    warehouse.send(mark_shipped, order_id)

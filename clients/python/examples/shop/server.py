@@ -1,0 +1,63 @@
+"""The shop's routes. Methods trust their callers, so a real shop checks the user here."""
+
+import sys
+from typing import Annotated
+
+import leasehold
+import uvicorn
+from fastapi import Body, FastAPI, Header, HTTPException
+from leasehold.asgi import ShardMiddleware
+
+from .objects import KINDS, Items, Order, carts, check_out, orders, restock, stock, take
+
+Count = Annotated[int, Body(embed=True, gt=0)]
+IdempotencyKey = Annotated[str | None, Header()]
+
+app = FastAPI()
+
+
+@app.post("/stock/{item}")
+async def add_stock(item: str, count: Count, idempotency_key: IdempotencyKey = None) -> None:
+    await restock.call(item, count, idempotency_key=idempotency_key)
+
+
+@app.get("/stock/{item}")
+async def show_stock(item: str) -> int:
+    return await stock.at(item).read()
+
+
+@app.post("/carts/{user}/items", status_code=202)
+async def add_item(
+    user: str, item: Annotated[str, Body()], count: Count, idempotency_key: IdempotencyKey = None
+) -> None:
+    await take.call(item, user, count, idempotency_key=idempotency_key)
+
+
+@app.get("/carts/{user}")
+async def show_cart(user: str) -> Items:
+    return await carts.at(user).read()
+
+
+@app.post("/carts/{user}/checkout", status_code=202)
+async def buy(user: str, idempotency_key: IdempotencyKey = None) -> str:
+    return await check_out.call(user, idempotency_key=idempotency_key)
+
+
+@app.get("/orders/{order_id}")
+async def show_order(order_id: str) -> Order:
+    if not (order := await orders.at(order_id).read()).items:
+        raise HTTPException(404, "there is no such order")
+    return order
+
+
+def main(managers: str, address: str, store: str) -> None:
+    host, _, port = address.rpartition(":")
+    shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
+    app.add_middleware(ShardMiddleware, shards=shards)
+    uvicorn.run(app, host=host, port=int(port))
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 4:
+        sys.exit("usage: python -m shop.server MANAGERS ADDRESS STORE")
+    main(*sys.argv[1:])
