@@ -390,7 +390,7 @@ screenshots: page-tools ## take the pictures of the page in docs/images
 	node tests/page/screenshots.mjs
 
 # The TypeScript package. BIN names a folder of binaries to use instead of building them.
-.PHONY: lint-node test-node test-node-cluster npm test-npm test-rooms
+.PHONY: lint-node test-node test-node-cluster npm test-npm test-rooms test-chat
 NODE_TEST = scripts/node-env.sh node --test --test-reporter=spec
 lint-node: ## tsc and Biome on the TypeScript package, its examples and its tests; part of `make lint`
 	scripts/lint-node.sh
@@ -408,11 +408,18 @@ npm: ## pack the TypeScript package with both binaries into target/dist
 test-npm: npm ## install that package outside the checkout, run the manual's service twice, and kill one copy
 	$(NODE_TEST) clients/typescript/e2e/npm.test.mjs
 
-test-rooms: ## two tabs in Chromium chat through the gateway while every copy is restarted or killed
+.PHONY: chat-tools
+chat-tools:
 	@scripts/install.sh chromium:chromium postgresql-15:/usr/lib/postgresql/15/bin/initdb
 	@[ -d target/page/node_modules ] || scripts/node-env.sh npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
 	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(BUILD))
+
+test-rooms: chat-tools ## two tabs in Chromium chat through the gateway while every copy is restarted or killed
 	$(NODE_TEST) clients/typescript/e2e/rooms.test.mjs
+
+test-chat: chat-tools ## nine tabs in Chromium chat through nginx, with no gateway, while executors stop, die and join
+	@scripts/install.sh nginx-light:/usr/sbin/nginx
+	$(NODE_TEST) clients/typescript/e2e/chat.test.mjs
 
 # The Python package. BIN names a folder of binaries to use instead of building them.
 .PHONY: test-python wheel test-wheel

@@ -1,0 +1,62 @@
+/**
+ * A chat on objects. Any executor serves any room, so a plain load balancer will do, and a socket stays open when its
+ * room moves. It needs fastify, @fastify/websocket and zod.
+ *
+ * Usage: `chat MANAGERS ADDRESS STORE`. Then open `http://ADDRESS/rooms/lobby?user=ann`.
+ * It believes the name in the URL. A real chat takes the user from its login.
+ */
+
+import { readFileSync } from "node:fs";
+import websocket from "@fastify/websocket";
+import Fastify from "fastify";
+import { CursorLost, join, ShardMiddleware } from "leasehold";
+import { post, rooms, users, visit } from "./chat-kinds.js";
+
+interface Route {
+  Params: { room: string };
+  Querystring: { user: string; after?: string };
+  Headers: { "idempotency-key"?: string };
+  Body: string;
+}
+
+const [managers, address, store, ...rest] = process.argv.slice(2);
+if (!managers || !address || !store || rest.length > 0) {
+  console.error("usage: chat MANAGERS ADDRESS STORE");
+  process.exit(1);
+}
+const shards = await join(managers, { address, store, service: "chat", kinds: [rooms, users] });
+const page = readFileSync(new URL("chat.html", import.meta.url));
+const app = Fastify();
+new ShardMiddleware(shards).attach(app.server);
+await app.register(websocket, { options: { maxPayload: 1024 } });
+
+app.get("/rooms/:room", (_, reply) => reply.type("text/html").send(page));
+
+app.post<Route>("/rooms/:room/lines", ({ params, query, headers, body }) =>
+  post.with({ idempotencyKey: headers["idempotency-key"] }).call(query.user, params.room, body),
+);
+
+app.post<Route>("/rooms/:room/visits", async ({ params, query }) => {
+  await visit.call(params.room, query.user);
+  return (await rooms.at(params.room).map("here").page()).map(([user]) => user);
+});
+
+app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { params, query }) => {
+  const closed = new AbortController();
+  socket.on("close", () => closed.abort());
+  const lines = rooms.at(params.room).log("lines");
+  try {
+    for await (const line of lines.follow({ after: query.after, last: 100, signal: closed.signal })) {
+      // Waiting keeps a slow browser from filling memory.
+      await new Promise((sent) => socket.send(JSON.stringify(line), sent));
+    }
+    socket.close(1012);
+  } catch (error) {
+    console.error(`a follower failed: ${error}`);
+    socket.close(error instanceof CursorLost ? 4410 : 1011);
+  }
+});
+
+const colon = address.lastIndexOf(":");
+await app.listen({ host: address.slice(0, colon).replace(/[[\]]/g, ""), port: Number(address.slice(colon + 1)) });
+await shards.runUntilSignal(app.server);
