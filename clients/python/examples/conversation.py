@@ -101,8 +101,7 @@ def main(managers: str, address: str, store: str) -> None:
     host, _, port = address.rpartition(":")
     shards = leasehold.join(managers, address=address, store=store, kinds=[conversations], service="conversation")
     app.add_middleware(ShardMiddleware, shards=shards)
-    # An event stream has no end, so a server that stops must not wait for it.
-    uvicorn.run(app, host=host, port=int(port), timeout_graceful_shutdown=1)
+    uvicorn.run(app, host=host, port=int(port))
 
 
 if __name__ == "__main__":

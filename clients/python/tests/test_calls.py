@@ -6,6 +6,7 @@ import pickle
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import Annotated
 
 import leasehold
 import pytest
@@ -13,6 +14,7 @@ from carts import idle, started
 from leasehold import InvalidOption, Kind, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected, Turn
 from leasehold._core.caller import Caller, current
 from leasehold._objects import batch, runs
+from pydantic import Field
 from rooms import begun, blocked, broken, note, notes, opened, raises, rooms, run
 from support import until
 from web import begin_move, key_on
@@ -44,6 +46,19 @@ def all_of(*calls):
 
 def sizes_of_commits(shop):
     return [len(commit["runs"]) for commit in shop.sent("commit")]
+
+
+async def m1_the_constraints_of_a_parameter_are_checked():
+    tills = Kind("till", initial=int)
+
+    @tills.method
+    def pay(till: Turn[int], amount: Annotated[int, Field(gt=0)]) -> int:
+        return amount
+
+    async with opened(tills):
+        assert await pay.call("a", 1) == 1
+        with raises(NotRun, "INVALID_ARGUMENT", "greater than 0"):
+            await pay.call("a", -1)
 
 
 async def m1_arguments_and_results_keep_their_types():

@@ -7,6 +7,7 @@ import pytest
 from carts import idle, started
 from leasehold import CursorLost, NotRun, ObjectError
 from leasehold._objects import feeds
+from leasehold.asgi import ShardMiddleware
 from rooms import note, opened, raises, rooms, run, say
 from support import until
 
@@ -149,5 +150,11 @@ async def m7_followers_and_watchers_end_at_once_when_their_process_leaves(begin)
     async with opened() as shop:
         reading = await started(read())
         await shop.test.__aexit__(None, None, None)
-        with raises(NotRun, "UNREACHABLE"):
-            await asyncio.wait_for(reading, 10)
+        await asyncio.wait_for(reading, 10)
+
+
+async def m7_a_server_that_stops_ends_its_followers_so_that_their_streams_end():
+    async with opened() as shop, following() as waiting, following() as later:
+        ending = await started(anext(waiting, "ended"))
+        ShardMiddleware(None, shop.test.shards)._end_followers()
+        assert (await ending, await anext(later, "ended")) == ("ended", "ended")

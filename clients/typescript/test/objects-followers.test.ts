@@ -108,3 +108,18 @@ test("M7: a first request that fails is not repeated", async () => {
   const requests = [room.read(), room.watch().next(), room.log("chat").follow().next(), room.map("here").get("ann")];
   await Promise.all(requests.map((request) => assert.rejects(request, { code: "UNREACHABLE" })));
 });
+
+test("M7: a follower of a new object gets nothing that was kept of a deleted one", async () => {
+  const { rooms, follow, say } = await lobby();
+  const [earlier, later] = [follow(), follow()];
+  const first = take(earlier, 1);
+  await turns();
+  await say.call("lobby", "ann", "old");
+  const [old] = await first;
+  await rooms.open("lobby", (room) => room.delete());
+  const second = take(later, 1);
+  await turns();
+  await say.call("lobby", "ann", "new");
+  assert.notDeepEqual((await second)[0]?.value, old?.value);
+  await Promise.all([earlier.return?.(), later.return?.()]);
+});

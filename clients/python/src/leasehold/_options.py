@@ -140,15 +140,25 @@ class WorkerOptions(TypedDict, total=False):
     secret_file: FilePath | None
     """In place of `store`: a file with what `shard-manager objects secret` prints."""
     namespace: str | None
+    """The namespace whose secret it reads from `store`. Default: the cluster's name."""
     cluster: str | None
+    """The cluster's name, by default `leasehold`."""
     via: Addresses | None
+    """The tunnel ports of gateways, through which it reaches the managers."""
     proxy_from_env: bool | None
+    """Whether it dials gateways through `HTTPS_PROXY`."""
     join_token_file: FilePath | None
+    """A file with the cluster's join token."""
     tls_ca_file: FilePath | None
+    """The certificate authority."""
     tls_cert_file: FilePath | None
+    """Its own certificate."""
     tls_key_file: FilePath | None
+    """The key of that certificate."""
     tls_server_name: str | None
+    """The name in the managers' certificates, if it is not the one dialled."""
     calls_over_https: bool | None
+    """Whether executors serve HTTPS at their addresses. Default: `False`."""
 
 
 _EXECUTOR_TYPES = {"managers": Addresses | None, **get_type_hints(Options)}

@@ -150,9 +150,12 @@ class ShardMiddleware:
     def _executor(self) -> Lifecycle:
         return self._shards._executor
 
+    def _end_followers(self) -> None:
+        self._shards._objects.requests.end_polls()
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
-            await Lifespan(self._executor, self._linger, receive, send).run(self._app, scope)
+            await Lifespan(self._executor, self._linger, self._end_followers, receive, send).run(self._app, scope)
             return
         membership = self._executor.membership
         # A mounted application may have a middleware of its own.

@@ -94,7 +94,9 @@ class Feed {
       try {
         const answer = await poll(this.#caller, { ...this.#log, cursor, wait: true }, abandon);
         const page = answer && pageOf(answer);
-        if (page && page.cursor !== cursor && !abandon.aborted) this.#keep(cursor, request, page);
+        // An object without entries has the same cursor in each of its lives, so what followed that is not kept.
+        const isKept = !abandon.aborted && !cursor.startsWith("0-");
+        if (page && page.cursor !== cursor && isKept) this.#keep(cursor, request, page);
         return page;
       } finally {
         if (this.#waiting.get(cursor) === request) this.#waiting.delete(cursor);

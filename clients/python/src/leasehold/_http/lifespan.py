@@ -21,7 +21,11 @@ log = logging.getLogger("leasehold")
 class Lifespan:
     """Puts the membership between the application's start-up and its shutdown."""
 
-    def __init__(self, executor: Lifecycle, linger: float, receive: Receive, send: Send) -> None:
+    def __init__(
+        self, executor: Lifecycle, linger: float, on_stop: Callable[[], None], receive: Receive, send: Send
+    ) -> None:
+        """`on_stop` is called before the server is told to stop, and so before it waits for its connections."""
+        self._on_stop = on_stop
         self._executor, self._linger, self._server_receive, self._server_send = executor, linger, receive, send
         self._joins = False
         self._stop_worker: Callable[[], None] | None = None
@@ -118,6 +122,7 @@ class Lifespan:
         except LeaseholdError:
             # The shutdown reports the error. Unless the service's own `async with` raises it, the exit code must tell.
             failed = self._joins
+        self._on_stop()
         handler: Any = stop.previous.get(signal.SIGTERM)
         if (server := uvicorn_of(handler)) is not None and not failed:
             if stop.asked.is_set():

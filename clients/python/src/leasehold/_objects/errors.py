@@ -80,6 +80,7 @@ class MethodError(ObjectError):
     def __init__(self, name: str, message: str) -> None:
         super().__init__("METHOD_ERROR", message)
         self.args = (name, message)
+        """What it was made with, so that it can be pickled."""
         self.name = name
         """The name of the exception's class."""
 

@@ -18,7 +18,7 @@ from .._core.tasks import start_task
 from .definition import Encoded
 from .errors import ObjectError
 from .ranges import Named
-from .requests import Requests, checked
+from .requests import ENDED, Requests, checked
 
 log = logging.getLogger("leasehold")
 
@@ -71,8 +71,8 @@ def _start(work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
 
 
 async def _insist(requests: Requests, line: Message) -> Message:
-    """Asks until the owner answers, or the process has left."""
-    while (answer := await requests.exchange(dict(line))).get("code") in TEMPORARY and not requests.is_closed():
+    """Asks until the owner answers, or the process stops."""
+    while (answer := await requests.exchange(dict(line))).get("code") in TEMPORARY:
         log.debug("a follower of %s %r waits for its owner: %s", line["kind"], line["key"], answer["message"])
         await asyncio.sleep(PAUSE_S)
     return answer
@@ -130,7 +130,7 @@ class LogFeed:
             pass
         page = Page.of(answer, self._named)
         # An object without entries has the same cursor in each of its lives, so what followed that must not be kept.
-        if answer["type"] == "error" or Cursor(cursor).number == 0:
+        if answer["type"] != "appended" or Cursor(cursor).number == 0:
             del self._next[cursor]
             return page
         self._kept[cursor] = page.bytes
@@ -152,6 +152,8 @@ async def follow(
         coming = feed.first(*start)
         while True:
             page = await asyncio.shield(coming)
+            if page.answer is ENDED:
+                return
             cursor = checked(page.answer)["cursor"]
             for entry in page.entries:
                 await requests.pacer.wait()
@@ -167,7 +169,7 @@ def state_in(answer: Message) -> Encoded | None:
 
 
 class StateFeed:
-    """Keeps the owner's latest answer. An error is the last one."""
+    """Keeps the owner's latest answer. Anything but a state is the last one."""
 
     def __init__(self, requests: Requests, line: Message) -> None:
         self.users, self.changes = 0, Changes()
@@ -180,7 +182,7 @@ class StateFeed:
             if self.latest is None or answer.get("tag") != self.latest["tag"]:
                 self.latest = answer
                 self.changes.notify()
-            if answer["type"] == "error":
+            if answer["type"] != "state":
                 return
             answer = await _insist(requests, line | {"seen": answer["tag"]})
 
@@ -199,5 +201,6 @@ async def watch(requests: Requests, line: Message, decode: Callable[[Encoded | N
             await feed.changes.until(has_news)
             await requests.pacer.wait()
             seen = feed.latest
-            assert seen is not None
+            if seen is None or seen is ENDED:
+                return
             yield decode(state_in(seen))

@@ -64,7 +64,18 @@ class Kind(Objects[T]):
         strict: bool = False,
         store_initial: bool = False,
     ) -> None:
-        """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`."""
+        """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
+
+        Args:
+            name: 1 to 128 letters, digits, `.`, `_` or `-`.
+            initial: Makes the state of a new object, and so decides its type.
+            codec: Encodes and decodes a state of any other type.
+            on_alarm: Is called with an object's key when its alarm is due.
+            max_alarms: How many calls of `on_alarm` run at a time.
+            migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
+            strict: Whether a turn that would lose an unknown field is refused.
+            store_initial: Whether a new object's first turn stores it, even unchanged.
+        """
         definition = Definition(
             name, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
         )

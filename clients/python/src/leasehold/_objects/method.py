@@ -73,7 +73,14 @@ class Method(Generic[*Arguments, R]):
         idempotency_key: str | None = None,
         timeout: float = DEFAULT_TIMEOUT_S,
     ) -> R:
-        """Like `call`, for a thread or other code without an event loop."""
+        """Like `call`, for a thread or other code without an event loop.
+
+        Args:
+            key: The object's key.
+            *arguments: The method's arguments after its turn.
+            idempotency_key: Keeps the outcome for a day, as in `Method.call`.
+            timeout: For how many seconds it is repeated through moves and crashes.
+        """
         result: R = self._call(key, arguments).with_options(idempotency_key, timeout).run_blocking()
         return result
 
@@ -89,7 +96,7 @@ class Method(Generic[*Arguments, R]):
         def values(name: str) -> Values:
             try:
                 one: Any = SimpleNamespace(__annotations__={name: annotations.get(name, Any)})
-                return Values(get_type_hints(one, scope)[name])
+                return Values(get_type_hints(one, scope, include_extras=True)[name])
             except (TypeError, NameError) as error:
                 raise InvalidOption(f"{self}: the type of {name}: {error}") from error
 

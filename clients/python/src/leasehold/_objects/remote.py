@@ -32,11 +32,19 @@ class RemoteObject(Generic[T]):
         self._requests, self._kind, self._key = requests, kind, key
 
     async def read(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
-        """The committed state, or the initial one if there is no row."""
+        """The committed state, or the initial one if there is no row.
+
+        Args:
+            timeout: For how many seconds it waits for the owner.
+        """
         return self._decode(feeds.state_in(await self._requests().ask(self._line("read", timeout))))
 
     def read_blocking(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
-        """Like `read`."""
+        """Like `read`.
+
+        Args:
+            timeout: For how many seconds it waits for the owner.
+        """
         return self._decode(feeds.state_in(self._requests().ask_blocking(self._line("read", timeout))))
 
     def watch(self) -> AsyncGenerator[T, None]:
@@ -48,7 +56,12 @@ class RemoteObject(Generic[T]):
     @overload
     def log(self, name: str, of: type[V]) -> RemoteLog[V]: ...
     def log(self, name: str, of: Any = Any) -> RemoteLog[Any]:
-        """One of its logs, whose entries have the type `of`."""
+        """One of its logs, whose entries have the type `of`.
+
+        Args:
+            name: The log's name.
+            of: Such as a dataclass. Default: any JSON value.
+        """
         return RemoteLog(self, Named(self, "log", name, of))
 
     @overload
@@ -56,19 +69,38 @@ class RemoteObject(Generic[T]):
     @overload
     def map(self, name: str, of: type[V]) -> RemoteMap[V]: ...
     def map(self, name: str, of: Any = Any) -> RemoteMap[Any]:
-        """One of its maps, whose entries have the type `of`."""
+        """One of its maps, whose entries have the type `of`.
+
+        Args:
+            name: The map's name.
+            of: Such as a dataclass. Default: any JSON value.
+        """
         return RemoteMap(self, Named(self, "map", name, of))
 
     async def call(
         self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
     ) -> Any:
-        """Like `Method.call`, for a method that has no definition here. Arguments and result are plain JSON."""
+        """Like `Method.call`, for a method that has no definition here. Arguments and result are plain JSON.
+
+        Args:
+            method: The method's name.
+            *arguments: The method's arguments after its turn.
+            idempotency_key: Keeps the outcome for a day, as in `Method.call`.
+            timeout: For how many seconds it is repeated through moves and crashes.
+        """
         return await self._call(method, arguments).with_options(idempotency_key, timeout).run()
 
     def call_blocking(
         self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
     ) -> Any:
-        """Like `call`."""
+        """Like `call`.
+
+        Args:
+            method: The method's name.
+            *arguments: The method's arguments after its turn.
+            idempotency_key: Keeps the outcome for a day, as in `Method.call`.
+            timeout: For how many seconds it is repeated through moves and crashes.
+        """
         return self._call(method, arguments).with_options(idempotency_key, timeout).run_blocking()
 
     def _call(self, method: str, arguments: tuple[object, ...]) -> Call:
@@ -152,12 +184,14 @@ class RemoteLog(RemoteEntries[int, V]):
         """Yields each appended entry once and in order, with its cursor, through moves and crashes. It gets no edits.
 
         The followers in one process share each decoded entry, so they must not change it. Raises `CursorLost` if the
-        object was deleted, what it has missed was trimmed, or the database has gone back.
+        object was deleted, what it has missed was trimmed, or the database has gone back. It ends when this process
+        stops.
 
         Args:
             after: A cursor of an earlier follower. It goes on with the next entry.
             last: Without a cursor, it begins with so many of the last entries, 0 to 1,000. Default: with the oldest.
         """
+        after = None if after == "" else after
         if after is not None:
             check_key("after", after, MAX_CURSOR_BYTES)
         if last is not None:

@@ -24,6 +24,9 @@ LONGEST_SERVE_MS = round(MAX_TIMEOUT_S + LONG_POLL_S) * 1000
 # The feature of the holder that each request needs.
 NEEDS = {"call": "calls", "serve": "calls", "read": "follow", "page": "follow", "follow": "follow"}
 
+# The answer to a long poll of a process that is stopping.
+ENDED: Message = {"type": "ended"}
+
 # Whether this is the callback of an alarm, for which a hand-over waits.
 in_alarm: ContextVar[bool] = ContextVar("leasehold.alarm", default=False)
 
@@ -72,6 +75,15 @@ class Requests:
         self.place, self._channel, self.pacer = place, channel, pacer
         # What the followers of a log, or the watchers of a state, share.
         self.feeds: dict[tuple[object, ...], Any] = {}
+        self._polls: set[asyncio.Future[Message]] = set()
+        self._is_stopping = False
+
+    def end_polls(self) -> None:
+        """Ends every follower and watcher, now and later, so that their streams let the server stop."""
+        self._is_stopping = True
+        for poll in self._polls:
+            if not poll.done():
+                poll.set_result(ENDED)
 
     def is_closed(self) -> bool:
         """A process that has left the cluster can still call, until its connection ends."""
@@ -112,6 +124,10 @@ class Requests:
         """Returns errors too. If it is cancelled, a call that was sent goes on."""
         answered: asyncio.Future[Message] = self.place.loop.create_future()
         waits = line.get("wait") or "seen" in line
+        if waits:
+            if self._is_stopping or self.is_closed():
+                return ENDED
+            self._polls.add(answered)
         pending = self._channel.ask(
             line,
             lambda answer: None if answered.done() else answered.set_result(answer),
@@ -122,6 +138,7 @@ class Requests:
         try:
             return await answered
         finally:
+            self._polls.discard(answered)
             self._channel.abandon(pending)
 
     async def serve(self, proof: str, body: str) -> tuple[int, str]:
