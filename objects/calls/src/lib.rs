@@ -87,6 +87,9 @@ impl Calls {
             return Ok(commit);
         }
         let mut effects = draft.into_effects(self.storage.now_ms())?;
+        // The clock of a database may be set forward.
+        effects.receipt_kept_ms =
+            (self.storage.timeout() + wire::CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
         self.owner.runs.complete(&commit.id, runs, &mut effects)?;
         if commit.change == Change::Keep && !effects.entries.is_empty() {
             commit.change = Change::Save { state: None, alarm: None };

@@ -2,6 +2,7 @@
 
 pub mod blobs;
 pub mod cluster;
+pub mod effects;
 pub mod layers;
 pub mod objects;
 pub mod oplog;

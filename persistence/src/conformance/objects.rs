@@ -23,6 +23,7 @@ macro_rules! object_store_conformance {
             k7_watching_pages_through_equal_times_and_keeps_marks,
             k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more,
         }
+        $crate::effects_conformance!($open);
     };
     ($open:expr; $($test:ident,)*) => {
         $(
@@ -42,7 +43,7 @@ pub fn fence(shard: u32, epoch: u64) -> Fence {
     Fence { shard, epoch, writer: "a".into(), generation: 1, writes: 0 }
 }
 
-fn id(key: &str) -> ObjectId {
+pub(super) fn id(key: &str) -> ObjectId {
     ObjectId { kind: "cart".into(), key: key.into() }
 }
 

@@ -8,8 +8,6 @@ use super::messages::{MessageId, NewMessage};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// How long a receipt is kept. That is longer than any commit may take.
-const RECEIPTS_KEPT_MS: i64 = 2 * 3600 * 1000;
 /// How long an outcome stays after it has expired, so that a commit which has just checked its expiry still finds it.
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 pub(super) const EXPIRY_MARGIN_MS: i64 = 60_000;
@@ -24,6 +22,8 @@ pub type Receipt = i64;
 pub struct Effects {
     /// Stored with the commit, so that it can be looked up as the outcome [`receipt_id`](Self::receipt_id).
     pub receipt: Receipt,
+    /// For how long. It must outlast the commit's deadline.
+    pub receipt_kept_ms: i64,
     /// One for each log or map.
     pub entries: Vec<EntryChanges>,
     /// In order. A timer replaces the one that has its name.
@@ -90,7 +90,7 @@ impl Effects {
 
     /// The outcomes, and the receipt as one more.
     pub(super) fn stored_outcomes(&self) -> impl Iterator<Item = CallOutcome> {
-        let (id, expiry) = (self.receipt_id(), Expiry::After(RECEIPTS_KEPT_MS));
+        let (id, expiry) = (self.receipt_id(), Expiry::After(self.receipt_kept_ms));
         self.outcomes.iter().cloned().chain([CallOutcome { id, outcome: "null".into(), expiry }])
     }
 

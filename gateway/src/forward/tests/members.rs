@@ -32,6 +32,18 @@ async fn f7_a_host_whose_outer_middleware_answers_the_probe_is_still_served() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn m4_the_path_of_methods_is_refused_however_it_is_written() {
+    let world = World::scripted(&[]).await;
+    for path in
+        ["/.well-known/leasehold-call", "/api/.well-known/leasehold-call?a=1", "/%2Ewell-known/leasehold%2dcall"]
+    {
+        assert_eq!(world.ask(Request::post(path)).await.0, 404, "{path}");
+        assert_eq!(world.ask(Request::post(path).header("leasehold-key", "a")).await.0, 404, "{path}");
+    }
+    assert_eq!(world.runs(), [0; 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn f8_requests_without_a_key_are_spread_and_pass_over_hosts_that_cannot_take_them() {
     let world = World::scripted(&[]).await;
     let send = async || {

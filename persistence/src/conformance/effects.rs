@@ -1,0 +1,284 @@
+//! What every [`ObjectStore`] must do with entries, messages and outcomes. Each function is one test, and takes an empty store.
+#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
+
+use super::objects::{NAMESPACE, acquire, commit, fence, id, save, write};
+use crate::objects::Written::{Applied, Backlog, Conflict, Expired};
+use crate::objects::effects::{CallOutcome, Effects, Expiry};
+use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
+use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Waiting};
+use crate::objects::{Change, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+/// Makes a tokio test of each of these. The argument gives an empty store, and what must live as long.
+#[macro_export]
+macro_rules! effects_conformance {
+    ($open:expr) => {
+        $crate::effects_conformance! { $open;
+            m2_an_outcome_is_stored_once_and_not_after_its_expiry,
+            m4_the_secret_is_made_once_and_can_be_replaced,
+            m6_entries_are_paged_both_ways_within_their_bounds,
+            m6_a_new_object_under_the_key_inherits_nothing,
+            m8_messages_keep_their_order_outlive_their_sender_and_are_consumed_once,
+            m9_a_full_backlog_refuses_the_whole_commit_and_no_other,
+            m9_a_scan_finds_each_pair_once_and_failures_are_listed,
+            m10_a_name_replaces_or_cancels_a_timer_and_a_deletion_cancels_all,
+            m11_the_tables_are_made_by_the_first_commit_that_needs_them,
+        }
+    };
+    ($open:expr; $($test:ident,)*) => {
+        $(
+            #[tokio::test]
+            async fn $test() {
+                let (store, _kept) = $open;
+                $crate::conformance::objects::acquire(&*store, $crate::conformance::objects::fence(0, 5)).await;
+                $crate::conformance::effects::$test(&*store).await;
+            }
+        )*
+    };
+}
+
+/// A write with a receipt of its own.
+fn with(key: &str, version: u64, change: Change, effects: Effects) -> Write {
+    static RECEIPTS: AtomicI64 = AtomicI64::new(1);
+    let (fence, mut commit) = commit(key, version, change);
+    let receipt = RECEIPTS.fetch_add(1, Ordering::Relaxed);
+    commit.effects = Some(Arc::new(Effects { receipt, receipt_kept_ms: 60_000, ..effects }));
+    (fence, commit)
+}
+
+fn of(is_log: bool) -> Collection {
+    Collection { is_log, name: "a.b".into() }
+}
+
+fn log(last: u64, changes: &[(u64, Option<&str>)]) -> Effects {
+    let changes = changes.iter().map(|(number, value)| (Place::number(*number), value.map(Into::into))).collect();
+    Effects { entries: vec![EntryChanges { of: of(true), last, changes }], ..Effects::default() }
+}
+
+fn whole(is_log: bool) -> PageRead {
+    let of = of(is_log);
+    PageRead { fence: fence(0, 5), id: id("a"), places: of.all(), of, reverse: false, limit: 100, max_bytes: 100 }
+}
+
+async fn page(store: &dyn ObjectStore, read: PageRead) -> Page {
+    store.pages(NAMESPACE, &[&read]).await.unwrap().remove(0).unwrap()
+}
+
+/// The values, with `-` for each that was left out.
+async fn values(store: &dyn ObjectStore, read: PageRead) -> String {
+    page(store, read).await.entries.iter().map(|it| it.value.as_deref().unwrap_or("-")).collect()
+}
+
+async fn read(store: &dyn ObjectStore, key: &str, wanted: Wanted) -> Row {
+    let read = Read { fence: fence(0, 5), id: id(key), wanted, max_bytes: 100 };
+    let Found::Row(row) = store.read(NAMESPACE, &[&read]).await.unwrap().remove(0) else { panic!("{read:?}") };
+    row
+}
+
+fn message(number: MessageId, to: &str) -> NewMessage {
+    let (method, args) = ("add".into(), format!("[{number}]").into());
+    NewMessage {
+        id: number,
+        to: id(to),
+        method,
+        args,
+        due: 7,
+        is_timer: false,
+        name: None,
+        trace: None,
+        max_backlog: 3,
+    }
+}
+
+fn timer(number: MessageId, due: i64, name: Option<&str>) -> NewMessage {
+    NewMessage { due, is_timer: true, name: name.map(Into::into), ..message(number, "a") }
+}
+
+fn sends<const N: usize>(sends: [NewMessage; N]) -> Effects {
+    Effects { sends: sends.into(), ..Effects::default() }
+}
+
+fn consumes(number: MessageId) -> Effects {
+    Effects { consumes: vec![number], ..Effects::default() }
+}
+
+fn pair(from: &str, to: &str) -> Pair {
+    Pair { shard: 0, from: id(from), to: id(to) }
+}
+
+/// The id of the pair's first message, and its backlog.
+async fn first(store: &dyn ObjectStore, from: &str, to: &str) -> Option<(MessageId, u64)> {
+    store.first_messages(NAMESPACE, &[&pair(from, to)]).await.unwrap().remove(0).map(|it| (it.id, it.backlog))
+}
+
+async fn timed(store: &dyn ObjectStore) -> Vec<MessageId> {
+    let timed = store.timed(NAMESPACE, &[(1, 10), (0, 10)]).await.unwrap();
+    timed.into_iter().filter(|it| !it.is_cancelled).map(|it| it.id).collect()
+}
+
+pub async fn m2_an_outcome_is_stored_once_and_not_after_its_expiry(store: &dyn ObjectStore) {
+    let ends = |call: &str, expiry| Effects {
+        outcomes: vec![CallOutcome { id: call.into(), outcome: "1".into(), expiry }],
+        ..Effects::default()
+    };
+    let first = with("a", 0, save("1"), ends("x", Expiry::At(253_402_300_799_999)));
+    let (late, receipt) =
+        (with("b", 0, save("1"), ends("x", Expiry::At(1))), |it: &Write| it.1.effects.as_ref().unwrap().receipt_id());
+    assert_eq!(write(store, [late.clone(), first.clone()]).await, [Expired, Applied]);
+    let again = with("a", 1, save("2"), ends("x", Expiry::After(60_000)));
+    assert_eq!(write(store, [again.clone(), commit("c", 0, save("1"))]).await, [Conflict, Applied]);
+    for (key, call, version) in [
+        ("a", "x".into(), 1),
+        ("b", "x".into(), 0),
+        ("a", receipt(&first), 1),
+        ("a", receipt(&again), 0),
+        ("b", receipt(&late), 0),
+    ] {
+        assert_eq!(read(store, key, Wanted::Outcome(Arc::clone(&call))).await.version, version, "{call} of {key}");
+    }
+    assert_eq!((read(store, "a", Wanted::Row).await.version, read(store, "b", Wanted::Row).await.version), (1, 0));
+    assert_eq!(store.remove_expired_outcomes(10).await, Ok(0));
+}
+
+pub async fn m4_the_secret_is_made_once_and_can_be_replaced(store: &dyn ObjectStore) {
+    for (change, secret) in [
+        (SecretChange::None, None),
+        (SecretChange::Create("a"), Some("a")),
+        (SecretChange::Create("b"), Some("a")),
+        (SecretChange::Replace("c"), Some("c")),
+        (SecretChange::None, Some("c")),
+    ] {
+        assert_eq!(store.secret(NAMESPACE, change).await.unwrap().as_deref(), secret);
+    }
+    assert_eq!(store.secret("other", SecretChange::None).await, Ok(None));
+}
+
+pub async fn m6_entries_are_paged_both_ways_within_their_bounds(store: &dyn ObjectStore) {
+    let mut effects = log(10, &[(1, Some("1")), (2, Some("2")), (9, Some("3")), (10, Some("44"))]);
+    let keys = [("é", "8"), ("b", "7"), ("B", "5"), ("a'\"{,", "6"), ("😀", "9")];
+    let changes = keys.map(|(key, value)| (Place::key(key), Some(value.into()))).into();
+    effects.entries.push(EntryChanges { of: of(false), last: 0, changes });
+    assert_eq!(
+        write(store, [with("b", 0, save("1"), log(1, &[(1, Some("0"))])), with("a", 0, save("1"), effects)]).await,
+        [Applied; 2]
+    );
+    let middle = Place::number(1).next()..Place::number(10);
+    for (read, expected) in [
+        (whole(false), "56789"),
+        (whole(true), "12344"),
+        (PageRead { reverse: true, limit: 2, ..whole(true) }, "443"),
+        (PageRead { places: middle, ..whole(true) }, "23"),
+        (PageRead { max_bytes: 4, ..whole(true) }, "123-"),
+        (PageRead { max_bytes: 3, reverse: true, ..whole(true) }, "443--"),
+    ] {
+        assert_eq!(values(store, read).await, expected);
+    }
+    let before = page(store, whole(true)).await;
+    write(store, [with("a", 1, save("1"), log(12, &[(1, Some("5")), (2, None), (11, Some("6")), (12, None)]))]).await;
+    let after = page(store, whole(true)).await;
+    assert_eq!((values(store, whole(true)).await.as_str(), after.life, after.last), ("53446", before.life, 12));
+    assert_eq!(Vec::from_iter(after.entries.iter().map(|it| it.receipt == before.life)), [true, true, true, false]);
+    assert_eq!(read(store, "a", Wanted::Row).await.logs, [("a.b".into(), 12)].into());
+    assert_eq!(store.pages(NAMESPACE, &[&PageRead { fence: fence(0, 4), ..whole(true) }]).await, Ok(vec![None]));
+}
+
+pub async fn m6_a_new_object_under_the_key_inherits_nothing(store: &dyn ObjectStore) {
+    write(store, [with("a", 0, save("1"), log(3, &[(1, Some("1")), (2, Some("2")), (3, Some("3"))]))]).await;
+    let first_life = page(store, whole(true)).await.life;
+    // As a release that knows no entries would.
+    write(store, [commit("a", 1, Change::Delete)]).await;
+    write(store, [commit("a", 0, save("1"))]).await;
+    assert_eq!((page(store, whole(true)).await, read(store, "a", Wanted::Row).await.logs), Default::default());
+    write(store, [with("a", 1, save("1"), log(1, &[(1, Some("7"))]))]).await;
+    let mut steps = 0;
+    while store.remove_ended_lives(1).await.unwrap() {
+        steps += 1;
+        assert!(steps <= 4, "one step for each entry, and one for the life");
+    }
+    assert_eq!(values(store, whole(true)).await, "7");
+    assert_ne!(page(store, whole(true)).await.life, first_life);
+}
+
+pub async fn m8_messages_keep_their_order_outlive_their_sender_and_are_consumed_once(store: &dyn ObjectStore) {
+    write(store, [with("a", 0, save("1"), sends([message(9, "b"), message(5, "c"), message(3, "b")]))]).await;
+    write(store, [with("a", 1, Change::Delete, sends([message(4, "b")]))]).await;
+    let reads =
+        [MessageRead { id: 9, max_bytes: 3 }, MessageRead { id: 1, max_bytes: 3 }, MessageRead { id: 3, max_bytes: 2 }];
+    let found = store.messages(NAMESPACE, &reads.each_ref()).await.unwrap();
+    let found = Vec::from_iter(found.into_iter().map(|it| it.map(|it| (it.pair, it.due, it.args))));
+    assert_eq!(found, [Some((pair("a", "b"), 7, Ok("[9]".into()))), None, Some((pair("a", "b"), 7, Err(3)))]);
+    for (version, (number, backlog)) in (0..).zip([(9, 3), (3, 2), (4, 1)]) {
+        assert_eq!(first(store, "a", "b").await, Some((number, backlog)));
+        assert_eq!(write(store, [with("b", version + 1, save("1"), consumes(number))]).await, [Conflict]);
+        assert_eq!(write(store, [with("b", version, save("1"), consumes(number))]).await, [Applied]);
+        assert_eq!(write(store, [with("b", version + 1, save("1"), consumes(number))]).await, [Conflict]);
+    }
+    assert_eq!((first(store, "a", "b").await, first(store, "a", "c").await), (None, Some((5, 1))));
+}
+
+pub async fn m9_a_full_backlog_refuses_the_whole_commit_and_no_other(store: &dyn ObjectStore) {
+    write(store, [with("a", 0, Change::Keep, sends([message(1, "b"), message(2, "b")]))]).await;
+    let too_many = with("a", 0, save("1"), sends([message(3, "b"), message(4, "c"), message(5, "b")]));
+    assert_eq!(
+        write(store, [with("c", 0, save("1"), sends([message(6, "b")])), too_many]).await,
+        [Applied, Backlog(2)]
+    );
+    assert_eq!((read(store, "a", Wanted::Row).await.version, first(store, "a", "c").await), (0, None));
+    let spare = NewMessage { max_backlog: 30, ..message(8, "b") };
+    assert_eq!(write(store, [with("a", 0, Change::Keep, sends([message(7, "b"), spare]))]).await, [Applied]);
+    assert_eq!(first(store, "a", "b").await, Some((1, 4)));
+}
+
+pub async fn m9_a_scan_finds_each_pair_once_and_failures_are_listed(store: &dyn ObjectStore) {
+    let of_a = sends([message(1, "c"), message(2, "b"), message(3, "b"), timer(4, 20, None)]);
+    write(store, [with("a", 0, save("1"), of_a), with("b", 0, Change::Keep, sends([message(5, "a")]))]).await;
+    assert_eq!(store.pairs(NAMESPACE, &[(1, None), (0, None)], 2).await, Ok(vec![pair("a", "b"), pair("a", "c")]));
+    assert_eq!(store.pairs(NAMESPACE, &[(0, Some(pair("a", "c")))], 2).await, Ok(vec![pair("b", "a")]));
+    let postpone = |failures, error: Option<&str>| Note::Postpone { until: 30, failures, error: error.map(Into::into) };
+    let notes = [(2, postpone(1, Some("why"))), (9, postpone(1, None)), (5, Note::Discard), (1, Note::Marks(4))];
+    assert_eq!(store.note(NAMESPACE, &notes.each_ref()).await, Ok(vec![true, false, true, true]));
+    store.note(NAMESPACE, &[&(2, postpone(2, None))]).await.unwrap();
+    let failing = store.failing(NAMESPACE, &[0, 1], 10).await.unwrap();
+    let [Waiting { id: 2, failures: 2, retry_at: Some(30), backlog: 2, error: Some(error), .. }] = &failing[..] else {
+        panic!("{failing:?}")
+    };
+    assert_eq!((error.as_str(), timed(store).await, first(store, "b", "a").await), ("why", vec![4, 2], None));
+    store.note(NAMESPACE, &[&(2, Note::Retry(3)), &(4, Note::Marks(1))]).await.unwrap();
+    assert_eq!(timed(store).await, [2, 4]);
+    store.note(NAMESPACE, &[&(1, Note::Retry(3))]).await.unwrap();
+    let marks = store.messages(NAMESPACE, &[1, 2].map(|id| MessageRead { id, max_bytes: 9 }).each_ref()).await.unwrap();
+    assert_eq!(Vec::from_iter(marks.into_iter().flatten().map(|it| it.marks)), [3, 0]);
+}
+
+pub async fn m10_a_name_replaces_or_cancels_a_timer_and_a_deletion_cancels_all(store: &dyn ObjectStore) {
+    let timers = sends([timer(1, 30, Some("x")), timer(2, 10, Some("y")), timer(3, 20, None)]);
+    write(store, [with("a", 0, save("1"), timers), with("b", 0, save("1"), sends([timer(4, 40, Some("y"))]))]).await;
+    assert_eq!(timed(store).await, [2, 3, 1, 4]);
+    // A repeating timer consumes itself and takes its own name.
+    let repeats =
+        Effects { consumes: vec![1], cancels: vec!["y".into(), "z".into()], ..sends([timer(5, 5, Some("x"))]) };
+    assert_eq!(write(store, [with("a", 1, Change::Keep, repeats)]).await, [Applied]);
+    assert_eq!(timed(store).await, [5, 3, 4]);
+    assert_eq!(write(store, [with("a", 1, Change::Keep, consumes(2))]).await, [Conflict]);
+    assert_eq!(write(store, [with("a", 1, Change::Delete, consumes(5))]).await, [Applied]);
+    assert_eq!(write(store, [with("a", 0, save("1"), consumes(3))]).await, [Conflict]);
+    assert_eq!(store.messages(NAMESPACE, &[&MessageRead { id: 3, max_bytes: 9 }]).await, Ok(vec![None]));
+    assert_eq!(timed(store).await, [4]);
+}
+
+pub async fn m11_the_tables_are_made_by_the_first_commit_that_needs_them(store: &dyn ObjectStore) {
+    // A store in memory has no tables to make.
+    let had_effects = store.has_effects();
+    write(store, [commit("a", 0, save("1"))]).await;
+    assert_eq!(read(store, "a", Wanted::Outcome("x".into())).await, Row::default());
+    assert_eq!((timed(store).await, first(store, "a", "b").await), (vec![], None));
+    assert_eq!(
+        (store.remove_ended_lives(1).await, store.secret(NAMESPACE, SecretChange::None).await),
+        (Ok(false), Ok(None))
+    );
+    acquire(store, fence(1, 5)).await;
+    assert_eq!(store.has_effects(), had_effects);
+    assert_eq!(write(store, [with("a", 1, Change::Keep, sends([message(1, "b")]))]).await, [Applied]);
+    assert!(store.has_effects());
+}
