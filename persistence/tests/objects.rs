@@ -3,7 +3,9 @@
 use leasehold_harness::Postgres;
 use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
 use leasehold_persistence::object_store_conformance;
-use leasehold_persistence::objects::{Acquired, Error, MemoryObjectStore, ObjectStore, Written, open};
+use leasehold_persistence::objects::{
+    Acquired, Error, Fence, MemoryObjectStore, ObjectStore, SecretChange, Written, open,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,4 +86,18 @@ async fn k7_expired_marks_are_removed_unless_they_stop_their_key() {
     server.sql("INSERT INTO leasehold_objects.crash_marks SELECT 'n', 'alarm', 'k', 0, m, m, now() FROM generate_series(0, 4) m");
     assert_eq!(store.remove_expired_marks(4, 3).await, Ok(3));
     assert_eq!(store.remove_expired_marks(4, 3).await, Ok(1));
+}
+
+#[tokio::test]
+async fn m6_a_trigger_that_a_restore_has_lost_is_added_again() {
+    let (store, server) = on_postgres().await;
+    store.secret(NAMESPACE, SecretChange::Create("a")).await.unwrap();
+    server.sql(
+        "SET search_path TO leasehold_objects; DROP TRIGGER end_life ON objects; DROP TRIGGER end_lives ON objects; \
+         INSERT INTO lives VALUES ('shop', 'cart', 'gone', 1)",
+    );
+    acquire(&*store, Fence { generation: 2, ..fence(0, 5) }).await;
+    store.secret(NAMESPACE, SecretChange::None).await.unwrap();
+    let found = "SELECT (SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'end_li%') || ' ' || life FROM leasehold_objects.ended_lives";
+    assert_eq!(server.sql(found).trim(), "2 1");
 }

@@ -38,7 +38,7 @@ async fn create(store: &dyn ObjectStore, key: &str) -> Result<Vec<Written>, obje
 
 async fn version(store: &dyn ObjectStore, key: &str, max_bytes: usize) -> Result<u64, objects::Error> {
     let (fence, commit) = commit(key, 0, save(""));
-    let read = Read { fence, id: commit.id, idempotency_key: None, max_bytes };
+    let read = Read { fence, id: commit.id, wanted: leasehold_persistence::objects::Wanted::Row, max_bytes };
     let found = store.read(NAMESPACE, &[&read]).await?.remove(0);
     Ok(if let Found::Row(row) = found { row.version } else { 0 })
 }

@@ -105,7 +105,7 @@ impl Calls {
         let committed = self.storage.commit(lease, commit, deadline).await;
         if matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_))) {
             self.owner.note_commit(commit);
-            commit.effects.iter().for_each(|it| self.outbox.note_sends(lease.shard(), &commit.id, &it.sends));
+            self.outbox.note_commit(lease.shard(), commit);
         }
         committed
     }

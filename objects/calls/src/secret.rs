@@ -117,7 +117,9 @@ impl Secret {
                 read => read,
             },
             Source::Worker(SecretSource::Store(settings), cluster) => {
-                stored_secret(settings.clone(), settings.namespace.as_deref().unwrap_or(cluster), false).await
+                stored_secret(settings.clone(), settings.namespace.as_deref().unwrap_or(cluster), false)
+                    .await
+                    .map(|(_, secret)| secret)
             }
             Source::Worker(SecretSource::File(path), _) => {
                 let invalid = |why: &dyn std::fmt::Display| {
@@ -155,14 +157,15 @@ async fn read_stored(store: &dyn ObjectStore, namespace: &str, change: SecretCha
     }
 }
 
-/// Connects to the database, and returns the secret of `namespace`. It makes one if there is none, or to `replace` it.
+/// Connects to the database, and returns the secret of `namespace`. It makes one if there is none, or to `replace` it,
+/// and says whether it has.
 ///
 /// # Errors
 /// A setting is wrong, or the database is away.
-pub async fn stored_secret(mut settings: Settings, namespace: &str, replace: bool) -> Result<String, Error> {
+pub async fn stored_secret(mut settings: Settings, namespace: &str, replace: bool) -> Result<(bool, String), Error> {
     limits::check_name("namespace", namespace)?;
     settings.connect_timeout = FIRST_PATIENCE - PATIENCE;
     let (database, new) = (settings.connect().await?, new()?);
     let change = if replace { SecretChange::Replace(&new) } else { SecretChange::Create(&new) };
-    read_stored(&**database.store(), namespace, change).await
+    read_stored(&**database.store(), namespace, change).await.map(|secret| (secret == new, secret))
 }

@@ -11,7 +11,7 @@ CREATE TABLE IF NOT EXISTS lives (
 -- Lives whose entries and timers are yet to be removed.
 CREATE TABLE IF NOT EXISTS ended_lives (life BIGINT PRIMARY KEY);
 
--- A trigger, so that it holds for older releases and for administrators too.
+-- It runs as a trigger, so that it holds for older releases and for administrators too.
 CREATE OR REPLACE FUNCTION end_lives() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = leasehold_objects, pg_temp AS $$
 BEGIN
@@ -22,14 +22,6 @@ BEGIN
         INSERT INTO ended_lives SELECT life FROM ended;
     END IF;
     RETURN NULL;
-END $$;
-
-DO $$
-BEGIN
-    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'objects'::regclass AND tgname = 'end_life') THEN
-        CREATE TRIGGER end_life AFTER DELETE ON objects FOR EACH ROW EXECUTE FUNCTION end_lives();
-        CREATE TRIGGER end_lives AFTER TRUNCATE ON objects EXECUTE FUNCTION end_lives();
-    END IF;
 END $$;
 
 -- `place` is `l` and a log's number in 19 digits, or `m` and a map's key. `receipt` is that of the commit that added it.

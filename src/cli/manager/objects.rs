@@ -9,6 +9,7 @@ use leasehold_objects_calls::stored_secret;
 use leasehold_objects_storage::{Error, Settings};
 use leasehold_persistence::objects::postgres_script;
 use leasehold_rpc::manager::Manager;
+use std::io::{self, Write};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -51,7 +52,14 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
                     if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };
                 Failure::new(exit, error.to_string())
             });
-            say(&secret?)?;
+            let (is_new, secret) = secret?;
+            if is_new && !replace {
+                drop(writeln!(
+                    io::stderr(),
+                    "the namespace {namespace:?} had no secret, so this one is new; if yours is another, give --namespace"
+                ));
+            }
+            say(&secret)?;
         }
     }
     Ok(Exit::Fine)

@@ -23,6 +23,8 @@ use tokio::time::Instant;
 
 /// The owner refuses a waiting call this long before its deadline, so that the caller hears "not run".
 const LONGEST_MARGIN: Duration = Duration::from_millis(250);
+/// A process that is dying still takes connections, so the one repeat waits for another owner, or this long.
+const PAUSE_AFTER_BREAK: Duration = Duration::from_secs(1);
 /// How long a refused proof is tried again. Caller and owner both read a new secret within that time.
 const SECRET_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -74,8 +76,13 @@ impl<'a> Attempts<'a> {
                 }
                 _ => Error::Unreachable(format!("{kind} {key:?}: {cause}")),
             },
+            Some(Error::UnknownMethod(why)) if self.is_long_poll() => Error::Unreachable(why),
             Some(refusal) => refusal,
         }
+    }
+
+    fn is_long_poll(&self) -> bool {
+        matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
 
     async fn ask(&mut self, way: Way, deadline: &Deadline) -> Result<Result<Answer, Error>, Outcome> {
@@ -189,6 +196,8 @@ impl Call for Attempts<'_> {
             Some(Error::BadSecret(_)) => {
                 self.proof_refused_at.get_or_insert_with(Instant::now).elapsed() < SECRET_PATIENCE
             }
+            // A follower outlasts an owner of an older release.
+            Some(Error::UnknownMethod(_)) => self.is_long_poll(),
             // Only an owner that has looked the id up can turn "unknown" into an answer.
             Some(Error::StoreUnavailable(_) | Error::Overloaded(_)) => self.may_have_run,
             Some(_) => false,
@@ -196,7 +205,8 @@ impl Call for Attempts<'_> {
         if let (true, None, Some(course)) = (helps, &self.lease, &self.course) {
             course.refresh();
         }
-        if helps { Repeat::After(Duration::ZERO) } else { Repeat::Never }
+        let is_broken = self.refusal.is_none() && outcome.may_have_run();
+        if helps { Repeat::After(if is_broken { PAUSE_AFTER_BREAK } else { Duration::ZERO }) } else { Repeat::Never }
     }
 
     fn rerouted(&self) -> impl Future<Output = ()> {

@@ -16,8 +16,8 @@ mod timed;
 use crate::client::{Client, MAX_DELIVERIES};
 use crate::metrics::Metrics;
 use hashlink::LinkedHashSet;
-use leasehold_objects_storage::{ObjectId, Storage, Timetable, lock};
-use leasehold_persistence::objects::messages::{MessageId, NewMessage, Pair};
+use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
+use leasehold_persistence::objects::messages::{MessageId, Pair};
 use problems::Problems;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -102,9 +102,11 @@ impl Outbox {
         tokio::join!(self.serve_pairs(), self.scan(), self.serve_timed(), self.report_failing(), reread);
     }
 
-    /// A commit of `from` has stored these, or may have.
-    pub fn note_sends(&self, shard: u32, from: &ObjectId, sends: &[NewMessage]) {
-        for send in sends {
+    /// `commit` is stored, or may be.
+    pub fn note_commit(&self, shard: u32, Commit { id: from, change, effects, .. }: &Commit) {
+        let ends_timers = *change == Change::Delete || effects.iter().any(|it| it.ended_timers().next().is_some());
+        self.problems.may_have_changed_if(ends_timers && self.metrics.messages_failing.get() > 0);
+        for send in effects.iter().flat_map(|it| &it.sends) {
             match send.is_timer {
                 true => self.note_time(shard, send.due),
                 false => self.note_pair(Pair { shard, from: from.clone(), to: send.to.clone() }),

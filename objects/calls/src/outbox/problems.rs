@@ -4,6 +4,7 @@ use super::Outbox;
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
+use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::{ObjectName, Problem};
 use leasehold_objects_storage::limits::MAX_BACKLOG;
 use leasehold_objects_storage::{ObjectId, RETRIED, lock};
@@ -17,6 +18,8 @@ use tokio::time::sleep;
 
 /// How many of each sort one process reports.
 const MAX_REPORTED: u32 = 256;
+/// A problem's text is short, and the error matters more than the rest of a long key.
+const MAX_KEY_SHOWN: usize = 48;
 /// The least time between two reads of the failing ones.
 const READ_PAUSE: Duration = Duration::from_millis(500);
 
@@ -41,6 +44,18 @@ impl Problems {
 
 fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
     ObjectName { kind: kind.to_string(), key: key.to_string() }
+}
+
+/// `status` adds the command that retries it.
+fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting) -> String {
+    const REMEDY: &str = ". Fix the cause";
+    let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
+    let cause = format!(
+        "id {id}, {method} of {} {key:?}, attempt {failures}: {}",
+        to.kind,
+        error.as_deref().unwrap_or_default()
+    );
+    format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
 }
 
 fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Shown {
@@ -76,24 +91,44 @@ impl Outbox {
     }
 
     fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
-        let Waiting { id, pair: Pair { shard, from, to }, method, is_timer, failures, error, .. } = message;
-        let (what, error) = (if is_timer { "timer failing" } else { "message failing" }, error.unwrap_or_default());
-        let advice = format!("id {id}, {method} of {} {:?}, attempt {failures}: {error}", to.kind, to.key);
-        let (problem, own) = (lease.report(Problem::new(what, Some(name(&from)), &advice, true)), Arc::clone(self));
+        let what = if message.is_timer { "timer failing" } else { "message failing" };
+        let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice(&message), true));
+        let (own, Waiting { id, pair, retry_at, .. }) = (Arc::clone(self), message);
         spawn(async move {
             let retry = async {
                 problem.retried().await;
                 while own.storage.note(id, Note::Retry(RETRIED)).await.is_err() {
                     sleep(READ_PAUSE).await;
                 }
-                tracing::info!(kind = &*from.kind, key = &*from.key, id, "an operator has retried a failing message");
-                own.note_time(shard, own.storage.now_ms());
+                tracing::info!(
+                    kind = &*pair.from.kind,
+                    key = &*pair.from.key,
+                    id,
+                    "an operator has retried a failing message"
+                );
+                own.note_time(pair.shard, own.storage.now_ms());
+            };
+            let pause = async {
+                sleep(Duration::from_millis(
+                    retry_at.unwrap_or(0).saturating_sub(own.storage.now_ms()).max(0).unsigned_abs(),
+                ))
+                .await;
+                own.look_behind(&pair);
+                std::future::pending().await
             };
             tokio::select! {
                 () = retry => {}
-                _ = lease.over() => own.problems.may_have_changed(),
+                () = pause => {}
+                _ = lease.over() => {}
             }
+            own.look_behind(&pair);
         })
+    }
+
+    /// An operator may have dropped the pair's first message, and then the index of times has nothing of it.
+    fn look_behind(&self, pair: &Pair) {
+        self.note_pair(pair.clone());
+        self.problems.may_have_changed();
     }
 
     /// `pair` was found to have so many messages.

@@ -7,14 +7,24 @@ use crate::objects::{Commit, Error, SecretChange, columns};
 use crate::postgres::TableGroup;
 use sqlx::query_as;
 
+macro_rules! trigger {
+    () => {
+        include_str!("../../../migrations/objects_postgres/calls_0001_trigger.sql")
+    };
+}
+
 pub(super) const TABLES: LateGroup = LateGroup {
     group: TableGroup::new(
         "calls_versions",
-        &[(1, "entries, calls and messages", include_str!("../../../migrations/objects_postgres/calls_0001.sql"))],
+        &[(
+            1,
+            "entries, calls and messages",
+            concat!(include_str!("../../../migrations/objects_postgres/calls_0001.sql"), "\n", trigger!()),
+        )],
     ),
     tables: &["lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"],
     views: &["entries"],
-    has_trigger: true,
+    trigger: Some(trigger!()),
 };
 
 /// The parts of one sort in all commits, each with the number of its commit.

@@ -11,8 +11,8 @@ pub(super) struct LateGroup {
     pub group: TableGroup,
     pub tables: &'static [&'static str],
     pub views: &'static [&'static str],
-    /// Whether it adds a trigger to the table `objects`.
-    pub has_trigger: bool,
+    /// The statement that adds its trigger to the table `objects`, unless that has it.
+    pub trigger: Option<&'static str>,
 }
 
 impl LateGroup {
@@ -39,6 +39,14 @@ pub(super) struct LateTables {
 impl LateTables {
     pub const fn new(group: &'static LateGroup) -> Self {
         Self { group, was_seen: AtomicBool::new(false), works: AtomicBool::new(false) }
+    }
+
+    /// Has it checked before its next use.
+    pub fn doubt(&self) {
+        if self.works.load(Ordering::Acquire) {
+            self.was_seen.store(true, Ordering::Release);
+            self.works.store(false, Ordering::Release);
+        }
     }
 
     pub fn was_seen(&self) -> bool {
@@ -78,10 +86,7 @@ impl PostgresObjectStore {
             late.works.store(true, Ordering::Release);
         }
         let rows = self.transfer(sessions, statement, bytes).await;
-        rows.inspect_err(|_| {
-            late.was_seen.store(true, Ordering::Release);
-            late.works.store(false, Ordering::Release);
-        })
+        rows.inspect_err(|_| late.doubt())
     }
 
     async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {
@@ -90,7 +95,8 @@ impl PostgresObjectStore {
              to_regclass(($3::text[])[1]) IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \
                  AND (NOT $4 OR has_table_privilege('objects', 'TRIGGER')) \
              FROM unnest($3::text[]) name, unnest('{SELECT,INSERT,UPDATE,DELETE}'::text[]) privilege";
-        let ask = query_as(ASK).bind(SCHEMA.name).bind(late.group.versions).bind(late.tables).bind(late.has_trigger);
+        let ask =
+            query_as(ASK).bind(SCHEMA.name).bind(late.group.versions).bind(late.tables).bind(late.trigger.is_some());
         let (may_use, may_create): (bool, bool) = self.run(&self.readers, ask).await?.pop().unwrap_or_default();
         if !may_use && !may_create {
             let (last, others) = late.tables.split_last().expect("a group has tables");
@@ -104,6 +110,9 @@ impl PostgresObjectStore {
         self.writers.prepare(&late.group).await?;
         if may_create {
             self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
+        }
+        if let Some(trigger) = late.trigger {
+            self.run::<()>(&self.writers, query_as(trigger)).await?;
         }
         Ok(())
     }

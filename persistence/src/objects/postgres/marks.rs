@@ -15,7 +15,7 @@ pub(super) const TABLES: LateGroup = LateGroup {
     ),
     tables: &["begun_work", "crash_marks"],
     views: &[],
-    has_trigger: false,
+    trigger: None,
 };
 
 /// The action and marks of write_marks.sql.

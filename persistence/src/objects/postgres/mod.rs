@@ -191,6 +191,10 @@ impl ObjectStore for PostgresObjectStore {
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
         let rows = self.run(&self.writers, fenced(include_str!("acquire.sql"), namespace, fences)).await?;
+        if fences.iter().any(|fence| fence.generation > 1) {
+            // The database may have been restored.
+            self.effects.doubt();
+        }
         // Afterwards, so that it finds the tables that an earlier owner has written.
         self.look_for(&self.effects).await?;
         let judge = |(fence, (taken, epoch, writer, generation)): (&&Fence, (Option<i64>, i64, String, i64))| {

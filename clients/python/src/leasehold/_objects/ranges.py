@@ -31,11 +31,11 @@ class Named:
         if self.form == "map":
             check_key(field or "key", position, MAX_KEY_BYTES)
         else:
-            check_number(field or "number", position, 0, MAX_NUMBER)
+            check_number(field or "number", position, -MAX_NUMBER, MAX_NUMBER)
 
     def only(self, position: Position) -> Message:
         self.check(position)
-        return {self.form: self.name, "only": position}
+        return {self.form: self.name, "only": _not_negative(position)}
 
     def range(self, after: Position | None, before: Position | None, limit: int, most: int = MAX_PAGE) -> Message:
         check_number("limit", limit, 1, most)
@@ -43,7 +43,7 @@ class Named:
         for field, bound in (("after", after), ("before", before)):
             if bound is not None:
                 self.check(bound, field)
-                fields[field] = bound
+                fields[field] = _not_negative(bound)
         return fields
 
     def encode(self, position: Position, value: object) -> str:
@@ -61,6 +61,11 @@ class Named:
     def invalid(self, rest: str) -> ObjectError:
         detail = "an entry of the object is too large or invalid; see the service's log"
         return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail)
+
+
+def _not_negative(position: Position) -> Position:
+    """`log.last - 1000` is a fair bound, also while the log is short."""
+    return max(position, 0) if isinstance(position, int) else position
 
 
 def check_number(field: str, number: object, least: int, most: int) -> None:
