@@ -203,6 +203,15 @@ test-upgrade: tools ## build an earlier release from git, upgrade its running cl
 	$(BUILD) --example carts
 	python3 -B tests/upgrade/upgrade.py --old "$$(tests/upgrade/build-release.sh $(UPGRADE_FROM))"
 
+.PHONY: test-upgrade-objects
+# The last release without methods, entries and messages. OLD_BIN names a folder with its binaries.
+BEFORE_CALLS = ef044e5
+test-upgrade-objects: $(if $(BIN),,protoc) ## executors of 0.1.2 serve objects beside new ones and after a rollback; nothing stored may be lost
+	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(BUILD) --example objects-app)
+	old=$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_CALLS))) && OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) \
+	  target/python/bin/python -B -m pytest -q tests/objects/beside_old_release.py
+
 build-tests: protoc
 	$(CARGO) test --locked --workspace --tests --no-run
 

@@ -83,6 +83,8 @@ function translate([name, value]) {
 
 /** In an executor, the middleware answers for an error. */
 async function respond(request, response) {
+  // It listens before it joins, to learn its port. Other processes may call it before `join` has returned.
+  if (!routes.call) return void response.writeHead(503).end();
   const body = request.method === "POST" ? await json(request) : undefined;
   try {
     response.end(await routes[request.url.slice(1)](body, response));

@@ -43,14 +43,16 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
   GET /held      `[[SHARD, EPOCH], …]`, from `shards.held()`
   GET /metrics   `shards.metrics()`
 
-Kind `room` is a `Kind`, and `{"n": 0}` at first. Its `on_alarm` calls `run` of its key with `[["append", "log", "alarm"]]`.
+Kind `room` is a `Kind`, and `{"n": 0}` at first.
+Its `on_alarm` calls `run` of its own key with `[["append", "log", "alarm"]]`.
   add(by)            Not async. `by` is an integer, and is checked. It adds that to `n`, and returns `n`.
   run(steps)         Not async. It takes a list of steps in order, and returns the list of their values.
   run_async(steps)   The same, and async.
   newer(steps)       As `run`. Only a process with `release` 2 or higher serves it, but each can send to it.
 
 A step is a list. Its value is null unless it has `->`. It passes every error on. FORM is "log" or "map", AT is a number
-or a key, and RANGE is an object with any of `after`, `before`, `limit` and, for a page, `reverse`. MS is Unix milliseconds.
+or a key, and RANGE is an object with any of `after`, `before`, `limit` and, for a page, `reverse`.
+MS is Unix milliseconds.
   ["add", N] -> n
   ["append", NAME, VALUE] -> its number
   ["last", NAME] -> the log's last number
@@ -78,9 +80,10 @@ Only in run_async and /open:
   ["ask", KEY] -> `n` of that room, read through its owner
 
   POST /call     Calls `method` with the list `args`, and answers the result. If that is `add` with one integer, it uses
-                 the definition, and otherwise the name and plain JSON. Optional: `once` (the idempotency key), `timeout`,
-                 and `blocking` (Python then calls from a thread; the others ignore it). With `enter: KEY`, the request
+                 the definition, and otherwise the name and plain JSON. Optional: `once` (the idempotency key),
+                 `timeout`, and `blocking` (only Python heeds it, and calls from a thread). With `enter: KEY`, the request
                  first enters that key's shard, takes the step `hold` with `tag`, and then calls, before it leaves.
+                 With `next: KEY`, it enters that key's shard after the call, and passes a refusal on.
   POST /open     Takes `steps` in a turn of `open`, and answers their values. No test has it fail or reject.
   POST /ask      Reads through the owner. It answers the value of `step`, a `get` or a `page`; without one, the state.
   POST /follow   Follows `log` through the owner, with the optional `after` and `last`. It sends the head at once, and a

@@ -33,6 +33,9 @@ MIB = 1 << 20
 HOUR_MS = 3_600_000
 # The `store_timeout` of the tests that wait for it.
 STORE_TIMEOUT = 2
+ASYNC_STEPS = ("get", "page", "trim", "hold", "call", "ask")
+
+Step = list[Any]
 
 
 def now_ms() -> int:
@@ -43,10 +46,47 @@ def shard_of(key: str) -> int:
     return xxhash.xxh3_64_intdigest(key.encode()) % SHARDS
 
 
+def note(value: object) -> Step:
+    """The step that appends to the log which `Cluster.notes` reads."""
+    return ["append", "log", value]
+
+
+def tell(key: str, *steps: Step, method: str = "run") -> Step:
+    return ["send", method, key, steps]
+
+
+def timer(key: str, *steps: Step, method: str = "run", **when: object) -> Step:
+    return ["timer", method, key, steps, when]
+
+
 class Row(NamedTuple):
     n: Any
     version: int
     alarm: int | None = None
+
+
+class Follower:
+    """The stream of /follow."""
+
+    def __init__(self, connection: HTTPConnection) -> None:
+        self.connection, self.response, self.cursor = connection, connection.getresponse(), None
+
+    def line(self) -> Any:
+        return json.loads(self.response.readline())
+
+    def take(self, count: int) -> list[tuple[int, Any]]:
+        """The number and the value of the next entries."""
+        entries = []
+        for _ in range(count):
+            line = self.line()
+            assert isinstance(line, list), (line, entries[-3:])
+            self.cursor = line[0]
+            entries.append((line[1], line[2]))
+        return entries
+
+    def close(self) -> None:
+        self.response.close()
+        self.connection.close()
 
 
 class App(Child):
@@ -91,6 +131,31 @@ class App(Child):
     def n(self, key: str) -> int:
         return self.read(key).value["n"]
 
+    def begin_call(self, key: str, method: str, *args: object, **options: object) -> HTTPConnection:
+        return self.send("call", key, method=method, args=args, **options)
+
+    def call(self, key: str, method: str, *args: object, **options: object) -> Answer:
+        return answer(self.begin_call(key, method, *args, **options))
+
+    def run(self, key: str, *steps: Step, **options: object) -> list[Any]:
+        """A call of a room that must succeed. Returns the values of its steps."""
+        is_async = any(step[0] in ASYNC_STEPS for step in steps)
+        return self.call(key, "run_async" if is_async else "run", steps, **options).value
+
+    def open(self, key: str, *steps: Step) -> Answer:
+        return answer(self.send("open", key, steps=steps))
+
+    def ask(self, key: str, *step: object) -> Answer:
+        return answer(self.send("ask", key, **{"step": step} if step else {}))
+
+    def follow(self, key: str, **fields: object) -> Follower:
+        follower = Follower(self.send("follow", key, **fields))
+        self.group.followers.callback(follower.close)
+        return follower
+
+    def last_error(self) -> str:
+        return self.events("error")[-1]
+
     def held(self) -> dict[int, int]:
         """Shard to epoch."""
         return dict(call(self.address, "GET /held").value)
@@ -126,6 +191,7 @@ class Cluster(LocalCluster):
             self.store, self.database = f"sqlite:{folder}/objects.db", Sqlite(folder / "objects.db")
         self.resources.callback(self.database.close)
         self.sql = self.database.sql
+        self.followers = self.resources.enter_context(contextlib.ExitStack())
 
     def app(self, language: str | None = None, **options: object) -> App:
         """Starts an application, and does not wait for it."""
@@ -135,6 +201,20 @@ class Cluster(LocalCluster):
         if language == "rust":
             del options["stall_timeout"]
         return App(self, name, [*COMMANDS[language], json.dumps(options)])
+
+    @contextlib.contextmanager
+    def worker(self, language: str | None = None, **options: object) -> Iterator[App]:
+        """A process that holds no shards. It reads the secret from the store, unless it has a `secret_file`."""
+        basics = {"managers": self.manager_grpc, "worker": True} | (
+            {} if "secret_file" in options else {"store": self.store}
+        )
+        worker = App(
+            self, f"w{next(self.numbers)}", [*COMMANDS[language or self.language], json.dumps(basics | options)]
+        )
+        try:
+            yield worker
+        finally:
+            self.kill_with_children(worker)
 
     def boot(self, *settings: str, lease: float = LONG, **options: object) -> App:
         """Starts a manager and the owner."""
@@ -165,6 +245,12 @@ class Cluster(LocalCluster):
         self.begin_move()
         return self.finish_move()
 
+    def fail_over(self) -> App:
+        """Kills the owner, and returns the spare once that has every shard."""
+        self.owner.kill()
+        self.admin("undrain", self.spare.name)
+        return self.finish_move()
+
     def replace_owner(self) -> App:
         """Starts a successor for an owner that was killed or frozen."""
         self.spare = self.app()
@@ -174,10 +260,45 @@ class Cluster(LocalCluster):
         """A new key of that shard."""
         return next(key for number in self.numbers if shard_of(key := f"key-{number}") == shard)
 
-    def row(self, key: str) -> Row | None:
+    def row(self, key: str, kind: str = "counter") -> Row | None:
         columns = f"state, version, {self.database.as_ms('alarm_at')}"
-        rows = self.sql(f"SELECT {columns} FROM objects WHERE kind = 'counter' AND key = $1", key)
+        rows = self.sql(f"SELECT {columns} FROM objects WHERE kind = $1 AND key = $2", kind, key)
         return next((Row(json.loads(state)["n"], *rest) for state, *rest in rows), None)
+
+    def room(self, key: str) -> Row | None:
+        return self.row(key, "room")
+
+    def entries(self, key: str, name: str = "log") -> list[tuple[Any, Any]]:
+        """What the view shows of a room's log, or of its map."""
+        where = "namespace = 'leasehold' AND kind = 'room' AND key = $1 AND name = $2"
+        rows = self.sql(f"SELECT number, entry_key, value FROM entries WHERE {where} ORDER BY 1, 2", key, name)
+        return [(number or entry_key, json.loads(value)) for number, entry_key, value in rows]
+
+    def notes(self, key: str) -> list[Any]:
+        return [value for _, value in self.entries(key)]
+
+    def waiting(self, sender: str, where: str = "true") -> int:
+        """How many messages and timers of a room are stored."""
+        return self.sql(f"SELECT count(*) FROM messages WHERE key = $1 AND {where}", sender)[0][0]
+
+    def delivers(self, *senders: str) -> None:
+        wait_for(f"the messages of {senders} to go", lambda: not any(map(self.waiting, senders)))
+
+    def fails(self, sender: str, count: int = 1) -> None:
+        wait_for(f"{count} messages of {sender} to fail", lambda: self.waiting(sender, "failures > 0") == count)
+
+    def timers_pass(self, ms: int = 0) -> None:
+        """Runs a timer of shard 0 that is due after now and `ms`. Earlier ones have then had their chance."""
+        key = self.key()
+        self.owner.run(key, timer(key, ["add", 1], at=max(ms, now_ms()) + 50))
+        self.delivers(key)
+
+    def problems(self) -> list[tuple[str, str]]:
+        """What `status` says of objects, each with its key."""
+        return sorted((it["what"], it["object"]["key"]) for it in self.report("status")["problems"] if it.get("object"))
+
+    def shows(self, *problems: tuple[str, str]) -> None:
+        wait_for(f"status to show {problems}", lambda: self.problems() == sorted(problems), 0.1)
 
     def insert(self, key: str, state: str) -> None:
         columns = "namespace, kind, key, shard, version, state"
@@ -207,6 +328,22 @@ class Cluster(LocalCluster):
     def holding(self, *names: str) -> contextlib.AbstractContextManager[None]:
         """Blocks with these tags, and alarms of these keys, wait meanwhile."""
         return self.files(*(f"hold-{name}" for name in names))
+
+    @contextlib.contextmanager
+    def busy(self, key: str) -> Iterator[None]:
+        """A turn of that room waits meanwhile, so that others queue up."""
+        with self.holding(tag := f"busy-{next(self.numbers)}"):
+            pending = self.owner.send("open", key, steps=[["hold", tag]])
+            self.owner.logs("begun", tag)
+            yield
+        assert answer(pending).status == 200
+
+    def enqueue(self, key: str, *steps: Step, method: str = "run", **options: object) -> HTTPConnection:
+        """Returns once a call of the spare waits for its room."""
+        before = self.owner.metric("waiting_turns")
+        pending = self.spare.begin_call(key, method, steps, **options)
+        self.owner.reports("waiting_turns", before + 1)
+        return pending
 
     @contextlib.contextmanager
     def writers_blocked(self) -> Iterator[None]:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from cluster import Cluster
+from front import Front
 
 from testbed.paths import LANGUAGES
 from testbed.stores.postgres import postgres_server
@@ -68,6 +69,16 @@ def shared(
             cluster.boot()
             cluster.add_spare()
         yield cluster
+        cluster.followers.close()
         if request.session.testsfailed == failures:
             running[language, store] = cluster
             stack.pop_all()
+
+
+@pytest.fixture
+def front(fresh: Cluster) -> Iterator[Front]:
+    """Starts an owner and a spare in `fresh`. The spare reaches the owner through what this returns."""
+    with Front() as front:
+        front.target = fresh.boot(advertise=front.address).address
+        fresh.add_spare()
+        yield front

@@ -121,9 +121,11 @@ const route = (handler) => async (body) => {
 };
 
 export const roomRoutes = (shards) => ({
-  call: route((body) =>
-    body.enter ? shards.enter(body.enter, () => hold(body.tag).then(() => call(body))) : call(body),
-  ),
+  call: route(async (body) => {
+    if (body.enter) return shards.enter(body.enter, () => hold(body.tag).then(() => call(body)));
+    const result = await call(body);
+    return body.next ? shards.enter(body.next, () => result) : result;
+  }),
   open: route(({ key, steps }) => rooms.open(key, (room) => runAsync(room, steps))),
   ask: route(({ key, step }) => (step ? take(rooms.at(key), step) : rooms.at(key).read())),
   follow,

@@ -127,17 +127,23 @@ async def hold(tag: str) -> None:
     await released(tag)
 
 
-async def call(body: Body, request: Request) -> Any:
+async def make_call(body: Body) -> Any:
     key, method, args = body["key"], body["method"], body["args"]
     options = {"idempotency_key": body.get("once"), "timeout": body.get("timeout", 30)}
-    is_typed = method == "add" and [type(it) for it in args] == [int]
-    target: Any = add if is_typed else rooms.at(key)
-    async with request.app.state.shards.enter(body["enter"]) if "enter" in body else contextlib.nullcontext():
-        if "enter" in body:
+    target, first = (add, key) if method == "add" and [type(it) for it in args] == [int] else (rooms.at(key), method)
+    if body.get("blocking"):
+        return await asyncio.to_thread(target.call_blocking, first, *args, **options)
+    return await target.call(first, *args, **options)
+
+
+async def call(body: Body, request: Request) -> Any:
+    if "enter" in body:
+        async with request.app.state.shards.enter(body["enter"]):
             await hold(body["tag"])
-        if body.get("blocking"):
-            return await asyncio.to_thread(target.call_blocking, key if is_typed else method, *args, **options)
-        return await target.call(key if is_typed else method, *args, **options)
+            return await make_call(body)
+    result = await make_call(body)
+    async with request.app.state.shards.enter(body["next"]) if "next" in body else contextlib.nullcontext():
+        return result
 
 
 async def open_turn(body: Body, _: Request) -> Any:
@@ -186,4 +192,9 @@ def route(path: str, handler: Callable[[Body, Request], Awaitable[Any]]) -> Rout
     return Route(path, endpoint, methods=["POST"])
 
 
-ROUTES = [route("/call", call), route("/open", open_turn), route("/ask", ask), Route("/follow", follow, methods=["POST"])]
+ROUTES = [
+    route("/call", call),
+    route("/open", open_turn),
+    route("/ask", ask),
+    Route("/follow", follow, methods=["POST"]),
+]

@@ -1,0 +1,79 @@
+"""The tables of entries, messages and calls are made at first use, or by an administrator (M11)."""
+
+import subprocess
+
+import pytest
+from cluster import Cluster, note, tell
+from front import proved
+from test_restores import back_up
+
+from testbed.paths import BIN
+from testbed.waiting import wait_for
+
+pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
+
+TABLES = {"lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"}
+
+
+def tables(cluster: Cluster, store: str) -> set[str]:
+    query = "SELECT tablename FROM pg_tables" if store == "postgres" else "SELECT name FROM sqlite_schema"
+    return TABLES & {name for (name,) in cluster.sql(query)}
+
+
+def test_m11_a_service_that_uses_none_of_it_gets_no_new_table_and_the_first_use_makes_all(
+    fresh: Cluster, store: str
+) -> None:
+    app, spare = fresh.boot(), fresh.add_spare()
+    app.change("a", add=1, once="a")
+    fresh.alarms_pass()
+    assert proved("the secret of a stranger", "a").post(app.address).status == 403
+    assert tables(fresh, store) == set()
+    with fresh.files("fail-a"):
+        app.open("a", note("a"), tell("b", ["fail", "a"], note("b")))
+        assert tables(fresh, store) == TABLES
+        # It has started before there were any.
+        assert fresh.move() is spare
+    fresh.delivers("a")
+    assert (fresh.notes("b"), spare.run("a", note("c"))) == (["b"], [2])
+
+
+@pytest.mark.only("postgres")
+def test_m11_a_login_that_may_not_create_tables_is_told_the_sql_and_works_once_that_has_run(fresh: Cluster) -> None:
+    fresh.boot()
+    login = f"limited{fresh.sql('SELECT pg_backend_pid()')[0][0]}"
+    for statement in (
+        f"CREATE ROLE {login} LOGIN",
+        f"GRANT USAGE ON SCHEMA leasehold_objects TO {login}",
+        f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA leasehold_objects TO {login}",
+    ):
+        fresh.sql(statement)
+    fresh.store = fresh.store.replace("test@", f"{login}@")
+    fresh.add_spare()
+    app = fresh.move()
+    assert app.change("a", add=1) == 1
+    assert app.open("a", ["add", 1], note("a")).error == (500, "INVALID_STATE")
+    assert "shard-manager objects schema" in app.last_error()
+    assert (fresh.room("a"), tables(fresh, "postgres")) == (None, set())
+
+    script = subprocess.check_output([BIN / "shard-manager", "objects", "schema"], text=True)
+    for _ in range(2):
+        fresh.database.run(fresh.database.connection.execute(script))
+    with fresh.worker() as worker:
+        assert worker.run("a", note("a"), tell("b", note("b"), tell("a", ["delete"])), once="a")[0] == 1
+    wait_for("both messages", lambda: fresh.room("a") is None)
+    assert (fresh.notes("a"), fresh.notes("b")) == ([], ["b"])
+
+
+@pytest.mark.only("sqlite")
+def test_m11_tables_that_a_restore_has_removed_are_made_again(fresh: Cluster, store: str) -> None:
+    app = fresh.boot()
+    app.change("a", add=1)
+    restore = back_up(fresh)
+    fresh.add_spare().run("a", note("lost"))
+    restore()
+    assert tables(fresh, store) == set()
+    wait_for(
+        "a call", lambda: fresh.spare.call("a", "run", [note("new"), tell("b", note("b"))], once="a").status == 200
+    )
+    fresh.delivers("a")
+    assert (fresh.entries("a"), fresh.notes("b")) == ([(1, "new")], ["b"])
