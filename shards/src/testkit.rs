@@ -188,6 +188,14 @@ impl<H: Handler> TestShards<H> {
     /// # Errors
     /// The handler refused the shard, or lost it while loading.
     pub async fn assign(&self, shard: u32) -> Result<Lease, Over> {
+        self.assign_above(shard, 0).await
+    }
+
+    /// Like [`assign`](Self::assign), with an epoch above `used`. Two `TestShards` can thus share one storage.
+    ///
+    /// # Errors
+    /// As [`assign`](Self::assign).
+    pub async fn assign_above(&self, shard: u32, used: u64) -> Result<Lease, Over> {
         let (host, id, count) = (&self.shards.host, ShardId(shard), self.shards.shard_count());
         assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
         let mut epoch = next(ShardEpoch::NEVER_OWNED);
@@ -196,6 +204,7 @@ impl<H: Handler> TestShards<H> {
             previous.finished.wait().await;
             epoch = next(next(previous.lease.0.epoch));
         }
+        let epoch = epoch.max(next(used.try_into().unwrap_or_else(|error| panic!("{error}"))));
         self.keeper.open(id, epoch);
         self.route(id, Route::Owned(HERE, epoch));
         host.assign(id, epoch);

@@ -22,7 +22,7 @@ mod owner;
 mod secret;
 mod wire;
 
-pub use client::{Call, Client};
+pub use client::{Call, Client, Posted, TestNetwork};
 pub use outcome::Outcome;
 pub use owner::{Run, Runner};
 pub use secret::{SecretSource, stored_secret};

@@ -6,7 +6,8 @@ use leasehold_rpc::problem::{response as problem_response, unknown as unknown_re
 use leasehold_shards::{Lease, NotMine};
 use std::fmt::Display;
 
-/// Why a call failed. Nothing was stored, unless it is [`OutcomeUnknown`](Self::OutcomeUnknown).
+/// Why a call failed. Nothing was stored, unless it is [`OutcomeUnknown`](Self::OutcomeUnknown) or
+/// [`InvalidResult`](Self::InvalidResult).
 ///
 /// Return it from an axum handler, or convert it into an [`http::Response`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,6 +71,9 @@ pub enum Error {
         /// Its text.
         message: String,
     },
+    /// The method has run, and its result does not fit the caller's definition.
+    #[error("{0}")]
+    InvalidResult(String),
     /// A follower cannot go on from its cursor.
     #[error("{1}")]
     CursorLost(CursorLoss, String),
@@ -140,6 +144,7 @@ impl Error {
             Self::BadSecret(_) => ("BAD_SECRET", StatusCode::INTERNAL_SERVER_ERROR),
             Self::Rejected { .. } => ("REJECTED", StatusCode::UNPROCESSABLE_ENTITY),
             Self::MethodError { .. } => ("METHOD_ERROR", StatusCode::INTERNAL_SERVER_ERROR),
+            Self::InvalidResult(_) => ("INVALID_RESULT", StatusCode::INTERNAL_SERVER_ERROR),
             Self::CursorLost(CursorLoss::ObjectDeleted, _) => ("OBJECT_DELETED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogTrimmed, _) => ("LOG_TRIMMED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
@@ -170,7 +175,7 @@ impl<B: From<String>> From<Error> for Response<B> {
                 tracing::warn!(%error, "a call or a turn was refused");
                 problem("nothing was stored; see the service's log")
             }
-            Error::MethodError { .. } => {
+            Error::MethodError { .. } | Error::InvalidResult(_) => {
                 tracing::error!(%error, "a call failed");
                 problem("a method failed; see the service's log")
             }

@@ -22,7 +22,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body;
 use leasehold_model::forwarding::KeySource;
 use leasehold_model::{InvalidValue, ShardId};
-use leasehold_rpc::middleware::{MEMBER, PROBE_PATH, SHARD};
+use leasehold_rpc::middleware::{CALL_PATH, MEMBER, PROBE_PATH, PROOF, SHARD};
 use leasehold_rpc::request_key::{EncodedKey, KEY};
 use std::any::Any;
 use std::fmt;
@@ -136,7 +136,9 @@ impl<H: Handler> ShardLayer<H> {
             return Ok(self.shards.noted(NotMine::no_shard(&host.member)).into());
         }
         let patience = if forwarded.is_some() { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
-        let key = match self.keys.iter().find_map(|read| read(&head)) {
+        // A call of an object's method names its key in its body.
+        let is_call = head.method == Method::POST && head.uri.path() == CALL_PATH && head.headers.contains_key(PROOF);
+        let key = match self.keys.iter().filter(|_| !is_call).find_map(|read| read(&head)) {
             Some(Ok(key)) if forwarded.is_some() => Some(gateway_headers::check_routed_by(key, &head)),
             key => key,
         };

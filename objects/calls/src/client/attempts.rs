@@ -1,6 +1,6 @@
 //! One request as the retry policy sees it.
 
-use super::Shared;
+use super::{Posted, Shared, TestNetwork};
 use crate::secret::Secret;
 use crate::wire::{Answer, CONTENT_TYPE, MAX_RESPONSE_BYTES, Request, Response, Wants};
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use leasehold_rpc::middleware::{CALL_PATH, PROOF};
 use leasehold_rpc::tunnel::Body;
 use leasehold_shards::Lease;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,6 +46,7 @@ pub(super) struct Attempts<'a> {
 pub(super) enum Way {
     Here,
     There(Chosen),
+    Test(Arc<dyn TestNetwork>),
 }
 
 impl<'a> Attempts<'a> {
@@ -92,17 +94,24 @@ impl<'a> Attempts<'a> {
         if let Wants::Call { is_repeat, .. } = &mut self.request.wants {
             *is_repeat = self.may_have_run;
         }
-        let (Way::There(chosen), Some(course)) = (way, &mut self.course) else {
+        if matches!(way, Way::Here) {
             let owner = self.client.local.as_ref().expect("only an executor has a lease");
             let late = || Outcome::Unknown(format!("it has not ended within {:?}", deadline.within()));
             return deadline.limit(pin!(owner.execute(self.request.clone()))).await.ok_or_else(late);
-        };
+        }
         let key = match deadline.limit(pin!(self.client.secret.key(self.proof_refused_at.is_some()))).await {
             Some(Ok(key)) => key,
             Some(Err(error)) => return Ok(Err(error)),
             None => return Err(Outcome::Unreachable("the secret could not be read in time".to_owned())),
         };
         let body = Bytes::from(serde_json::to_vec(&self.request).expect("it has no map, and nothing that can fail"));
+        if let Way::Test(network) = way {
+            let posted = deadline.limit(pin!(network.post(self.key, Secret::proof(&key, &body), body))).await;
+            return Box::pin(read(test_response(posted)?, &self.request.id)).await;
+        }
+        let (Way::There(chosen), Some(course)) = (way, &mut self.course) else {
+            unreachable!("a course has chosen it")
+        };
         let request = http::Request::post(CALL_PATH)
             .header(header::CONTENT_TYPE, CONTENT_TYPE)
             .header(header::CONTENT_LENGTH, body.len())
@@ -111,6 +120,17 @@ impl<'a> Attempts<'a> {
             .expect("the path and the headers are ASCII");
         let id = &self.request.id;
         Box::pin(course.attempt((chosen, deadline), request, self.may_have_run, |response| read(response, id))).await
+    }
+}
+
+fn test_response(posted: Option<Posted>) -> Result<http::Response<Body>, Outcome> {
+    match posted {
+        Some(Posted::Answered(status, body)) => {
+            let response = http::Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
+            Ok(response.body(Body::new(Full::new(Bytes::from(body)))).expect("the header is ASCII"))
+        }
+        Some(Posted::NotSent) => Err(Outcome::Unreachable("the test has not sent the request".to_owned())),
+        Some(Posted::Unanswered) | None => Err(Outcome::Unknown("the test has lost the answer".to_owned())),
     }
 }
 
@@ -172,7 +192,8 @@ impl Call for Attempts<'_> {
             return (Target { shard: Some(ShardId(lease.shard())), owner: None, may_burst: true }, Ok(Way::Here));
         }
         let Some(direct) = self.client.direct() else {
-            return (Target::default(), Err(Outcome::Unreachable("the test has not assigned its shard".to_owned())));
+            let unassigned = || Outcome::Unreachable("the test has not assigned its shard".to_owned());
+            return (Target::default(), self.client.test_network.get().cloned().map(Way::Test).ok_or_else(unassigned));
         };
         // A shard that is leaving can still be read.
         let takes_leaving = matches!(self.request.wants, Wants::Call { holds: true, .. } | Wants::Query(_));

@@ -1,6 +1,9 @@
 //! Takes calls, messages and reads to the owner of their object (M1, M2).
 
 mod attempts;
+mod network;
+
+pub use network::{Posted, TestNetwork};
 
 use crate::metrics::Metrics;
 use crate::owner::Owner;
@@ -54,6 +57,7 @@ struct Shared {
     reach: Option<Reach>,
     /// Made at the first request that leaves the process, since it watches the routing table.
     direct: OnceLock<Direct>,
+    test_network: OnceLock<Arc<dyn TestNetwork>>,
     secret: Arc<Secret>,
     /// Each sort has places of its own, so that none can crowd another out.
     calls: Retrier,
@@ -77,7 +81,16 @@ impl Client {
         // A long poll is silent by design, so that says nothing about its owner.
         let polls = RouterSettings { calls_most: MAX_CALLS, waiting_most: MAX_CALLS, ..RouterSettings::default() };
         let polls = Retrier::new("followed and watched objects", &polls);
-        Self(Arc::new(Shared { local, reach, direct: OnceLock::new(), secret, calls, polls, deliveries, metrics }))
+        let (direct, test_network) = Default::default();
+        Self(Arc::new(Shared { local, reach, direct, test_network, secret, calls, polls, deliveries, metrics }))
+    }
+
+    /// For a test: reaches the keys of other executors through `network`.
+    ///
+    /// # Panics
+    /// At the second call.
+    pub fn set_test_network(&self, network: Arc<dyn TestNetwork>) {
+        assert!(self.0.test_network.set(network).is_ok(), "a client has one network");
     }
 
     /// For a process that holds no shards. It reads the secret now, and again at the first call if the database is away.

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 /// One attempt of a call or a message. It ends with [`Calls::ran`](crate::Calls::ran).
+#[derive(Clone)]
 pub struct Run {
     /// Names it there, and in the commit that completes it.
     pub number: u64,
