@@ -2,12 +2,22 @@
 
 use crate::Error;
 use crate::cache::{Cache, InUse};
+use crate::turn::Changes;
 use futures::FutureExt;
 use leasehold_objects_storage::{Change, Due, Ending};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
+
+tokio::task_local! {
+    static IN_CALLBACK: ();
+}
+
+/// Whether an alarm's callback is running this. It holds up a hand-over, as a request that has entered does (M3).
+pub(crate) fn is_running() -> bool {
+    IN_CALLBACK.try_with(|()| ()).is_ok()
+}
 
 /// `callback` is polled only if the alarm is still set.
 pub(crate) async fn run(
@@ -23,7 +33,7 @@ pub(crate) async fn run(
             // While it is in memory, it remembers whether its alarm is set again.
             let object = cache.object(&lease, &id);
             if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
-                let called = AssertUnwindSafe(callback).catch_unwind().await;
+                let called = AssertUnwindSafe(IN_CALLBACK.scope((), callback)).catch_unwind().await;
                 let called = called.unwrap_or_else(|_| Err("it panicked".to_owned()));
                 // A hand-over may be what made it fail.
                 if called.is_ok() || lease.ending().now_or_never().is_none() {
@@ -67,5 +77,6 @@ async fn clear(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<(), Error>
         return Ok(());
     }
     // Only the end of the assignment drops this future, and no turn begins after that.
-    object.commit(&turn, &row, Change::Save { state: None, alarm: Some(None) }, None).await
+    let changes = Changes { change: Change::Save { state: None, alarm: Some(None) }, ..Changes::none() };
+    object.commit(&turn, &row, changes, (None, Vec::new())).await
 }

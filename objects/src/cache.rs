@@ -5,6 +5,7 @@ use crate::metrics::CacheMetrics;
 use crate::object::Object;
 use crate::watch::Pacer;
 use hashlink::LinkedHashMap;
+use leasehold_objects_calls::Calls;
 use leasehold_objects_storage::{ObjectId, Storage};
 use leasehold_shards::Lease;
 use std::collections::BTreeMap;
@@ -54,6 +55,7 @@ impl Slots {
 
 pub(crate) struct Cache {
     pub storage: Arc<Storage>,
+    pub calls: Arc<Calls>,
     pub metrics: CacheMetrics,
     pacer: Pacer,
     bounds: Bounds,
@@ -67,15 +69,15 @@ pub(crate) struct InUse {
 }
 
 impl Cache {
-    pub fn new(storage: Arc<Storage>, metrics: CacheMetrics, bounds: Bounds) -> Self {
-        Self { storage, metrics, pacer: Pacer::start(), bounds, slots: Mutex::default() }
+    pub fn new(storage: Arc<Storage>, calls: Arc<Calls>, metrics: CacheMetrics, bounds: Bounds) -> Self {
+        Self { storage, calls, metrics, pacer: Pacer::start(), bounds, slots: Mutex::default() }
     }
 
     /// The object, loaded or not.
     pub fn object(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> InUse {
         let (mut slots, place) = (lock(&self.slots), (lease.shard(), lease.epoch(), id.clone()));
         slots.idle.remove(&place);
-        let new = || Slot { object: Arc::new(Object::new(&self.storage, lease, id)), users: 0, bytes: 0 };
+        let new = || Slot { object: Arc::new(Object::new(&self.storage, &self.calls, lease, id)), users: 0, bytes: 0 };
         let slot = slots.all.entry(place).or_insert_with(new);
         slot.users += 1;
         InUse { cache: Arc::clone(self), object: Arc::clone(&slot.object) }
@@ -118,6 +120,11 @@ impl Cache {
 }
 
 impl InUse {
+    /// The object, for use while this keeps it in the cache.
+    pub fn shared(&self) -> Arc<Object> {
+        Arc::clone(&self.object)
+    }
+
     pub fn pacer(&self) -> &Pacer {
         &self.cache.pacer
     }

@@ -20,7 +20,7 @@ pub fn connect(store: impl Into<String>) -> Options {
 #[derive(Clone)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Options {
-    settings: Settings,
+    pub(crate) settings: Settings,
     cache: Bounds,
 }
 

@@ -21,36 +21,55 @@
 //! | apply a request once | [`Objects::once`] |
 //! | read it, or follow its changes | [`Objects::read`], [`Objects::watch`] |
 //! | be called at a time | [`Turn::set_alarm`], [`Objects::on_alarm`] |
+//! | define methods, and serve them | [`Kind`], [`Method`], [`Methods`], [`Store::serve`], [`Store::layer`] |
+//! | call a method from any process | [`Client::call`], [`Client::for_worker`] |
+//! | keep a history, or many small values | [`Turn::log`], [`Turn::map`] |
+//! | read, watch or follow from any process | [`Client::at`] |
+//! | send a message, or set a timer | [`Turn::send`], [`Turn::schedule`] |
 //! | store a type without serde | [`State`] |
 //! | rename a field, or store a new object unchanged | [`KindOptions`] |
 //! | test without a manager or a database | [`testkit`] |
 
 mod alarm;
 mod cache;
+mod client;
 mod codec;
 mod database;
+mod json;
 mod kind_options;
+mod layer;
+mod methods;
 mod metrics;
 mod object;
 mod objects;
+mod page;
 mod records;
+mod runs;
 mod state;
 mod store;
 pub mod testkit;
+mod trace;
 mod turn;
 mod watch;
 
+// The manual's samples are among the tests, and name this crate as a service does.
+#[cfg(test)]
+extern crate self as leasehold_objects;
 #[cfg(test)]
 mod tests;
 
+pub use client::{Appended, Call, Client, Remote, RemoteLog, RemoteMap, Secret, Start};
 pub use database::{Database, Options, connect};
 pub use kind_options::KindOptions;
+pub use layer::{CallLayer, CallService};
 #[doc(inline)]
-pub use leasehold_objects_storage::{Encoded, Error};
+pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
+pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods};
 pub use objects::Objects;
+pub use page::Page;
 pub use records::Outline;
 pub use state::{CodecError, State};
 pub use store::Store;
-pub use turn::Turn;
+pub use turn::{Log, Map, Timer, Turn};
 
 use leasehold_objects_storage::{error, limits, lock};

@@ -1,8 +1,13 @@
 //! One object in memory: its committed row, and the queue of its turns.
 
 use crate::codec::Codec;
+use crate::runs::Batch;
+use crate::turn::Changes;
 use crate::watch::SharedState;
 use crate::{Error, State, error, lock};
+use leasehold_actors::extension::LeaseExt;
+use leasehold_objects_calls::Calls;
+use leasehold_objects_storage::entries::{self, Listing, Range};
 use leasehold_objects_storage::{Change, Commit, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
 use prometheus_client::metrics::gauge::Gauge;
@@ -22,12 +27,18 @@ const WAITED_ENOUGH: f64 = 0.9;
 /// The right to change an object.
 pub(crate) type TurnGuard = OwnedMutexGuard<()>;
 
+/// What a commit stores for its callers: the result of `once` under its key, and the outcome of each run by its number.
+pub(crate) type Answers = (Option<(Arc<str>, Arc<str>)>, Vec<(u64, Arc<str>)>);
+
 pub(crate) struct Object {
     pub lease: Lease,
     pub id: ObjectId,
     /// Whether a turn has set the alarm since it last began to run.
     pub is_alarm_set_again: AtomicBool,
-    storage: Arc<Storage>,
+    pub storage: Arc<Storage>,
+    /// The batch of runs that is last in the queue, if one is.
+    pub last_batch: std::sync::Mutex<Weak<Batch>>,
+    calls: Arc<Calls>,
     /// `None` until it is loaded, and after a commit or a restore that leaves it in doubt.
     row: watch::Sender<Option<Row>>,
     /// Held during a load or a commit, so that a load's answer never replaces a later row.
@@ -38,13 +49,13 @@ pub(crate) struct Object {
     turns: Arc<Mutex<()>>,
     /// When the last turn began, unless it has been logged.
     turn_began: std::sync::Mutex<Option<Instant>>,
-    waiting: AtomicUsize,
+    waiting: Arc<AtomicUsize>,
 }
 
 /// Counts a turn as waiting until it is dropped.
-struct Waiting<'a>(&'a AtomicUsize, &'a Gauge);
+pub(crate) struct Waiting(Arc<AtomicUsize>, Gauge);
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiting {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
         self.1.dec();
@@ -52,19 +63,21 @@ impl Drop for Waiting<'_> {
 }
 
 impl Object {
-    pub fn new(storage: &Arc<Storage>, lease: &Lease, id: &ObjectId) -> Self {
+    pub fn new(storage: &Arc<Storage>, calls: &Arc<Calls>, lease: &Lease, id: &ObjectId) -> Self {
         Self {
             lease: lease.clone(),
             id: id.clone(),
             is_alarm_set_again: AtomicBool::new(false),
             storage: Arc::clone(storage),
+            last_batch: std::sync::Mutex::default(),
+            calls: Arc::clone(calls),
             row: watch::Sender::new(None),
             in_store: Mutex::default(),
             failed_at: std::sync::Mutex::default(),
             shared: std::sync::Mutex::default(),
             turns: Arc::default(),
             turn_began: std::sync::Mutex::default(),
-            waiting: AtomicUsize::new(0),
+            waiting: Arc::default(),
         }
     }
 
@@ -75,12 +88,24 @@ impl Object {
 
     /// K3: waits for the turn, in order of arrival.
     pub async fn take_turn(&self, all_waiting: &Gauge) -> Result<TurnGuard, Error> {
+        let _waiting = self.count_waiting(all_waiting)?;
+        *lock(&self.last_batch) = Weak::new();
+        self.wait_for_turn().await
+    }
+
+    /// Admits one more turn or run to the queue.
+    pub fn count_waiting(&self, all_waiting: &Gauge) -> Result<Waiting, Error> {
         let ahead = self.waiting.fetch_add(1, Ordering::Relaxed);
         all_waiting.inc();
-        let _waiting = Waiting(&self.waiting, all_waiting);
+        let waiting = Waiting(Arc::clone(&self.waiting), all_waiting.clone());
         if ahead >= MAX_WAITING_TURNS {
             return Err(Error::Overloaded(self.about(format!("{MAX_WAITING_TURNS} turns wait already; try again"))));
         }
+        Ok(waiting)
+    }
+
+    /// The first poll takes a place in the queue.
+    pub async fn wait_for_turn(&self) -> Result<TurnGuard, Error> {
         if self.turns.try_lock().is_err() {
             self.log_long_turn();
         }
@@ -93,6 +118,24 @@ impl Object {
         }
         *lock(&self.turn_began) = Some(Instant::now());
         Ok(turn)
+    }
+
+    /// Runs a block or an async method. It is dropped at half the grace of a hand-over, and when the lease ends.
+    pub async fn until_cancelled<T>(&self, turn: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.lease.half_the_grace() => Err(self.outlasted("half the grace of a hand-over")),
+            value = self.lease.guard(turn) => self.check_lease().and(value.map_err(|_| self.outlasted("the lease"))),
+        }
+    }
+
+    /// K2: a turn that has outlived its lease counts for nothing, also if it has changed nothing.
+    pub fn check_lease(&self) -> Result<(), Error> {
+        if self.lease.valid_for().is_zero() { Err(self.outlasted("the lease")) } else { Ok(()) }
+    }
+
+    fn outlasted(&self, what: &str) -> Error {
+        Error::TurnCancelled(self.about(format!("the turn outlasted {what}, and stored nothing")))
     }
 
     fn log_long_turn(&self) {
@@ -111,6 +154,11 @@ impl Object {
     /// The result that is stored under `idempotency_key`.
     pub async fn result(&self, idempotency_key: &str) -> Result<Option<Arc<str>>, Error> {
         self.noted(self.storage.result(&self.lease, &self.id, idempotency_key, self.storage.deadline()).await)
+    }
+
+    /// The entries of `range`, as they are after a turn's own `changes`.
+    pub async fn entries(&self, range: &Range, changes: &entries::Changes) -> Result<Listing, Error> {
+        self.noted(self.storage.entries((&self.lease, &self.id), range, changes, self.storage.deadline()).await)
     }
 
     /// The committed row.
@@ -155,19 +203,25 @@ impl Object {
         self.row.subscribe()
     }
 
-    /// K4: stores a change of `row`, and only then shows it. Run it to its end.
-    pub async fn commit(
-        &self,
-        turn: &TurnGuard,
-        row: &Row,
-        change: Change,
-        result: Option<(Arc<str>, Arc<str>)>,
-    ) -> Result<(), Error> {
-        let commit = Commit { id: self.id.clone(), version: row.version, change, result, effects: None };
+    /// K4: stores changes of `row`, if there is anything to store, and only then shows them. Run it to its end.
+    pub async fn commit(&self, turn: &TurnGuard, row: &Row, changes: Changes, answers: Answers) -> Result<(), Error> {
+        let (is_alarm_set, (result, runs)) = (changes.is_alarm_set, answers);
+        let committed = if changes.is_empty() && result.is_none() && runs.is_empty() {
+            Ok(())
+        } else {
+            let commit = Commit { result, ..Commit::new(self.id.clone(), row.version, changes.change) };
+            self.store(turn, row, self.calls.prepare(commit, changes.draft.into_stored(), runs)?).await
+        };
+        let may_be_stored = matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_)));
+        self.is_alarm_set_again.fetch_or(is_alarm_set && may_be_stored, Ordering::Relaxed);
+        committed
+    }
+
+    async fn store(&self, turn: &TurnGuard, row: &Row, commit: Commit) -> Result<(), Error> {
         let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
-        let outcome = self.noted(self.storage.commit(&self.lease, &commit, deadline).await);
+        let outcome = self.noted(self.calls.commit(&self.lease, &commit, deadline).await);
         match outcome {
-            Ok(()) if commit.change != Change::Keep => drop(self.row.send_replace(Some(commit.change.applied_to(row)))),
+            Ok(()) if commit.change != Change::Keep => drop(self.row.send_replace(Some(commit.applied_to(row)))),
             Err(Error::OutcomeUnknown(_) | Error::VersionConflict(_)) => self.unload(turn),
             Ok(()) | Err(_) => {}
         }

@@ -4,18 +4,22 @@ use crate::cache::{Cache, InUse};
 use crate::codec::Codec;
 use crate::metrics::TurnCounters;
 use crate::turn::{Current, while_served};
-use crate::{Encoded, Error, KindOptions, State, Store, Turn, alarm, limits, watch};
+use crate::{Encoded, Error, KindOptions, State, Turn, alarm, limits, watch};
 use futures::{FutureExt, Stream};
 use leasehold_objects_storage::{AnyShards, Due, ObjectId, system_time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::any::TypeId;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-pub(crate) struct Kind {
+/// A kind, as this process has declared it.
+pub(crate) struct Declared {
+    /// The type of its state.
+    pub state: TypeId,
     name: Arc<str>,
     pub cache: Arc<Cache>,
     pub codec: Codec,
@@ -23,7 +27,19 @@ pub(crate) struct Kind {
     has_callback: AtomicBool,
 }
 
-impl Kind {
+impl Declared {
+    pub fn new<T: State>(cache: &Arc<Cache>, name: &str, options: KindOptions) -> Self {
+        let (name, codec, state) = (Arc::from(name), Codec::new(options), TypeId::of::<T>());
+        Self {
+            state,
+            turns: cache.metrics.turns(&name),
+            name,
+            codec,
+            cache: Arc::clone(cache),
+            has_callback: false.into(),
+        }
+    }
+
     /// The object of `key`, if its shard is served here.
     pub fn find(&self, shards: &AnyShards, key: &str, idempotency_key: Option<&str>) -> Result<InUse, Error> {
         let id = ObjectId { kind: self.name.clone(), key: key.into() };
@@ -37,21 +53,13 @@ impl Kind {
 /// A key has 1 to 1,024 bytes and no NUL character.
 pub struct Objects<T> {
     shards: AnyShards,
-    kind: Arc<Kind>,
+    kind: Arc<Declared>,
     state: PhantomData<fn() -> T>,
 }
 
 impl<T: State> Objects<T> {
-    pub(crate) fn new(Store { shards, cache, .. }: &Store, kind: &str, options: KindOptions) -> Self {
-        let (name, codec) = (Arc::from(kind), Codec::new(options));
-        let kind = Kind {
-            turns: cache.metrics.turns(&name),
-            name,
-            codec,
-            cache: Arc::clone(cache),
-            has_callback: false.into(),
-        };
-        Self { shards: shards.clone(), kind: Arc::new(kind), state: PhantomData }
+    pub(crate) fn new(shards: &AnyShards, kind: Arc<Declared>) -> Self {
+        Self { shards: shards.clone(), kind, state: PhantomData }
     }
 
     /// Runs `block` as the next turn of `key`. If it returns `Ok`, its changes are stored before this returns.

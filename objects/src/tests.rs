@@ -1,6 +1,10 @@
 //! What only Rust's API and its testkit have. `tests/objects` has the rules that all languages share.
 
+mod calls;
 mod crashes;
+mod faults;
+#[path = "../../tests/objects/manual.rs"]
+mod manual;
 
 use crate::testkit::TestStore;
 use crate::{Error, Objects, State};

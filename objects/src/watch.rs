@@ -13,7 +13,7 @@ use tokio::time::sleep;
 /// How long a watcher waits before it loads its object again.
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 /// If an object has more watchers, they get each change one after the other.
-const MAX_UNPACED: usize = 16;
+pub(crate) const MAX_UNPACED: usize = 16;
 
 /// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. It waits for none.
 pub(crate) struct Pacer {
@@ -35,7 +35,7 @@ impl Pacer {
         Self { waiting }
     }
 
-    async fn wait(&self) {
+    pub async fn wait(&self) {
         let (wake, woken) = oneshot::channel();
         // Both fail only when the runtime ends.
         self.waiting.send(wake).ok();

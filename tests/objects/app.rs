@@ -1,20 +1,23 @@
 //! The Rust twin of app.py, which describes the interface.
 
 mod profiles;
+mod rooms;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::{get, post};
 use axum::serve::ListenerExt;
 use axum::{Json, Router, body::Body, http::StatusCode, response::Result};
 use futures::StreamExt;
-use leasehold_objects::{CodecError, Encoded, Error, Objects, Options, Turn};
-use leasehold_shards::Shards;
+use leasehold_objects::{Client, CodecError, Encoded, Error, Objects, Options, Secret, Turn};
+use leasehold_shards::{Builder, Shards};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
+use tokio::net::TcpListener;
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Given {
     managers: String,
     name: String,
@@ -27,6 +30,10 @@ struct Given {
     cache_idle: Option<f64>,
     max_alarms: Option<u32>,
     release: Option<u8>,
+    via: Option<String>,
+    advertise: Option<String>,
+    worker: bool,
+    secret_file: Option<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -160,19 +167,18 @@ async fn metrics(State(shards): State<Shards<()>>) -> String {
     shards.metrics()
 }
 
-#[tokio::main]
-async fn main() -> Result<(), CodecError> {
-    let given: Given = serde_json::from_str(&std::env::args().nth(1).ok_or("usage: objects-app JSON")?)?;
-    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
-    let mut options = leasehold_objects::connect(given.store);
-    options = given.namespace.into_iter().fold(options, Options::namespace);
+fn database(given: &Given) -> Options {
+    let mut options = leasehold_objects::connect(&given.store);
+    options = given.namespace.iter().fold(options, Options::namespace);
     options = given.store_timeout.map(Duration::from_secs_f64).into_iter().fold(options, Options::store_timeout);
     options = given.cache_objects.into_iter().fold(options, Options::cache_objects);
     options = given.cache_bytes.into_iter().fold(options, Options::cache_bytes);
-    let database = given.cache_idle.map(Duration::from_secs_f64).into_iter().fold(options, Options::cache_idle).await?;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-    let address = listener.local_addr()?;
-    let member = leasehold_shards::join(given.managers).name(given.name).address(address).service("objects");
+    given.cache_idle.map(Duration::from_secs_f64).into_iter().fold(options, Options::cache_idle)
+}
+
+async fn executor(given: Given, member: Builder, address: String) -> Result<Router, CodecError> {
+    let (database, release) = (database(&given).await?, given.release.unwrap_or(1));
+    let member = member.name(given.name).address(given.advertise.unwrap_or(address)).service("objects");
     let shards = member.grace(Duration::from_secs_f64(given.grace)).start(()).await?;
     let store = database.start(&shards).await?;
     let counters: Counters = store.objects("counter")?;
@@ -182,10 +188,28 @@ async fn main() -> Result<(), CodecError> {
         .route("/read", post(read))
         .route("/watch", post(watch))
         .route("/blob", post(blob).with_state(store.objects("blob")?))
-        .route("/profile", profiles::route(&store, given.release.unwrap_or(1))?)
+        .route("/profile", profiles::route(&store, release)?)
         .route("/held", get(held).with_state(shards.clone()))
-        .route("/metrics", get(metrics).with_state(shards.clone()));
-    let routes = routes.layer(DefaultBodyLimit::disable()).layer(shards.layer()).with_state(counters);
+        .route("/metrics", get(metrics).with_state(shards.clone()))
+        .with_state(counters)
+        .merge(rooms::serve(&store, &shards, release)?);
+    Ok(routes.layer(store.layer()).layer(shards.layer()))
+}
+
+#[tokio::main]
+async fn main() -> Result<(), CodecError> {
+    let given: Given = serde_json::from_str(&std::env::args().nth(1).ok_or("usage: objects-app JSON")?)?;
+    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let member = given.via.iter().fold(leasehold_shards::join(&given.managers), Builder::via);
+    let routes = if given.worker {
+        let secret = given.secret_file.as_ref().map_or_else(|| Secret::store(database(&given)), Secret::file);
+        rooms::routes(Client::for_worker(member, secret).await?, None)
+    } else {
+        executor(given, member, address.to_string()).await?
+    };
     println!("event joined {address}");
-    Ok(axum::serve(listener.tap_io(|socket| drop(socket.set_nodelay(true))), routes).await?)
+    let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
+    Ok(axum::serve(listener, routes.layer(DefaultBodyLimit::disable())).await?)
 }

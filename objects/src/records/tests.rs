@@ -1,5 +1,6 @@
 //! Serde's ways to spell a record, through real turns. `tests/objects` rolls fields out and back between processes.
 
+use crate::objects::Declared;
 use crate::testkit::TestStore;
 use crate::{CodecError, Encoded, Error, KindOptions, Objects, State};
 use leasehold_shards::testkit::TestShards;
@@ -42,7 +43,8 @@ impl<T: State> Bench<T> {
         let logging = tracing::subscriber::set_default(logging.finish());
         cluster.assign(0).await.unwrap();
         let test = TestStore::start(&cluster.shards()).await;
-        let (typed, text) = (Objects::new(test.store(), "order", options), test.store().objects("order").unwrap());
+        let (store, text) = (test.store(), test.store().objects("order").unwrap());
+        let typed = Objects::new(&store.shards, Declared::new::<T>(&store.cache, "order", options).into());
         Self { typed, text, log, _running: (cluster, logging) }
     }
 

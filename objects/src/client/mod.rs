@@ -1,0 +1,109 @@
+//! Calls and reads any object of the cluster, from an executor or a worker (M1, M7).
+
+mod call;
+mod feeds;
+mod follow;
+mod remote;
+mod watch;
+
+pub use call::Call;
+pub use follow::{Appended, Start};
+pub use remote::{Remote, RemoteLog, RemoteMap};
+
+use crate::{Args, Error, Kind, Method, Options};
+use feeds::Feeds;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use leasehold_actors::extension::BuilderExt;
+use leasehold_objects_calls::{self as calls, SecretSource};
+use leasehold_objects_storage::AnyShards;
+use leasehold_shards::Builder;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Calls and reads any object, wherever its shard is. Cheap to clone; use it as your web framework's state.
+///
+/// An executor gets one from [`Store::client`](crate::Store::client), and any other process from [`Client::for_worker`].
+#[derive(Clone)]
+pub struct Client {
+    calls: calls::Client,
+    /// `None` in a worker.
+    shards: Option<AnyShards>,
+    feeds: Arc<Feeds>,
+}
+
+/// Where a worker finds the secret of the namespace, which each of its requests must prove.
+#[derive(Debug, Clone)]
+pub struct Secret(Source);
+
+#[derive(Debug, Clone)]
+enum Source {
+    Store(Options),
+    File(PathBuf),
+}
+
+impl Secret {
+    /// In the database of the objects: `Secret::store(connect("postgres://..."))`. The worker reads nothing else there.
+    #[must_use]
+    pub const fn store(database: Options) -> Self {
+        Self(Source::Store(database))
+    }
+
+    /// In a file that has what `shard-manager objects secret` prints.
+    pub fn file(path: impl Into<PathBuf>) -> Self {
+        Self(Source::File(path.into()))
+    }
+}
+
+impl Client {
+    pub(crate) fn new(calls: calls::Client, shards: Option<AnyShards>) -> Self {
+        Self { calls, shards, feeds: Arc::new(Feeds::start()) }
+    }
+
+    /// For a process that holds no shards. It does not join, and waits for no manager: each call does, until its timeout.
+    ///
+    /// Of `cluster`, only the options count that say how to reach it.
+    ///
+    /// ```no_run
+    /// # use leasehold_objects::{Client, Error, Secret};
+    /// # async fn run() -> Result<(), Error> {
+    /// let client = Client::for_worker(leasehold_shards::join("m1:7470"), Secret::file("/run/secrets/objects")).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// An option is wrong, or the secret cannot be read. A database that is away is asked again at the first call.
+    pub async fn for_worker(cluster: Builder, secret: Secret) -> Result<Self, Error> {
+        let secret = match secret.0 {
+            Source::Store(database) => SecretSource::Store(database.settings),
+            Source::File(path) => SecretSource::File(path),
+        };
+        let reach = cluster.reach().map_err(Error::InvalidField)?;
+        Ok(Self::new(calls::Client::for_worker(reach, secret).await?, None))
+    }
+
+    /// Runs `method` on the object `key`, once, through moves and crashes. Await the result.
+    pub fn call<T, A: Args, R>(&self, method: Method<T, A, R>, key: &str, args: A) -> Call<R> {
+        Call::new(self, method.kind().object(key), method.name(), method.encode_args(&args))
+    }
+
+    /// One object, to read, watch or follow through its owner. That takes no turn, and holds no shard.
+    pub fn at<T>(&self, kind: Kind<T>, key: &str) -> Remote<T> {
+        Remote::new(self, kind, key)
+    }
+
+    /// Waits until the executor has left the cluster.
+    fn left(&self) -> BoxFuture<'static, ()> {
+        self.shards.as_ref().map_or_else(|| std::future::pending().boxed(), |shards| shards.left())
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("is_worker", &self.shards.is_none()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,173 @@
+//! One object, as any process sees it through its owner (M7).
+
+use super::feeds::{Asker, unexpected};
+use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Start, follow, watch};
+use crate::codec::Codec;
+use crate::page::{Named, only};
+use crate::{Encoded, Error, Kind, Page, State};
+use futures::{Stream, StreamExt};
+use leasehold_objects_calls::{Answer, Query};
+use leasehold_objects_storage::ObjectId;
+use leasehold_objects_storage::entries::{Listing, Position, Range};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+/// An object whose state is `T`, wherever its shard is. See [`Client::at`]. All that it reads is committed.
+///
+/// # Errors
+/// [`Error::Unreachable`] if no owner has answered in time, [`Error::InvalidField`] for a bad key, name or limit, and
+/// [`Error::InvalidState`] for what cannot be decoded.
+#[must_use]
+pub struct Remote<T> {
+    client: Client,
+    asker: Asker,
+    kind: Kind<T>,
+}
+
+impl<T> Remote<T> {
+    pub(super) fn new(client: &Client, kind: Kind<T>, key: &str) -> Self {
+        let asker = Asker { calls: client.calls.clone(), object: kind.object(key), timeout: DEFAULT_TIMEOUT };
+        Self { client: client.clone(), asker, kind }
+    }
+
+    /// How long each read or call may take, 1 ms to 1 h. Default: 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.asker.timeout = timeout;
+        self
+    }
+
+    /// Its log with this name, whose entries are `V`.
+    pub fn log<V>(&self, name: &str) -> RemoteLog<V> {
+        RemoteLog(self.entries(true, name), PhantomData)
+    }
+
+    /// Its map with this name.
+    pub fn map<V>(&self, name: &str) -> RemoteMap<V> {
+        RemoteMap(self.entries(false, name), PhantomData)
+    }
+
+    /// Calls a method that has no definition here, with plain JSON.
+    pub fn call(&self, method: &str, args: &[Value]) -> Call<Value> {
+        let args = serde_json::to_string(args).map_err(|why| Error::InvalidArgument(format!("args: {why}")));
+        Call::new(&self.client, self.asker.object.clone(), method, args.map(Into::into)).timeout(self.asker.timeout)
+    }
+
+    fn entries(&self, is_log: bool, name: &str) -> Entries {
+        let named = Named::new(&self.asker.object, is_log, name);
+        Entries { client: self.client.clone(), asker: self.asker.clone(), named }
+    }
+}
+
+impl<T: State> Remote<T> {
+    /// The state, or the initial one if the object has no row.
+    pub async fn read(&self) -> Result<T, Error> {
+        let (_, state) = watch::read(self.asker.ask(Query::State { seen: None }).await?)?;
+        self.decoder()(state.as_ref())
+    }
+
+    /// The state, now and after each commit, also through moves and crashes. The stream skips states if it is read slowly.
+    /// It ends after an error, and when this executor leaves the cluster.
+    pub async fn watch(&self) -> Result<impl Stream<Item = Result<T, Error>> + Send + Unpin + use<T>, Error> {
+        let states = watch::watch(&self.client.feeds, &self.asker, self.decoder()).await?;
+        Ok(states.take_until(self.client.left()).boxed())
+    }
+
+    fn decoder(&self) -> impl Fn(Option<&Encoded>) -> Result<T, Error> + Send + Sync + use<T> {
+        let (codec, ObjectId { kind, key }) = (Codec::new((self.kind.options)()), self.asker.object.clone());
+        move |state| {
+            let decoded = state.map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
+            decoded.map_err(|why| Error::InvalidState(format!("{kind} {key:?}: state: it cannot be decoded: {why}")))
+        }
+    }
+}
+
+struct Entries {
+    client: Client,
+    asker: Asker,
+    named: Named,
+}
+
+impl Entries {
+    async fn read(&self, range: Range) -> Result<Listing, Error> {
+        let range = self.named.within(range);
+        range.checked()?;
+        let Answer::Entries(listing) = self.asker.ask(Query::Page(range)).await? else { return Err(unexpected()) };
+        Ok(listing)
+    }
+}
+
+/// A log of a [`Remote`] object.
+#[must_use]
+pub struct RemoteLog<V>(Entries, PhantomData<fn() -> V>);
+
+impl<V: DeserializeOwned> RemoteLog<V> {
+    /// The entry with this number.
+    pub async fn get(&self, number: u64) -> Result<Option<V>, Error> {
+        self.0.named.first(&self.0.read(only(Position::Number(number))).await?)
+    }
+
+    /// Some entries, each with its number.
+    pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
+        self.0.named.numbered(&self.0.read(page.range()).await?)
+    }
+
+    /// Each entry that is appended, once and in order, through moves and crashes. It gets no edits. The followers in one
+    /// process share their requests. The stream ends after an error, and when this executor leaves the cluster.
+    ///
+    /// # Errors
+    /// Here or from the stream, [`Error::CursorLost`]: the object was deleted, or what the follower has missed was trimmed.
+    /// Once this has returned, the stream waits for an owner for as long as it takes.
+    pub async fn follow(
+        &self,
+        start: Start,
+    ) -> Result<impl Stream<Item = Result<Appended<V>, Error>> + Send + Unpin + use<V>, Error>
+    where
+        V: Send + Sync + 'static,
+    {
+        let Entries { client, asker, named } = &self.0;
+        Ok(follow::follow(&client.feeds, asker, named, start).await?.take_until(client.left()).boxed())
+    }
+}
+
+/// A map of a [`Remote`] object.
+#[must_use]
+pub struct RemoteMap<V>(Entries, PhantomData<fn() -> V>);
+
+impl<V: DeserializeOwned> RemoteMap<V> {
+    /// The entry with this key.
+    pub async fn get(&self, key: &str) -> Result<Option<V>, Error> {
+        self.0.named.first(&self.0.read(only(Position::Key(key.into()))).await?)
+    }
+
+    /// Some entries, each with its key.
+    pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
+        self.0.named.keyed(&self.0.read(page.range()).await?)
+    }
+}
+
+impl<T> Clone for Remote<T> {
+    fn clone(&self) -> Self {
+        Self { client: self.client.clone(), asker: self.asker.clone(), kind: self.kind }
+    }
+}
+
+impl<T> fmt::Debug for Remote<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Remote").field(&self.asker.object).finish()
+    }
+}
+
+impl<V> fmt::Debug for RemoteLog<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RemoteLog").field(&self.0.named).finish()
+    }
+}
+
+impl<V> fmt::Debug for RemoteMap<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RemoteMap").field(&self.0.named).finish()
+    }
+}

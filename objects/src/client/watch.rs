@@ -1,0 +1,66 @@
+//! The watchers of an object in another process share one loop of reads (M7).
+
+use super::feeds::{Asker, Feeds, spawn, unexpected};
+use crate::{Encoded, Error};
+use futures::future::RemoteHandle;
+use futures::{Stream, stream};
+use leasehold_objects_calls::{Answer, Query};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The owner's last answer, which is `None` before the first. No other follows an error.
+type Latest = Option<Result<Option<Encoded>, Error>>;
+
+struct StateFeed {
+    latest: watch::Sender<Latest>,
+    _reads: RemoteHandle<()>,
+}
+
+impl StateFeed {
+    fn start(asker: Asker) -> Self {
+        let latest = watch::Sender::new(None);
+        let own = latest.clone();
+        let reads = async move {
+            let Err(error) = keep_reading(&asker, &own).await;
+            own.send_replace(Some(Err(error)));
+        };
+        Self { latest, _reads: spawn(reads) }
+    }
+}
+
+async fn keep_reading(asker: &Asker, latest: &watch::Sender<Latest>) -> Result<std::convert::Infallible, Error> {
+    let (mut answer, mut seen) = (asker.ask(Query::State { seen: None }).await?, None);
+    loop {
+        let (tag, state) = read(answer)?;
+        if seen.replace(tag) != seen {
+            latest.send_replace(Some(Ok(state)));
+        }
+        answer = asker.insist(&Query::State { seen: seen.clone() }).await?;
+    }
+}
+
+/// The tag and the state of an answer.
+pub(super) fn read(answer: Answer) -> Result<(String, Option<Encoded>), Error> {
+    let Answer::State(state) = answer else { return Err(unexpected()) };
+    state.encoded().map(|encoded| (state.tag, encoded))
+}
+
+/// What `view` makes of the state, now and after each change. It fails if the first read does.
+pub(super) async fn watch<T, D: Fn(Option<&Encoded>) -> Result<T, Error>>(
+    feeds: &Arc<Feeds>,
+    asker: &Asker,
+    view: D,
+) -> Result<impl Stream<Item = Result<T, Error>> + use<T, D>, Error> {
+    let is_usable = |feed: &StateFeed| !matches!(*feed.latest.borrow(), Some(Err(_)));
+    let feed = feeds.join((&asker.object, None), is_usable, || StateFeed::start(asker.clone()));
+    let mut latest = feed.latest.subscribe();
+    let first = latest.wait_for(Option::is_some).await.expect("the feed is a sender").clone();
+    first.transpose()?;
+    latest.mark_changed();
+    Ok(stream::try_unfold((feed, latest, view), |(feed, mut latest, view)| async move {
+        latest.changed().await.expect("the feed is a sender");
+        feed.pace().await;
+        let state = latest.borrow_and_update().clone().transpose()?.flatten();
+        Ok(Some((view(state.as_ref())?, (feed, latest, view))))
+    }))
+}

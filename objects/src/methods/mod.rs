@@ -1,0 +1,179 @@
+//! Methods: their definitions, their handlers, and the list of both that a service serves (M1).
+
+mod args;
+mod definition;
+mod error;
+mod handler;
+
+pub use args::Args;
+pub use definition::{Kind, Method};
+pub use error::{MethodError, MethodResult};
+pub use handler::{AsyncHandler, Handler};
+
+use crate::objects::Declared;
+use crate::turn::{Base, Changes, IN_TURN};
+use crate::{Error, State, Store, Turn, json, limits};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+/// The result of a method as JSON text, with what it has changed.
+pub(crate) type Attempt = MethodResult<(String, Changes)>;
+
+/// A handler with its arguments.
+pub(crate) enum Bound {
+    Plain(Box<dyn FnOnce(Base) -> Attempt + Send>),
+    Async(Box<dyn FnOnce(Base) -> BoxFuture<'static, Attempt> + Send>),
+}
+
+/// Decodes the arguments of one run.
+type Bind = Box<dyn Fn(&str) -> Result<Bound, Error> + Send + Sync>;
+type Declare = Box<dyn FnOnce(&Store) -> Result<Arc<Declared>, Error> + Send>;
+
+/// A method that is served.
+pub(crate) struct Served {
+    pub kind: Arc<Declared>,
+    pub bind: Bind,
+}
+
+/// By kind, and then by name.
+pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served>>>;
+
+/// The handlers of a service's methods, for [`Store::serve`]. Every executor must serve the same ones.
+///
+/// ```
+/// use leasehold_objects::{Kind, Method, MethodResult, Methods, Page, Turn};
+///
+/// const ROOMS: Kind<()> = Kind::new("room");
+/// const SAY: Method<(), (String,), u64> = ROOMS.method("say");
+/// const TRIM: Method<(), (), usize> = ROOMS.method("trim");
+///
+/// fn say(room: &mut Turn<()>, text: String) -> MethodResult<u64> {
+///     Ok(room.log("chat").append(&text)?)
+/// }
+///
+/// async fn trim(room: &mut Turn<()>) -> MethodResult<usize> {
+///     Ok(room.log::<String>("chat").delete_range(Page::first(1000)).await?)
+/// }
+///
+/// let methods = Methods::new().method(SAY, say).async_method(TRIM, trim);
+/// ```
+#[derive(Default)]
+#[must_use]
+pub struct Methods(Vec<((&'static str, &'static str), Declare, Bind)>);
+
+impl Methods {
+    /// None yet.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a plain handler: `fn(&mut Turn<T>, arguments...) -> MethodResult<R>`. It must not block.
+    ///
+    /// Plain methods that wait for one key share a commit. If that is refused, each runs again alone.
+    pub fn method<T: State, A: Args, R>(self, method: Method<T, A, R>, handler: impl Handler<T, A, R>) -> Self
+    where
+        R: Serialize + DeserializeOwned + 'static,
+    {
+        let handler = Arc::new(handler);
+        self.add(method, move |args| {
+            let handler = Arc::clone(&handler);
+            let attempt = move |base| {
+                let (mut turn, before) = Turn::begin(base)?;
+                let result = IN_TURN.sync_scope((), || handler.call(&mut turn, args))?;
+                returned(method, &result, turn.end(&before)?)
+            };
+            Bound::Plain(Box::new(|base| {
+                catch_unwind(AssertUnwindSafe(|| attempt(base))).unwrap_or_else(|why| Err(MethodError::panic(&*why)))
+            }))
+        })
+    }
+
+    /// Adds a handler that may wait, and so may read entries: `async fn(&mut Turn<T>, arguments...) -> MethodResult<R>`.
+    ///
+    /// It has a commit of its own. It is dropped at half the grace of a hand-over, and when the lease ends.
+    pub fn async_method<T: State, A: Args, R, H>(self, method: Method<T, A, R>, handler: H) -> Self
+    where
+        R: Serialize + DeserializeOwned + 'static,
+        H: for<'a> AsyncHandler<'a, T, (), A, R>,
+    {
+        self.add_async(method, (), handler)
+    }
+
+    /// Like [`async_method`](Self::async_method), and the handler gets a clone of `context` before its arguments.
+    pub fn async_method_with<T: State, A: Args, R, C, H>(self, method: Method<T, A, R>, context: C, handler: H) -> Self
+    where
+        R: Serialize + DeserializeOwned + 'static,
+        C: Clone + Send + Sync + 'static,
+        H: for<'a> AsyncHandler<'a, T, (C,), A, R>,
+    {
+        self.add_async(method, (context,), handler)
+    }
+
+    /// Adds the methods of another module.
+    pub fn merge(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
+    }
+
+    fn add_async<T: State, A: Args, R, C, H>(self, method: Method<T, A, R>, context: C, handler: H) -> Self
+    where
+        R: Serialize + DeserializeOwned + 'static,
+        C: Clone + Send + Sync + 'static,
+        H: for<'a> AsyncHandler<'a, T, C, A, R>,
+    {
+        let shared = Arc::new((handler, context));
+        self.add(method, move |args| {
+            let shared = Arc::clone(&shared);
+            Bound::Async(Box::new(move |base| {
+                let attempt = async move {
+                    let (mut turn, before) = Turn::begin(base)?;
+                    let result = shared.0.call(&mut turn, shared.1.clone(), args).await?;
+                    returned(method, &result, turn.end(&before)?)
+                };
+                let caught = AssertUnwindSafe(IN_TURN.scope((), attempt)).catch_unwind();
+                caught.map(|ended| ended.unwrap_or_else(|why| Err(MethodError::panic(&*why)))).boxed()
+            }))
+        })
+    }
+
+    fn add<T: State, A: Args, R: 'static>(
+        mut self,
+        method: Method<T, A, R>,
+        bind: impl Fn(A) -> Bound + Send + Sync + 'static,
+    ) -> Self {
+        let declare = Box::new(move |store: &Store| store.declared(method.kind()));
+        let bind = Box::new(move |args: &str| method.decode_args(args).map(&bind));
+        self.0.push(((method.kind().name(), method.name()), declare, bind));
+        self
+    }
+
+    /// Declares their kinds in `store`.
+    pub(crate) fn into_table(self, store: &Store) -> Result<Table, Error> {
+        let mut table = Table::new();
+        for ((kind, name), declare, bind) in self.0 {
+            limits::check_name("method", name)?;
+            let served = Arc::new(Served { kind: declare(store)?, bind });
+            if table.entry(kind).or_default().insert(name, served).is_some() {
+                return Err(Error::InvalidField(format!("method: {kind}.{name} has two handlers")));
+            }
+        }
+        Ok(table)
+    }
+}
+
+fn returned<T, A, R: Serialize + DeserializeOwned>(method: Method<T, A, R>, result: &R, changes: Changes) -> Attempt {
+    let text = json::encode(result).map_err(|why| Error::InvalidState(format!("{method}: result: {why}")))?;
+    Ok((text, changes))
+}
+
+impl fmt::Debug for Methods {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|((kind, name), ..)| format!("{kind}.{name}"))).finish()
+    }
+}

@@ -1,0 +1,131 @@
+//! Which entries a reader wants, and their decoding, for turns and for other processes alike.
+
+use crate::Error;
+use leasehold_objects_storage::ObjectId;
+use leasehold_objects_storage::entries::{Collection, Listing, Position, Range};
+use serde::de::DeserializeOwned;
+use std::fmt::Display;
+
+/// A part of a log, by numbers (`P` is `u64`), or of a map, by keys (`&str`). Keys are in the order of their bytes.
+///
+/// A page ends at about 4 MiB, so it may be short. It is empty only at the end.
+///
+/// ```
+/// # use leasehold_objects::Page;
+/// let newest: Page<u64> = Page::last(50);
+/// let older = Page::last(50).before(951);
+/// let names = Page::first(100).after("ann");
+/// ```
+#[derive(Debug, Clone, Copy)]
+#[must_use]
+pub struct Page<P> {
+    after: Option<P>,
+    before: Option<P>,
+    limit: u32,
+    reverse: bool,
+}
+
+impl<P> Page<P> {
+    /// So many entries from the start, 1 to 1,000. `delete_range` takes up to 10,000.
+    pub const fn first(limit: u32) -> Self {
+        Self { after: None, before: None, limit, reverse: false }
+    }
+
+    /// So many from the end. The last comes first.
+    pub const fn last(limit: u32) -> Self {
+        Self { after: None, before: None, limit, reverse: true }
+    }
+
+    /// Only entries above this number or key. `None` is no bound.
+    pub fn after(self, bound: impl Into<Option<P>>) -> Self {
+        Self { after: bound.into(), ..self }
+    }
+
+    /// Only entries below it.
+    pub fn before(self, bound: impl Into<Option<P>>) -> Self {
+        Self { before: bound.into(), ..self }
+    }
+
+    fn range_by(self, position: impl Fn(P) -> Position) -> Range {
+        let Self { after, before, limit, reverse } = self;
+        Range { after: after.map(&position), before: before.map(&position), limit, reverse, ..Range::default() }
+    }
+}
+
+impl Page<u64> {
+    pub(crate) fn range(self) -> Range {
+        // No entry has a higher number, and a range takes none.
+        self.range_by(|number| Position::Number(number.min(i64::MAX.cast_unsigned())))
+    }
+}
+
+impl Page<&str> {
+    pub(crate) fn range(self) -> Range {
+        self.range_by(|key| Position::Key(key.into()))
+    }
+}
+
+/// The range of one entry.
+pub(crate) fn only(position: Position) -> Range {
+    Range { only: Some(position), limit: 1, ..Range::default() }
+}
+
+/// One log or map of one object.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Named {
+    pub object: ObjectId,
+    pub of: Collection,
+}
+
+impl Named {
+    pub fn new(object: &ObjectId, is_log: bool, name: &str) -> Self {
+        Self { object: object.clone(), of: Collection { is_log, name: name.into() } }
+    }
+
+    /// `range` in this log or map.
+    pub fn within(&self, range: Range) -> Range {
+        let Collection { is_log, name } = &self.of;
+        Range { log: is_log.then(|| name.clone()), map: (!is_log).then(|| name.clone()), ..range }
+    }
+
+    pub fn invalid(&self, position: &Position, why: impl Display) -> Error {
+        let (ObjectId { kind, key }, name) = (&self.object, &self.of.name);
+        Error::InvalidState(match position {
+            Position::Number(number) => format!("{kind} {key:?}: log {name}[{number}]: {why}"),
+            Position::Key(entry) => format!("{kind} {key:?}: map {name}[{entry:.64?}]: {why}"),
+        })
+    }
+
+    pub fn decode<V: DeserializeOwned>(&self, position: &Position, text: Option<&str>) -> Result<V, Error> {
+        let decoded = serde_json::from_str(text.unwrap_or_default());
+        decoded.map_err(|why| self.invalid(position, format!("it cannot be decoded: {why}")))
+    }
+
+    pub fn first<V: DeserializeOwned>(&self, listing: &Listing) -> Result<Option<V>, Error> {
+        listing.first().map(|(position, text)| self.decode(position, text.as_deref())).transpose()
+    }
+
+    pub fn numbered<V: DeserializeOwned>(&self, listing: &Listing) -> Result<Vec<(u64, V)>, Error> {
+        self.decode_all(listing, |position| if let Position::Number(number) = position { Some(*number) } else { None })
+    }
+
+    pub fn keyed<V: DeserializeOwned>(&self, listing: &Listing) -> Result<Vec<(String, V)>, Error> {
+        self.decode_all(
+            listing,
+            |position| if let Position::Key(key) = position { Some(key.to_string()) } else { None },
+        )
+    }
+
+    fn decode_all<P, V: DeserializeOwned>(
+        &self,
+        listing: &Listing,
+        plain: impl Fn(&Position) -> Option<P>,
+    ) -> Result<Vec<(P, V)>, Error> {
+        let decoded = listing.iter().map(|(position, text)| {
+            let plain =
+                plain(position).ok_or_else(|| self.invalid(position, "the owner has answered another request"))?;
+            Ok((plain, self.decode(position, text.as_deref())?))
+        });
+        decoded.collect()
+    }
+}

@@ -1,0 +1,110 @@
+//! Takes calls and messages into the queues of their keys, and answers each of them once.
+
+mod batch;
+mod pending;
+
+pub(crate) use batch::Batch;
+
+use crate::methods::Table;
+use crate::{Error, lock};
+use futures::FutureExt;
+use leasehold_objects_calls::{Calls, Run, Runner};
+use leasehold_objects_storage::{AnyShards, error};
+use pending::{Ended, Pending};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+/// Hears of each message or timer that has failed. Only the testkit has one.
+pub(crate) type OnFailure = Arc<dyn Fn(String) + Send + Sync>;
+
+/// Runs the methods of one store.
+pub(crate) struct Queues(Arc<Shared>);
+
+struct Shared {
+    shards: AnyShards,
+    calls: Arc<Calls>,
+    methods: Table,
+    /// The batch of each run that has no answer yet.
+    open: Mutex<HashMap<u64, Arc<Batch>>>,
+    on_failure: Option<OnFailure>,
+}
+
+impl Queues {
+    pub fn new(shards: AnyShards, calls: Arc<Calls>, methods: Table, on_failure: Option<OnFailure>) -> Self {
+        Self(Arc::new(Shared { shards, calls, methods, open: Mutex::default(), on_failure }))
+    }
+
+    fn enqueue(&self, run: &Run) -> Result<(), Error> {
+        let (Run { object: id, method, lease, .. }, shared) = (run, &self.0);
+        let Some(served) = shared.methods.get(&*id.kind).and_then(|methods| methods.get(&**method)) else {
+            return Err(Error::UnknownMethod(format!("the owner's release lacks the method {}.{method}", id.kind)));
+        };
+        let enqueue = || {
+            let bound = (served.bind)(&run.args)?;
+            let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
+            if (is_leaving && !run.holds) || shared.shards.enter_leaving(lease.shard()).is_err() {
+                return Err(not_here());
+            }
+            let cache = &served.kind.cache;
+            let object = cache.object(lease, id);
+            let pending = Pending::new(run, served, bound, object.count_waiting(&cache.metrics.waiting)?);
+            // Under the lock, so that its answer comes later.
+            let mut open = lock(&shared.open);
+            open.insert(run.number, Batch::join(shared, object, pending));
+            Ok(())
+        };
+        enqueue().inspect_err(|_| _ = served.kind.turns.refused.inc())
+    }
+}
+
+impl Runner for Queues {
+    fn run(&self, run: Run) -> Result<(), Error> {
+        self.enqueue(&run).inspect_err(|error| self.0.note_failure(&run, error))
+    }
+
+    fn withdraw(&self, number: u64) {
+        let batch = lock(&self.0.open).get(&number).cloned();
+        let withdrawn = batch.map(|batch| batch.remove(|run| run.number == number));
+        for pending in withdrawn.into_iter().flatten() {
+            let (shared, why) =
+                (Arc::clone(&self.0), "it waited for its turn until its deadline, or its timer was cancelled");
+            tokio::spawn(async move { shared.refuse(pending, Error::Unreachable(why.to_owned())) });
+        }
+    }
+}
+
+impl Shared {
+    /// Ends a run that has not begun.
+    fn refuse(&self, pending: Pending, error: Error) {
+        pending.served.kind.turns.refused.inc();
+        self.answer(pending, Ended::refused(error));
+    }
+
+    fn answer(&self, pending: Pending, Ended { outcome, failure }: Ended) {
+        if let Some(failure) = &failure {
+            self.note_failure(&pending.run, failure);
+            pending.trace.fail(failure);
+        }
+        let number = pending.run.number;
+        drop(pending);
+        let batch = lock(&self.open).remove(&number);
+        self.calls.ran(number, outcome);
+        drop(batch);
+    }
+
+    /// A move, a full queue or a lost commit is not the message's failure.
+    fn note_failure(&self, Run { object, method, lease, is_message, .. }: &Run, error: &Error) {
+        use Error::{NotMine, OutcomeUnknown, Overloaded, TurnCancelled, Unreachable, VersionConflict};
+        let passes = matches!(
+            error,
+            NotMine(_) | Unreachable(_) | TurnCancelled(_) | Overloaded(_) | OutcomeUnknown(_) | VersionConflict(_)
+        );
+        if let Some(on_failure) = self.on_failure.as_ref().filter(|_| *is_message && !passes) {
+            on_failure(error::about(object, lease, format!("{method}: {error}")));
+        }
+    }
+}
+
+fn not_here() -> Error {
+    Error::Unreachable("the shard is loading, or leaving the executor".to_owned())
+}

@@ -1,0 +1,85 @@
+//! One call or message, from its place in the queue to its answer.
+
+use crate::Error;
+use crate::methods::{Attempt, Bound, Served};
+use crate::object::{Object, Waiting};
+use crate::trace::RunTrace;
+use crate::turn::{Base, Changes};
+use leasehold_objects_calls::{Outcome, Run};
+use leasehold_objects_storage::Row;
+use std::sync::Arc;
+use tracing::Instrument;
+
+pub(super) struct Pending {
+    pub run: Run,
+    pub served: Arc<Served>,
+    pub is_async: bool,
+    pub trace: RunTrace,
+    /// For its first attempt. The method takes its arguments, so another attempt decodes them again.
+    bound: Option<Bound>,
+    waiting: Option<Waiting>,
+}
+
+/// How a run ends, once its commit is durable.
+pub(super) struct Ended {
+    /// The text of its [`Outcome`], or why it has none.
+    pub outcome: Result<Arc<str>, Error>,
+    /// The method's error, or that refusal.
+    pub failure: Option<Error>,
+}
+
+impl Ended {
+    pub fn refused(error: Error) -> Self {
+        Self { outcome: Err(error.clone()), failure: Some(error) }
+    }
+}
+
+impl Pending {
+    pub fn new(run: &Run, served: &Arc<Served>, bound: Bound, waiting: Waiting) -> Self {
+        let (is_async, trace, served) = (matches!(bound, Bound::Async(_)), RunTrace::begin(run), Arc::clone(served));
+        Self { run: run.clone(), served, is_async, trace, bound: Some(bound), waiting: Some(waiting) }
+    }
+
+    /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.
+    pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
+        let (kind, Run { due, is_message, .. }) = (Arc::clone(&self.served.kind), &self.run);
+        let (base, span) =
+            (Base { object: Arc::clone(object), kind, row, due: *due, is_message: *is_message }, self.trace.method());
+        self.waiting = None;
+        let attempt = match self.bound.take().map_or_else(|| (self.served.bind)(&self.run.args), Ok) {
+            Ok(Bound::Plain(method)) => span.in_scope(|| method(base)),
+            Ok(Bound::Async(method)) => method(base).instrument(span).await,
+            Err(error) => return (Ended::refused(error), None),
+        };
+        self.ended(attempt)
+    }
+
+    fn ended(&self, attempt: Attempt) -> (Ended, Option<Changes>) {
+        let text = |outcome: Outcome<()>| Ok(serde_json::to_string(&outcome).expect("it has only strings").into());
+        let error = match attempt {
+            Ok((result, changes)) => {
+                return (
+                    Ended { outcome: Ok(format!(r#"{{"result":{result}}}"#).into()), failure: None },
+                    Some(changes),
+                );
+            }
+            Err(error) => error.into_error(),
+        };
+        let ended = if let Error::Rejected { code, message } = error {
+            Ended { outcome: text(Outcome::Rejected { code, message }), failure: None }
+        } else if let Error::MethodError { name, message } = error.clone() {
+            let (kind, key, method) = (&*self.run.object.kind, &*self.run.object.key, &*self.run.method);
+            tracing::error!(kind, key, method, error = name, why = message, "a method failed");
+            Ended { outcome: text(Outcome::Error { name, message }), failure: Some(error) }
+        } else {
+            Ended::refused(error)
+        };
+        (ended, None)
+    }
+
+    /// M2, M8: the outcome that its commit must store, if any.
+    pub fn to_store(&self, ended: &Ended, has_changed: bool) -> Option<(u64, Arc<str>)> {
+        let must = has_changed || self.run.keep || (self.run.is_message && ended.failure.is_none());
+        Some((self.run.number, ended.outcome.as_ref().ok().filter(|_| must)?.clone()))
+    }
+}

@@ -1,0 +1,101 @@
+//! Compares the rows with what the callers were told. It knows nothing of the faults.
+
+use super::cell::{CallId, Event, MessageId};
+use crate::Error;
+use leasehold_persistence::objects::messages::Waiting;
+use std::collections::BTreeMap;
+
+pub struct History {
+    /// The journal of each life of one object, the present one last.
+    pub lives: Vec<Vec<Event>>,
+    /// How many events the present state has counted.
+    pub counted: usize,
+}
+
+pub struct Record {
+    /// By id, the key of each call and what its caller has got.
+    pub calls: Vec<(&'static str, Result<u64, Error>)>,
+    pub histories: Vec<(&'static str, History)>,
+    /// The messages and timers that are still stored.
+    pub left: Vec<Waiting>,
+    pub begun_too_late: Vec<CallId>,
+}
+
+/// Each begins with its rule.
+pub fn broken_rules(record: &Record) -> Vec<String> {
+    let mut broken = [calls(record), messages(record)].concat();
+    for (key, History { lives, counted }) in &record.histories {
+        let stored = lives.last().map_or(0, Vec::len);
+        broken.extend(
+            (stored != *counted).then(|| format!("M5: {key} has counted {counted} events, and stored {stored}")),
+        );
+        for (life, journal) in lives.iter().enumerate() {
+            broken
+                .extend(timers(journal, life + 1 == lives.len()).into_iter().map(|what| format!("M10: {key}: {what}")));
+        }
+    }
+    broken.extend(record.begun_too_late.iter().map(|by| format!("M10: the timer of call {by} began after its end")));
+    broken.extend(
+        record.left.iter().map(|it| format!("{}: this is left: {it:?}", if it.is_timer { "M10" } else { "M8" })),
+    );
+    broken
+}
+
+/// Each event with its object, and its number in that object's life.
+fn events(record: &Record) -> impl Iterator<Item = (&'static str, u64, &Event)> {
+    let journals = record.histories.iter().flat_map(|(key, history)| history.lives.iter().map(|it| (*key, it)));
+    journals.flat_map(|(key, journal)| journal.iter().zip(1..).map(move |(event, number)| (key, number, event)))
+}
+
+fn calls(record: &Record) -> Vec<String> {
+    let mut effects = BTreeMap::<CallId, Vec<_>>::new();
+    for (key, number, event) in events(record) {
+        if let Event::Called(id) = event {
+            effects.entry(*id).or_default().push((key, number));
+        }
+    }
+    let judged = record.calls.iter().enumerate().filter_map(|(id, (key, told))| {
+        match (told, effects.get(&id).map_or(&[][..], Vec::as_slice)) {
+            (_, several @ [_, _, ..]) => Some(format!("M2: call {id} took effect more than once: {several:?}")),
+            (Ok(number), stored) if stored != [(*key, *number)] => {
+                Some(format!("M5: call {id} was told of entry {number} of {key}, and the rows have {stored:?}"))
+            }
+            (Ok(_) | Err(Error::OutcomeUnknown(_)), _) | (Err(_), []) => None,
+            (Err(error), [_]) => Some(format!("M2: call {id} took effect, and its caller was told: {error}")),
+        }
+    });
+    judged.collect()
+}
+
+fn messages(record: &Record) -> Vec<String> {
+    let mut pairs = BTreeMap::<(&str, &str), [Vec<MessageId>; 2]>::new();
+    for (key, _, event) in events(record) {
+        if let Event::Sent { to, message } = event {
+            pairs.entry((key, to)).or_default()[0].push(*message);
+        } else if let Event::Received { from, message } = event {
+            pairs.entry((from, key)).or_default()[1].push(*message);
+        }
+    }
+    let differing = pairs.into_iter().filter(|(_, [sent, received])| sent != received);
+    differing.map(|((from, to), [sent, got])| format!("M8: {from} has sent {to} {sent:?}, which got {got:?}")).collect()
+}
+
+/// Only a life that has ended may leave timers that never fire.
+fn timers(journal: &[Event], is_alive: bool) -> Vec<String> {
+    let (mut set, mut broken) = (BTreeMap::new(), Vec::new());
+    for event in journal {
+        match event {
+            Event::Set { name, by, due } => _ = set.insert(name, (*by, Some(*due))),
+            Event::Cancelled { name } => _ = set.remove(name),
+            Event::Fired { name, by, due, now } => {
+                let expected = set.remove(name);
+                if expected != Some((*by, *due)) || Some(*now) < *due {
+                    broken.push(format!("{event:?}, and the timer was {expected:?}"));
+                }
+            }
+            Event::Called(_) | Event::Sent { .. } | Event::Received { .. } => {}
+        }
+    }
+    broken.extend((is_alive && !set.is_empty()).then(|| format!("these never fired: {set:?}")));
+    broken
+}

@@ -1,0 +1,42 @@
+//! Calls, messages and timers under random faults: two executors share one store, and its rows show that M2, M5, M8 and M10
+//! hold. `make test-calls` runs more seeds, and `make calls-bugs` plants a bug for each rule.
+//!
+//! A seed gives the steps. Ids and the pauses between attempts stay random, so a failure may need several runs to show again.
+
+mod cell;
+mod judge;
+mod network;
+mod steps;
+mod world;
+
+use quickcheck::{Gen, QuickCheck, TestResult};
+use steps::Step;
+use world::World;
+
+/// The most steps of one run.
+const STEPS: usize = 120;
+const SEEDS_IN_THE_GATE: u64 = 30;
+
+fn holds(steps: Vec<Step>) -> TestResult {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let broken = runtime.block_on(async {
+        let mut world = World::start().await;
+        for step in steps {
+            world.take(step).await;
+        }
+        judge::broken_rules(&world.finish().await)
+    });
+    if broken.is_empty() { TestResult::passed() } else { TestResult::error(broken.join("; ")) }
+}
+
+#[test]
+fn m2_m5_m8_m10_hold_under_random_faults() {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let (first, count) = (number("CALLS_SEED", 0), number("CALLS_SEEDS", SEEDS_IN_THE_GATE));
+    for seed in first..first + count {
+        let mut check = QuickCheck::new().rng(Gen::from_size_and_seed(STEPS, seed)).tests(1);
+        if let Err(failure) = check.quicktest(holds as fn(_) -> _) {
+            panic!("{failure:?}\nRun it again with `make test-calls SEED={seed} N=1`.");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What callers and faults do, at random.
+
+use super::cell::{Order, TIMERS};
+use super::network::Mishap;
+use leasehold_persistence::objects::Fault;
+use quickcheck::{Arbitrary, Gen};
+
+pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+pub const SHARDS: u32 = 2;
+
+#[derive(Debug, Clone)]
+pub enum Step {
+    /// An executor begins these calls at once. With `is_keyed`, one whose outcome is unknown is made again under its key.
+    Call {
+        from: usize,
+        key: &'static str,
+        orders: Vec<Order>,
+        is_keyed: bool,
+        timeout_ms: u64,
+    },
+    Wait {
+        ms: u64,
+    },
+    /// The shard goes to the other executor.
+    Move {
+        shard: u32,
+        how: Departure,
+    },
+    /// The executor is replaced, and what it had in memory is gone.
+    Crash {
+        executor: usize,
+    },
+    /// Its open runs end without an answer, as when an application loses its holder.
+    CrashRunner {
+        executor: usize,
+    },
+    FailCommit {
+        fault: Fault,
+        hides_outcome: bool,
+    },
+    LandLateCommits,
+    FailRequest(Mishap),
+    LandLateRequests,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Departure {
+    HandedOver,
+    Lost,
+    /// The old owner is not told, and goes on until the store refuses it.
+    Unnoticed,
+}
+
+fn one_of<T: Clone>(g: &mut Gen, all: &[T]) -> T {
+    g.choose(all).unwrap().clone()
+}
+
+fn order(g: &mut Gen) -> Order {
+    match u8::arbitrary(g) % 16 {
+        0..=1 => Order::Note,
+        2..=4 => Order::FailOnce,
+        5..=7 => Order::Send {
+            to: one_of(g, &KEYS).into(),
+            count: one_of(g, &[1, 3]),
+            fails_once: one_of(g, &[true, false, false]),
+        },
+        8..=10 => Order::Set { name: one_of(g, &TIMERS).into(), after_ms: one_of(g, &[0, 100, 300, 2000]) },
+        11..=12 => Order::Cancel { name: one_of(g, &TIMERS).into() },
+        13..=14 => Order::Linger { ms: one_of(g, &[5, 400, 1500]) },
+        _ => Order::Delete,
+    }
+}
+
+impl Arbitrary for Step {
+    fn arbitrary(g: &mut Gen) -> Self {
+        let (executor, shard) = (one_of(g, &[0, 1]), u32::arbitrary(g) % SHARDS);
+        match u8::arbitrary(g) % 32 {
+            0..=12 => Self::Call {
+                from: executor,
+                key: one_of(g, &KEYS),
+                orders: (0..one_of(g, &[1, 1, 2, 5])).map(|_| order(g)).collect(),
+                is_keyed: one_of(g, &[true, false, false]),
+                timeout_ms: one_of(g, &[200, 5000, 5000]),
+            },
+            13..=17 => Self::Wait { ms: one_of(g, &[1, 20, 300, 1500]) },
+            18..=19 => {
+                Self::Move { shard, how: one_of(g, &[Departure::HandedOver, Departure::Lost, Departure::Unnoticed]) }
+            }
+            20 => one_of(g, &[Self::Crash { executor }, Self::CrashRunner { executor }]),
+            21..=23 => Self::FailCommit {
+                fault: one_of(g, &[Fault::AnswerLost, Fault::Delayed]),
+                hides_outcome: bool::arbitrary(g),
+            },
+            24 => Self::LandLateCommits,
+            25..=29 => Self::FailRequest(one_of(g, &[Mishap::NotSent, Mishap::AnswerLost, Mishap::Late, Mishap::Late])),
+            _ => Self::LandLateRequests,
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! What turns have done beside changing their state, until it is committed.
+
+use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
+use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
+use leasehold_objects_storage::{self as storage, Outgoing};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The limit that a change would pass. The draft is as it was.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TooMuch {
+    #[error("a turn may put or delete {MAX_ENTRY_CHANGES} entries at most")]
+    Changes,
+    #[error("a turn may have {MAX_SENDS} sends and cancels at most")]
+    Sends,
+    #[error("the entries and arguments of a turn may have {} MiB at most", MAX_DRAFT_BYTES >> 20)]
+    Bytes,
+}
+
+#[derive(Default)]
+pub(crate) struct Draft {
+    entries: BTreeMap<Collection, EntryChanges>,
+    /// Messages, and timers without a name.
+    sends: Vec<Outgoing>,
+    /// The other timers, and `None` for each that is cancelled.
+    timers: BTreeMap<Arc<str>, Option<Outgoing>>,
+    changes: usize,
+    bytes: usize,
+}
+
+impl Draft {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.sends.is_empty() && self.timers.is_empty()
+    }
+
+    /// Whether it has something that ends with the object's row.
+    pub fn needs_row(&self) -> bool {
+        !self.entries.is_empty() || self.sends.iter().chain(self.timers.values().flatten()).any(|it| it.at.is_some())
+    }
+
+    pub fn entries(&self, of: &Collection) -> Option<&EntryChanges> {
+        self.entries.get(of)
+    }
+
+    /// The last number of each log that it changes.
+    pub fn logs(&self) -> impl Iterator<Item = (Arc<str>, u64)> {
+        self.entries.values().filter(|it| it.of.is_log).map(|it| (it.of.name.clone(), it.last))
+    }
+
+    /// Puts or deletes an entry. `last` is the last number of a log afterwards.
+    pub fn change(&mut self, of: &Collection, last: u64, place: Place, text: Option<Arc<str>>) -> Result<(), TooMuch> {
+        let size = |text: &Option<Arc<str>>| place.as_key().map_or(0, str::len) + text.as_deref().map_or(0, str::len);
+        let earlier = self.entries.get(of).and_then(|it| it.changes.get(&place)).map(size);
+        self.make_room(earlier.is_none().into(), 0, self.bytes - earlier.unwrap_or(0) + size(&text))?;
+        let entries = self.entries_mut(of);
+        entries.last = last;
+        entries.changes.insert(place, text);
+        Ok(())
+    }
+
+    pub fn send(&mut self, send: Outgoing) -> Result<(), TooMuch> {
+        if let Some(name) = send.name.clone() {
+            return self.set_timer(name, Some(send));
+        }
+        self.make_room(0, 1, self.bytes + send.args.len())?;
+        self.sends.push(send);
+        Ok(())
+    }
+
+    pub fn set_timer(&mut self, name: Arc<str>, timer: Option<Outgoing>) -> Result<(), TooMuch> {
+        let size = |timer: &Option<Outgoing>| timer.as_ref().map_or(0, |it| it.args.len());
+        let earlier = self.timers.get(&name).map(size);
+        self.make_room(0, earlier.is_none().into(), self.bytes - earlier.unwrap_or(0) + size(&timer))?;
+        self.timers.insert(name, timer);
+        Ok(())
+    }
+
+    /// Takes in the draft of the next turn.
+    pub fn add(&mut self, later: Self) -> Result<(), TooMuch> {
+        self.make_room(later.changes, later.sends.len() + later.timers.len(), self.bytes + later.bytes)?;
+        for EntryChanges { of, last, changes } in later.entries.into_values() {
+            let entries = self.entries_mut(&of);
+            entries.last = last;
+            entries.changes.extend(changes);
+        }
+        self.sends.extend(later.sends);
+        self.timers.extend(later.timers);
+        Ok(())
+    }
+
+    /// The object is deleted, and only its messages outlive it.
+    pub fn keep_messages(&mut self) {
+        let sends = Vec::from_iter(self.sends.drain(..).filter(|it| it.at.is_none()));
+        *self = Self { bytes: sends.iter().map(|it| it.args.len()).sum(), sends, ..Self::default() };
+    }
+
+    pub fn into_stored(self) -> storage::Draft {
+        let (mut sends, mut cancels) = (self.sends, Vec::new());
+        for (name, timer) in self.timers {
+            timer.map_or_else(|| cancels.push(name), |timer| sends.push(timer));
+        }
+        storage::Draft { entries: self.entries.into_values().collect(), sends, cancels }
+    }
+
+    fn entries_mut(&mut self, of: &Collection) -> &mut EntryChanges {
+        let empty = || EntryChanges { of: of.clone(), last: 0, changes: BTreeMap::new() };
+        self.entries.entry(of.clone()).or_insert_with(empty)
+    }
+
+    fn make_room(&mut self, more_changes: usize, more_sends: usize, bytes_after: usize) -> Result<(), TooMuch> {
+        if self.changes + more_changes > MAX_ENTRY_CHANGES {
+            return Err(TooMuch::Changes);
+        }
+        if self.sends.len() + self.timers.len() + more_sends > MAX_SENDS {
+            return Err(TooMuch::Sends);
+        }
+        if bytes_after > MAX_DRAFT_BYTES {
+            return Err(TooMuch::Bytes);
+        }
+        (self.changes, self.bytes) = (self.changes + more_changes, bytes_after);
+        Ok(())
+    }
+}

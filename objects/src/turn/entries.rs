@@ -1,0 +1,189 @@
+//! The logs and maps of an object, within a turn (M6).
+
+use super::Base;
+use super::draft::Draft;
+use crate::limits::{self, MAX_LOGS};
+use crate::page::{Named, only};
+use crate::{Error, Page, json};
+use leasehold_objects_storage::entries::{Changes, Listing, Place, Position, Range};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+/// What logs and maps have in common.
+struct Entries<'a> {
+    base: &'a Base,
+    draft: &'a mut Draft,
+    named: Named,
+}
+
+impl Entries<'_> {
+    /// Of a log.
+    fn last(&self) -> u64 {
+        let of = &self.named.of;
+        let committed = || self.base.row.logs.get(&of.name).copied().filter(|_| of.is_log);
+        self.draft.entries(of).map(|it| it.last).or_else(committed).unwrap_or(0)
+    }
+
+    fn place(&self, position: &Position) -> Result<Place, Error> {
+        let of = &self.named.of;
+        let (form, field) = if of.is_log { ("log", "number") } else { ("map", "key") };
+        limits::check_name(form, &of.name)?;
+        position.place(field, of)
+    }
+
+    fn own_change(&self, place: &Place) -> Option<&Option<Arc<str>>> {
+        self.draft.entries(&self.named.of)?.changes.get(place)
+    }
+
+    fn put<V: Serialize + DeserializeOwned>(&mut self, position: &Position, value: &V) -> Result<(), Error> {
+        let text = json::encode(value).map_err(|why| self.named.invalid(position, why))?;
+        self.change(position, Some(text.into()))
+    }
+
+    /// Deleting what cannot be there changes nothing, and so stores no new object.
+    fn delete(&mut self, position: &Position) -> Result<(), Error> {
+        let place = self.place(position)?;
+        let may_be_there = match position {
+            Position::Number(number) => (1..=self.last()).contains(number),
+            Position::Key(_) => self.base.row.version > 0 || self.own_change(&place).is_some(),
+        };
+        if may_be_there { self.change(position, None) } else { Ok(()) }
+    }
+
+    fn change(&mut self, position: &Position, text: Option<Arc<str>>) -> Result<(), Error> {
+        let place = self.place(position)?;
+        let last = self.last().max(place.as_number().unwrap_or(0));
+        self.draft.change(&self.named.of, last, place, text).map_err(|why| self.named.invalid(position, why))
+    }
+
+    async fn get<V: DeserializeOwned>(&self, position: Position) -> Result<Option<V>, Error> {
+        match self.own_change(&self.place(&position)?) {
+            Some(own) => own.as_deref().map(|text| self.named.decode(&position, Some(text))).transpose(),
+            None => self.named.first(&self.read(only(position)).await?),
+        }
+    }
+
+    async fn read(&self, range: Range) -> Result<Listing, Error> {
+        let (object, unchanged) = (&self.base.object, Changes::new());
+        let changes = self.draft.entries(&self.named.of).map_or(&unchanged, |it| &it.changes);
+        object.entries(&self.named.within(range), changes).await
+    }
+
+    async fn delete_range(&mut self, range: Range) -> Result<usize, Error> {
+        let found = self.read(Range { keys_only: true, ..range }).await?;
+        found.iter().try_for_each(|(position, _)| self.change(position, None))?;
+        Ok(found.len())
+    }
+}
+
+/// Entries that are numbered from 1. No number is used twice while the object lives. See [`Turn::log`](crate::Turn::log).
+///
+/// Changes are committed with the turn, and its own reads see them. A read waits for the database.
+///
+/// # Errors
+/// [`Error::InvalidField`] for a bad name, number, key or limit. [`Error::InvalidState`] for an entry that is over 1 MiB or
+/// does not fit `V`, and for a turn that would change over 10,000 entries or 4 MiB.
+pub struct Log<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
+
+impl<'a, V> Log<'a, V> {
+    pub(super) fn new(base: &'a Base, draft: &'a mut Draft, name: &str) -> Self {
+        Self(Entries { base, draft, named: Named::new(&base.object.id, true, name) }, PhantomData)
+    }
+
+    /// The number of the last entry that was appended, also if it was deleted since. 0 before the first.
+    #[must_use]
+    pub fn last(&self) -> u64 {
+        self.0.last()
+    }
+
+    /// Removes the entry with this number, if there is one.
+    pub fn delete(&mut self, number: u64) -> Result<(), Error> {
+        self.0.delete(&Position::Number(number))
+    }
+
+    /// Removes the entries of `page`, and returns how many. Repeat it, in further turns, until that is 0.
+    pub async fn delete_range(&mut self, page: Page<u64>) -> Result<usize, Error> {
+        self.0.delete_range(page.range()).await
+    }
+}
+
+impl<V: Serialize + DeserializeOwned> Log<'_, V> {
+    /// Adds `value`, and returns its number. An object may have 100 logs.
+    pub fn append(&mut self, value: &V) -> Result<u64, Error> {
+        let (number, Entries { base, draft, named }) = (self.last() + 1, &self.0);
+        let logs = &base.row.logs;
+        if number == 1 && logs.len() + draft.logs().filter(|(name, _)| !logs.contains_key(name)).count() >= MAX_LOGS {
+            return Err(named.invalid(&Position::Number(1), format!("an object may have {MAX_LOGS} logs at most")));
+        }
+        self.0.put(&Position::Number(number), value).map(|()| number)
+    }
+
+    /// Replaces the entry with this number, which [`append`](Self::append) has given. Followers do not hear of it.
+    pub fn put(&mut self, number: u64, value: &V) -> Result<(), Error> {
+        if !(1..=self.last()).contains(&number) {
+            return Err(Error::InvalidField(format!("number: {number}; expected 1 to the last, {}", self.last())));
+        }
+        self.0.put(&Position::Number(number), value)
+    }
+
+    /// The entry with this number.
+    pub async fn get(&self, number: u64) -> Result<Option<V>, Error> {
+        self.0.get(Position::Number(number)).await
+    }
+
+    /// Some entries, each with its number.
+    pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
+        self.0.named.numbered(&self.0.read(page.range()).await?)
+    }
+}
+
+/// Entries by key. A key has 1 to 1,024 bytes and no NUL character. All else is as in a [`Log`].
+pub struct Map<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
+
+impl<'a, V> Map<'a, V> {
+    pub(super) fn new(base: &'a Base, draft: &'a mut Draft, name: &str) -> Self {
+        Self(Entries { base, draft, named: Named::new(&base.object.id, false, name) }, PhantomData)
+    }
+
+    /// Removes the entry with this key, if there is one.
+    pub fn delete(&mut self, key: &str) -> Result<(), Error> {
+        self.0.delete(&Position::Key(key.into()))
+    }
+
+    /// Removes the entries of `page`, and returns how many. Repeat it, in further turns, until that is 0.
+    pub async fn delete_range(&mut self, page: Page<&str>) -> Result<usize, Error> {
+        self.0.delete_range(page.range()).await
+    }
+}
+
+impl<V: Serialize + DeserializeOwned> Map<'_, V> {
+    /// Stores `value` under `key`.
+    pub fn put(&mut self, key: &str, value: &V) -> Result<(), Error> {
+        self.0.put(&Position::Key(key.into()), value)
+    }
+
+    /// The entry with this key.
+    pub async fn get(&self, key: &str) -> Result<Option<V>, Error> {
+        self.0.get(Position::Key(key.into())).await
+    }
+
+    /// Some entries, each with its key.
+    pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
+        self.0.named.keyed(&self.0.read(page.range()).await?)
+    }
+}
+
+impl<V> fmt::Debug for Log<'_, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Log").field(&self.0.named.of.name).finish()
+    }
+}
+
+impl<V> fmt::Debug for Map<'_, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Map").field(&self.0.named.of.name).finish()
+    }
+}

@@ -1,0 +1,202 @@
+//! An object while a block or a method has it.
+
+mod changes;
+mod draft;
+mod entries;
+mod opening;
+mod timer;
+
+pub(crate) use changes::Changes;
+pub use entries::{Log, Map};
+pub(crate) use opening::{Current, while_served};
+pub use timer::Timer;
+
+use crate::codec::Encoding;
+use crate::object::Object;
+use crate::objects::Declared;
+use crate::{Args, Error, Method, State, limits, trace};
+use draft::Draft;
+use leasehold_objects_storage::{Change, Outgoing, Row, system_time, unix_ms};
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+tokio::task_local! {
+    pub(crate) static IN_TURN: ();
+}
+
+/// K9, M3: a turn waits for no other.
+pub(crate) fn check_not_nested() -> Result<(), Error> {
+    IN_TURN.try_with(|()| Err(Error::NestedTurn)).unwrap_or(Ok(()))
+}
+
+/// What a turn begins with.
+pub(crate) struct Base {
+    pub object: Arc<Object>,
+    pub kind: Arc<Declared>,
+    /// For a plain method, the row after the methods that share its commit.
+    pub row: Row,
+    /// The time of its timer.
+    pub due: Option<i64>,
+    /// Whether a message or a timer has begun it.
+    pub is_message: bool,
+}
+
+impl Base {
+    fn encode(&self, state: &impl State) -> Result<Encoding, Error> {
+        Encoding::of(state).map_err(|why| self.object.invalid("state: it cannot be encoded", why))
+    }
+}
+
+/// An object while a block or a method has it. Nobody else sees the changes until that has returned `Ok` and they are stored.
+pub struct Turn<T> {
+    /// The state.
+    pub state: T,
+    alarm: Option<i64>,
+    is_alarm_set: bool,
+    is_deleted: bool,
+    draft: Draft,
+    /// A turn changes nothing through it, so a panic leaves it whole.
+    base: AssertUnwindSafe<Base>,
+}
+
+impl<T> Turn<T> {
+    /// The object's key.
+    pub fn key(&self) -> Arc<str> {
+        Arc::clone(&self.base.object.id.key)
+    }
+
+    /// The time by which alarms and timers are due: that of this machine, unless the testkit has moved it.
+    pub fn now(&self) -> SystemTime {
+        system_time(self.base.object.storage.now_ms())
+    }
+
+    /// The time that the timer was set to, if one has begun this turn. Count the next one from it, so that it does not drift.
+    pub fn due(&self) -> Option<SystemTime> {
+        self.base.due.map(system_time)
+    }
+
+    /// When the alarm is due. It stays set while its callback runs.
+    pub fn alarm(&self) -> Option<SystemTime> {
+        self.alarm.map(system_time)
+    }
+
+    /// Sets the alarm, to the millisecond, or clears it with `None`. See [`on_alarm`](crate::Objects::on_alarm).
+    pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
+        (self.alarm, self.is_alarm_set) = (at.into().map(unix_ms), true);
+    }
+
+    /// Removes the row with its alarm, entries and timers, whatever else the turn changes. Stored results stay, and
+    /// messages are still sent.
+    pub const fn delete(&mut self) {
+        self.is_deleted = true;
+    }
+
+    /// The log with this name, whose entries are `V`. A name has 1 to 128 letters, digits, `.`, `_` or `-`.
+    pub fn log<V>(&mut self, name: &str) -> Log<'_, V> {
+        Log::new(&self.base, &mut self.draft, name)
+    }
+
+    /// The same for a map.
+    pub fn map<V>(&mut self, name: &str) -> Map<'_, V> {
+        Map::new(&self.base, &mut self.draft, name)
+    }
+
+    /// Has `method` run on `key`, exactly once, if and only if this turn commits. Messages to one object keep their order.
+    ///
+    /// # Errors
+    /// The key or an argument is invalid. Or the turn would have over 1,000 sends and cancels, or over 4 MiB of arguments
+    /// and entries.
+    pub fn send<U, A: Args, R>(&mut self, method: Method<U, A, R>, key: &str, args: A) -> Result<(), Error> {
+        self.add(self.outgoing(method, key, &args)?)
+    }
+
+    /// Like [`send`](Self::send), at the time of `timer`. Deleting this object cancels it.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send), or the timer's name is invalid.
+    pub fn schedule<U, A: Args, R>(
+        &mut self,
+        timer: Timer,
+        method: Method<U, A, R>,
+        key: &str,
+        args: A,
+    ) -> Result<(), Error> {
+        let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
+        self.add(Outgoing { at, name: timer.name, ..self.outgoing(method, key, &args)? })
+    }
+
+    /// Cancels the timer of this object that has this name, if there is one.
+    ///
+    /// # Errors
+    /// The name is invalid, or the turn has 1,000 sends and cancels already.
+    pub fn cancel(&mut self, name: &str) -> Result<(), Error> {
+        limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
+        self.draft.set_timer(name.into(), None).map_err(|why| self.base.object.invalid("cancel", why))
+    }
+
+    fn outgoing<U, A: Args, R>(&self, method: Method<U, A, R>, key: &str, args: &A) -> Result<Outgoing, Error> {
+        Ok(Outgoing {
+            kind: method.kind().name().into(),
+            key: key.into(),
+            method: method.name().into(),
+            args: method.encode_args(args)?,
+            at: None,
+            name: None,
+            trace: trace::current(),
+            spare: self.base.is_message,
+        })
+    }
+
+    fn add(&mut self, send: Outgoing) -> Result<(), Error> {
+        send.check()?;
+        self.draft.send(send).map_err(|why| self.base.object.invalid("send", why))
+    }
+}
+
+impl<T: State> Turn<T> {
+    /// A turn on a copy of the state, and that state as it is now.
+    pub(crate) fn begin(base: Base) -> Result<(Self, Encoding), Error> {
+        let Base { object, kind, row, .. } = &base;
+        let state = object.decode::<T>(&kind.codec, row).inspect_err(|_| object.drop_row())?;
+        // The row's own text will not do: another program may have written it, and a map's order differs from copy to copy.
+        let before = base.encode(&state)?;
+        if row.state.is_none() {
+            kind.codec.check_initial(&object.id, &before);
+        }
+        let (alarm, draft, base) = (row.alarm, Draft::default(), AssertUnwindSafe(base));
+        Ok((Self { state, alarm, is_alarm_set: false, is_deleted: false, draft, base }, before))
+    }
+
+    /// What it has changed.
+    pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
+        if self.is_deleted {
+            self.draft.keep_messages();
+        }
+        Ok(Changes { change: self.compare(before)?, is_alarm_set: self.is_alarm_set, draft: self.draft })
+    }
+
+    fn compare(&self, before: &Encoding) -> Result<Change, Error> {
+        let Base { object, kind, row, .. } = &*self.base;
+        let is_new = row.version == 0;
+        if self.is_deleted {
+            return Ok(if is_new { Change::Keep } else { Change::Delete });
+        }
+        let (alarm, after) = ((self.alarm != row.alarm).then_some(self.alarm), self.base.encode(&self.state)?);
+        let needs_row = alarm.is_some() || kind.codec.stores_initial() || self.draft.needs_row();
+        let state = (after != *before || (is_new && needs_row))
+            .then(|| kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after))
+            .transpose()
+            .map_err(|why| object.invalid("state", why))?;
+        Ok(if state.is_none() && alarm.is_none() { Change::Keep } else { Change::Save { state, alarm } })
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Turn<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut turn = f.debug_struct("Turn");
+        turn.field("state", &self.state).field("alarm", &self.alarm).field("is_deleted", &self.is_deleted);
+        turn.finish_non_exhaustive()
+    }
+}
