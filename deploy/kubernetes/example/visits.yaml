@@ -80,7 +80,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: visits}
 ---
-# Gateways check the caller token, so only they may reach the service.
+# Gateways check the caller token, so only they may reach the service. Its own pods call each other's methods.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -97,3 +97,5 @@ spec:
               app.kubernetes.io/name: leasehold
               app.kubernetes.io/instance: leasehold
               app.kubernetes.io/component: gateway
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: visits}
