@@ -1,7 +1,8 @@
-"""The example `bank` in Python, Node.js and Rust, as one cluster, moves money between 1,000 accounts.
+"""The example `bank` in Python, Node.js and Rust, as one cluster, moves money by calls and messages.
 
 Processes and holders are killed and frozen, shards move, commits are delayed or lose their answers, and PostgreSQL
-crashes. Exit code 0: the total is exact, every acknowledged transfer happened once, and no read went back in time.
+crashes. Exit code 0: the total of 1,000 accounts is exact, every acknowledged transfer happened once, each message took
+effect once and in order, each follower saw every entry once, and no read went back in time.
 The logs are kept if something failed. BIN names the folder of the binaries.
 """
 
@@ -15,9 +16,10 @@ import signal
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from demo_bank_callers import Callers
+from demo_bank_callers import READERS, Callers
 
 from testbed.checks import say
 from testbed.clusters.local import LocalCluster, T
@@ -28,13 +30,13 @@ from testbed.script import exit_on_signals
 from testbed.stores.postgres import PostgresServer, postgres_server, postgres_url
 from testbed.stores.postgres_relay import PostgresRelay
 from testbed.stores.sql import Postgres
-from testbed.waiting import wait_for
-from testbed.workloads.bank_judge import ACCOUNTS, OPENING_BALANCE, UNUSED, violations
+from testbed.waiting import poll, wait_for
+from testbed.workloads.bank_judge import ACCOUNTS, OPENING_BALANCE, Entry, Notes, State, Stored, violations
 
 SHARDS = 24
 LOOK_PAUSE = 0.2
 # Of all statements, only commits have this among their parameters.
-COMMIT = '"outbox"'
+COMMIT = '"balance"'
 # Longer than the default `store_timeout`, so that commits end as unknown.
 LONG_OUTAGE = 12
 # Transfers between two faults.
@@ -50,14 +52,16 @@ class Bank:
         self.gateway = world.gateway(key="path:/accounts/{key}")
         self.addresses = {language: free_address() for language in LANGUAGES}
         self.processes: dict[str, Child] = {}
+        self.notes = Notes()
         for language in LANGUAGES:
             self.start(language)
         self.wait_for_shares()
-        self.callers = Callers(self.gateway)
+        self.callers = Callers(self.gateway, self.addresses, self.notes)
 
     def start(self, language: str) -> None:
         store = postgres_url(self.relays[language].port)
-        command = [*example(language, "bank"), self.world.manager_grpc, self.addresses[language], store, self.gateway]
+        command = [*example(language, "bank"), self.world.manager_grpc, self.addresses[language], store]
+        self.notes.starts[language] += 1
         self.processes[language] = Child(self.world, language, command)
 
     def shards_of(self, language: str) -> set[tuple[int, int]]:
@@ -81,8 +85,10 @@ class Bank:
         shards, fault = self.shards_of(language), self.relays[language].plan("delay", COMMIT)
         fault.wait()
         yield
+        self.callers.avoided = language
         wait_for("its shards to move", lambda: not shards & self.shards_of(language), LOOK_PAUSE)
         self.callers.make(CALM)
+        self.callers.avoided = None
         fault.resume.set()
 
     def kill_the_process(self, language: str) -> None:
@@ -153,26 +159,40 @@ class Bank:
         random.shuffle(steps)
         self.callers.make(CALM)
         for fault, victim in steps:
-            say(f"{len(self.callers.transfers):6} transfers; {victim}: {fault.__name__.replace('_', ' ')}")
+            say(f"{len(self.notes.transfers):6} transfers; {victim}: {fault.__name__.replace('_', ' ')}")
             fault(victim)
             self.wait_for_shares()
             self.callers.make(CALM if short else 4 * CALM)
 
-    def judge(self) -> None:
-        callers = self.callers
-        callers.finish()
-        say("the callers have stopped; alarms deliver what is left")
+    def stored(self) -> Stored:
+        """Waits until every message is delivered."""
         with contextlib.closing(Postgres(self.server.url)) as database:
-            busy = "SELECT key FROM objects WHERE json_array_length(state->'outbox') > 0 OR alarm_at IS NOT NULL"
-            wait_for("empty outboxes and no alarms", lambda: not database.sql(busy), LOOK_PAUSE)
-            rows = {key: json.loads(state) for key, state in database.sql("SELECT key, state FROM objects")}
-        found = [f"{it}: a read differs from the row" for it in ACCOUNTS if callers.read(it) != rows.get(it, UNUSED)]
-        found += violations(rows, callers.transfers, callers.reads)
+            wait_for("the last messages", lambda: not database.sql("SELECT id FROM messages LIMIT 1"), LOOK_PAUSE)
+            rows = {key: State(**json.loads(state)) for key, state in database.sql("SELECT key, state FROM objects")}
+            ledgers: dict[str, dict[int, Entry]] = {}
+            for key, number, value in database.sql("SELECT key, number, value FROM entries WHERE name = 'ledger'"):
+                ledgers.setdefault(key, {})[number] = Entry(**json.loads(value))
+        return Stored(rows, ledgers)
+
+    def judge(self) -> None:
+        callers, notes = self.callers, self.notes
+        callers.finish()
+        say("the callers have stopped; the last messages are delivered")
+        stored = self.stored()
+        with ThreadPoolExecutor(READERS) as pool:
+            reads = zip(ACCOUNTS, pool.map(callers.read, ACCOUNTS), strict=True)
+            found = [f"{account}: a read differs from the row" for account, it in reads if it != stored.row(account)]
+        poll(lambda: all(len(it.entries) >= stored.row(it.account).last for it in notes.followers))
+        callers.check()
+        found += violations(stored, notes)
         assert not found, "\n  ".join([f"{len(found)} violations", *found[:20]])
         say(f"errors that callers retried: {dict(collections.Counter(callers.retried)) or 'none'}")
         say(f"the total is {OPENING_BALANCE * len(ACCOUNTS):,}, as at the start")
-        say(f"each of {len(callers.transfers):,} acknowledged transfers happened once")
-        say(f"none of {len(callers.reads):,} reads went back in time")
+        say(f"each of {len(notes.transfers):,} acknowledged transfers happened once")
+        say("the message of each took effect once, and in its pair's order")
+        entries = sum(len(it.entries) for it in notes.followers)
+        say(f"each of {len(notes.followers)} followers saw every entry of its ledger once: {entries:,} in all")
+        say(f"none of {len(notes.reads):,} reads went back in time")
 
 
 def main() -> None:
@@ -186,7 +206,7 @@ def main() -> None:
         relays = {it: stack.enter_context(contextlib.closing(PostgresRelay(server.port))) for it in LANGUAGES}
         stack.callback(world.end)
         bank = Bank(world, server, relays)
-        stack.callback(bank.callers.stopped.set)
+        stack.callback(bank.callers.close)
         bank.suffer(short)
         bank.judge()
     shutil.rmtree(world.folder)

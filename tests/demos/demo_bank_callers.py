@@ -1,94 +1,163 @@
-"""The bank's callers. They know only the gateway, and note what they are told."""
+"""The bank's callers and followers. They note what they are told.
+
+A caller asks the gateway or any executor, so most calls go from one language to another. A follower stays with one.
+"""
 
 import collections
+import contextlib
+import functools
+import json
 import random
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from http.client import IncompleteRead
-from typing import Any
+from http.client import HTTPResponse
 
-from testbed.calls import call
+from testbed.calls import BROKEN, Answer, call, connect, send
 from testbed.waiting import PATIENCE, wait_for
-from testbed.workloads.bank_judge import ACCOUNTS, Read, Transfer
+from testbed.workloads.bank_judge import ACCOUNTS, Entry, Follower, Notes, Read, State, Transfer
 
-WRITERS, READERS = 12, 6
+WRITERS, READERS = 8, 4
 PAUSE = 0.05
+# A caller then asks elsewhere, while its first attempt may still run.
+ATTEMPT = 5
 # Half of the calls go to these, so that turns queue and a stale read would be seen.
 BUSY_ACCOUNTS = ACCOUNTS[:20]
+# Each of these keeps paying the next, so that messages queue while their receiver is away. All are followed.
+RING = ACCOUNTS[:4]
 REPEATED_SHARE = 0.1
 WORTH_RETRYING = (429, 502, 503, 504)
+
+Order = tuple[str, str, int]
 
 
 def some_account() -> str:
     return random.choice(random.choice((ACCOUNTS, BUSY_ACCOUNTS)))
 
 
+def any_order() -> Order:
+    return some_account(), some_account(), random.randint(1, 300)
+
+
+def order_in_ring(place: int) -> Order:
+    return RING[place - 1], RING[place], random.randint(1, 5)
+
+
 class Callers:
-    def __init__(self, gateway: str) -> None:
-        self.gateway, self.stopped = gateway, threading.Event()
-        self.transfers: list[Transfer] = []
-        self.reads: list[Read] = []
+    def __init__(self, gateway: str, executors: dict[str, str], notes: Notes) -> None:
+        self.gateway, self.executors, self.notes = gateway, executors, notes
+        self.stopped, self.closed = threading.Event(), threading.Event()
+        # The executor that a load balancer has taken out.
+        self.avoided: str | None = None
         self.retried: list[str] = []
-        pool = ThreadPoolExecutor(WRITERS + READERS)
-        self.loops = [pool.submit(it) for it in [self.keep_transferring] * WRITERS + [self.keep_reading] * READERS]
+        orders = [any_order] * WRITERS + [functools.partial(order_in_ring, it) for it in range(len(RING))]
+        notes.followers += [Follower(executor, account) for executor in executors for account in RING]
+        pool = ThreadPoolExecutor(len(orders) + READERS + len(notes.followers))
+        self.loops = [pool.submit(self.keep_transferring, it) for it in orders]
+        self.loops += [pool.submit(self.keep_reading) for _ in range(READERS)]
+        self.following = [pool.submit(self.keep_following, it) for it in notes.followers]
         pool.shutdown(wait=False)
 
-    def insist(self, request: str, body: object = None, **headers: str) -> tuple[Any, float]:
-        """Repeats a call until it succeeds. Returns its answer, and when the last attempt began."""
+    def insist(self, request: str, body: object = None, **headers: str) -> tuple[Answer, float]:
+        """Repeats a call until its answer is final. Returns that, and when the last attempt began."""
 
-        def attempt() -> tuple[Any, float] | None:
+        def attempt() -> tuple[Answer, float] | None:
+            assert not self.closed.is_set(), "the demo has ended"
+            addresses = [self.gateway, *(it for name, it in self.executors.items() if name != self.avoided)]
             began = time.monotonic()
             try:
-                answer = call(self.gateway, request, body, **headers)
-            except (ConnectionResetError, IncompleteRead):  # The owner ended in the middle of its answer.
-                self.retried.append("broken answer")
+                with contextlib.closing(connect(random.choice(addresses), timeout=ATTEMPT)) as connection:
+                    answer = call(connection, request, body, **headers)
+            except BROKEN:
+                self.retried.append("no answer")
                 return None
             if answer.status in WORTH_RETRYING:
                 self.retried.append(answer.error[1])
                 return None
-            return answer.value, began
+            return answer, began
 
         return wait_for(f"an answer to {request}", attempt, PAUSE)
 
-    def keep_transferring(self) -> None:
-        answered: collections.deque[tuple[str, object, str, object]] = collections.deque(maxlen=100)
+    def transfer(self, order: Order, key: str) -> int | None:
+        """Its number, unless it is rejected."""
+        source, target, amount = order
+        request, body = f"POST /accounts/{source}/transfers", {"to": target, "amount": amount}
+        answer, _ = self.insist(request, body, Idempotency_Key=key)
+        if answer.status == 422:
+            assert json.loads(answer.text).get("code") == "INSUFFICIENT_FUNDS", answer.text
+            return None
+        return int(answer.value["number"])
+
+    def keep_transferring(self, next_order: Callable[[], Order]) -> None:
+        answered: collections.deque[tuple[Order, str, int | None]] = collections.deque(maxlen=100)
         while not self.stopped.wait(PAUSE):
-            source, target, amount, key = some_account(), some_account(), random.randint(1, 300), str(uuid.uuid4())
-            request, body = f"POST /accounts/{source}/transfers", {"to": target, "amount": amount}
-            result, _ = self.insist(request, body, Idempotency_Key=key)
-            if result["accepted"]:
-                self.transfers.append(Transfer(source, target, amount, result["number"], time.monotonic()))
-            answered.append((request, body, key, result))
+            order, key = next_order(), str(uuid.uuid4())
+            if (number := self.transfer(order, key)) is not None:
+                self.notes.transfers.append((Transfer(*order, number), time.monotonic()))
+            answered.append((order, key, number))
             if random.random() < REPEATED_SHARE:
-                request, body, key, first = random.choice(answered)
-                again, _ = self.insist(request, body, Idempotency_Key=key)
-                assert again == first, f"{request} answered {first}, and its repeat {again}"
+                order, key, first = random.choice(answered)
+                again = self.transfer(order, key)
+                assert again == first, f"the transfer {order} got the number {first}, and its repeat {again}"
 
     def keep_reading(self) -> None:
         while not self.stopped.wait(PAUSE):
             self.read(some_account())
 
-    def read(self, account: str) -> Any:
-        state, began = self.insist(f"GET /accounts/{account}")
-        self.reads.append(Read(account, state, began, time.monotonic()))
+    def read(self, account: str) -> State:
+        answer, began = self.insist(f"GET /accounts/{account}")
+        state = State(**answer.value)
+        self.notes.reads.append(Read(account, state, began, time.monotonic()))
         return state
 
+    def keep_following(self, follower: Follower) -> None:
+        headers: dict[str, str] = {}
+        while not self.closed.wait(PAUSE):
+            seen = len(follower.entries)
+            connection = connect(self.executors[follower.executor], timeout=10 * PATIENCE)
+            with contextlib.suppress(*BROKEN), contextlib.closing(connection):
+                response = send(connection, f"GET /accounts/{follower.account}/ledger", **headers).getresponse()
+                assert response.status in (200, *WORTH_RETRYING), (follower.executor, response.status, response.read())
+                while event := next_event(response):
+                    follower.streams += len(follower.entries) == seen
+                    follower.entries.append(Entry(**json.loads(event["data"])))
+                    headers["Last_Event_ID"] = event["id"]
+
+    def check(self) -> None:
+        """Fails if a caller or a follower has failed."""
+        for loop in (*self.loops, *self.following):
+            if loop.done():
+                loop.result()
+
     def make(self, transfers: int) -> None:
-        """Waits for so many more transfers. Fails if a caller has failed."""
-        wanted = len(self.transfers) + transfers
+        """Waits for so many more transfers."""
+        wanted = len(self.notes.transfers) + transfers
 
         def made() -> bool:
-            for loop in self.loops:
-                if loop.done():
-                    loop.result()
-            return len(self.transfers) >= wanted
+            self.check()
+            return len(self.notes.transfers) >= wanted
 
         wait_for(f"{transfers} transfers", made, PAUSE)
 
     def finish(self) -> None:
-        """Returns when each call has its answer."""
+        """Returns when each call has its answer. The followers go on."""
         self.stopped.set()
         for loop in self.loops:
             loop.result(2 * PATIENCE)
+
+    def close(self) -> None:
+        self.stopped.set()
+        self.closed.set()
+
+
+def next_event(stream: HTTPResponse) -> dict[str, str] | None:
+    """The fields of the next server-sent event, unless the stream ends before it is whole."""
+    fields: dict[str, str] = {}
+    for line in stream:
+        if line == b"\n" and "data" in fields:
+            return fields
+        name, _, value = line.decode().partition(":")
+        fields[name] = value.strip()
+    return None

@@ -1,115 +1,101 @@
-"""Accounts that send each other money through an outbox. It needs fastapi, uvicorn and httpx2.
+"""Accounts that send each other money by messages. It needs fastapi and uvicorn.
 
-Usage: `bank.py MANAGERS ADDRESS STORE GATEWAY`, with a gateway that finds the key at `path:/accounts/{key}`. Then
-`POST /accounts/alice/transfers` with `{"to":"bob","amount":5}` and an `Idempotency-Key`, and `GET /accounts/bob`.
-It checks nobody's identity: a real bank would keep `/deposits` from its customers.
+Usage: `bank.py MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
+`{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
+events. The TypeScript and Rust banks can join the same cluster. It checks nobody's identity.
 """
 
-import asyncio
+import json
 import socket
 import sys
-from dataclasses import dataclass, field
-from typing import Annotated, Any
+from collections.abc import AsyncIterator
+from dataclasses import asdict, dataclass
+from typing import Annotated
 
-import httpx2
 import leasehold
 import uvicorn
 from fastapi import FastAPI, Header
+from fastapi.responses import StreamingResponse
+from leasehold import Turn
 from leasehold.asgi import ShardMiddleware
 from pydantic import BaseModel, Field
-
-DELIVERY_TIMEOUT_S = 10
-Positive = Annotated[int, Field(strict=True, gt=0, lt=2**53)]
-
-
-@dataclass
-class Message:
-    number: int
-    to: str
-    amount: int
 
 
 @dataclass
 class Account:
     balance: int = 1000
-    sent: int = 0
-    outbox: list[Message] = field(default_factory=list)
-    received: dict[str, int] = field(default_factory=dict)  # The last number from each sender.
+    last: int = 0  # The number of the ledger's last entry.
 
 
-class Transfer(BaseModel):
+@dataclass
+class Entry:
+    other: str
+    amount: int  # Negative for money that left.
+    transfer: int  # The number of the entry in the sender's ledger.
+
+
+accounts = leasehold.Kind("account", initial=Account)
+
+
+def book(account: Turn[Account], entry: Entry) -> None:
+    account.state.balance += entry.amount
+    account.state.last = account.log("ledger", Entry).append(entry)
+
+
+@accounts.method
+def transfer(account: Turn[Account], to: str, amount: int) -> int:
+    """The withdrawal and the message are stored together, or not at all."""
+    if account.state.balance < amount:
+        raise leasehold.Rejected("the balance is too low", code="INSUFFICIENT_FUNDS")
+    number = account.state.last + 1
+    book(account, Entry(to, -amount, number))
+    account.send(deposit, to, account.key, amount, number)
+    return number
+
+
+@accounts.method
+def deposit(account: Turn[Account], sender: str, amount: int, number: int) -> None:
+    book(account, Entry(sender, amount, number))
+
+
+class Order(BaseModel):
     to: str = Field(pattern=r"^[A-Za-z0-9_-]{1,64}$")
-    amount: Positive
+    amount: int = Field(strict=True, gt=0, lt=2**32)
 
 
-class Deposit(BaseModel):
-    sender: str = Field(alias="from", min_length=1, max_length=1024)
-    number: Positive
-    amount: Positive
-
-
-def routes(shards: leasehold.Shards[None], gateway: httpx2.AsyncClient) -> FastAPI:
-    async def deliver(key: str) -> None:
-        """Sends the outbox in order. After a failure or a crash it runs again, here or at the next owner."""
-        delivered = 0
-        try:
-            for message in (await accounts.read(key)).outbox:
-                body = {"from": key, "number": message.number, "amount": message.amount}
-                async with asyncio.timeout(DELIVERY_TIMEOUT_S):
-                    (await gateway.post(f"/accounts/{message.to}/deposits", json=body)).raise_for_status()
-                delivered = message.number
-        finally:
-            if delivered:
-                async with accounts.open(key) as account:
-                    account.state.outbox = [it for it in account.state.outbox if it.number > delivered]
-
-    accounts = shards.objects("account", initial=Account, on_alarm=deliver)
+def routes(shards: leasehold.Shards[None]) -> FastAPI:
     app = FastAPI()
     app.add_middleware(ShardMiddleware, shards=shards)
 
     @app.get("/accounts/{key}")
     async def show(key: str) -> Account:
-        return await accounts.read(key)
+        return await accounts.at(key).read()
 
     @app.post("/accounts/{key}/transfers")
-    async def send(key: str, transfer: Transfer, idempotency_key: Annotated[str | None, Header()] = None) -> Any:
-        async with accounts.open(key, idempotency_key=idempotency_key) as account:
-            state = account.state
-            if account.repeated:
-                return account.result
-            if state.balance < transfer.amount:
-                account.result = {"accepted": False}
-            else:
-                # The debit, the message and the alarm are stored together, or not at all.
-                state.balance -= transfer.amount
-                state.sent += 1
-                state.outbox.append(Message(state.sent, transfer.to, transfer.amount))
-                account.alarm = accounts.now()
-                account.result = {"accepted": True, "number": state.sent}
-        return account.result
+    async def send(key: str, order: Order, idempotency_key: Annotated[str | None, Header()] = None) -> dict[str, int]:
+        return {"number": await transfer.call(key, order.to, order.amount, idempotency_key=idempotency_key)}
 
-    @app.post("/accounts/{key}/deposits")
-    async def receive(key: str, deposit: Deposit) -> None:
-        async with accounts.open(key) as account:
-            if deposit.number > account.state.received.get(deposit.sender, 0):
-                account.state.balance += deposit.amount
-                account.state.received[deposit.sender] = deposit.number
+    @app.get("/accounts/{key}/ledger")
+    async def follow(key: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
+        async def events() -> AsyncIterator[str]:
+            async for cursor, entry in accounts.at(key).log("ledger", Entry).follow(after=last_event_id):
+                yield f"id: {cursor}\ndata: {json.dumps(asdict(entry))}\n\n"
+
+        return StreamingResponse(events(), media_type="text/event-stream")
 
     return app
 
 
-async def main(managers: str, address: str, store: str, gateway: str) -> None:
+def main(managers: str, address: str, store: str) -> None:
     # The port opens before the first shard comes, so that no caller is sent to a closed one.
     host, _, port = address.rpartition(":")
     listener = socket.create_server((host, int(port)), backlog=1024)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-    shards = leasehold.join(managers, address=address, store=store, service="bank")
-    async with httpx2.AsyncClient(base_url=f"http://{gateway}", timeout=DELIVERY_TIMEOUT_S, trust_env=False) as client:
-        config = uvicorn.Config(routes(shards, client), log_level="warning", timeout_graceful_shutdown=2)
-        await uvicorn.Server(config).serve([listener])
+    shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts])
+    uvicorn.Server(uvicorn.Config(routes(shards), log_level="warning", timeout_graceful_shutdown=2)).run([listener])
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 5:
-        sys.exit("usage: bank.py MANAGERS ADDRESS STORE GATEWAY")
-    asyncio.run(main(*sys.argv[1:]))
+    if len(sys.argv) != 4:
+        sys.exit("usage: bank.py MANAGERS ADDRESS STORE")
+    main(*sys.argv[1:])

@@ -10,7 +10,7 @@ import pytest
 from carts import started
 from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
-from web import calling, client_of
+from web import calling
 
 
 @pytest.mark.parametrize("step", ["revoke", "lose"])
@@ -61,27 +61,29 @@ async def a_conversation_goes_on_by_alarm_from_its_last_piece_and_its_stream_out
         await test.advance()
 
 
-async def the_bank_moves_money_once_though_the_answers_of_both_commits_are_lost():
+async def the_bank_moves_money_once_though_the_answer_of_a_commit_is_lost():
     async def send(key, **body):
         return await client.post("/accounts/a/transfers", json={"to": "b"} | body, headers={"Idempotency-Key": key})
 
-    async with (
-        TestShards(shard_count=1) as test,
-        client_of(0) as gateway,
-        calling(bank.routes(test.shards, gateway)) as client,
-    ):
-        gateway.base_url = client.base_url
+    async def first_event(**headers):
+        async with client.stream("GET", "/accounts/b/ledger", headers=headers) as stream:
+            lines = stream.aiter_lines()
+            return (await anext(lines)).removeprefix("id: "), await anext(lines)
+
+    async with TestShards(shard_count=1, kinds=[bank.accounts]) as test, calling(bank.routes(test.shards)) as client:
         await test.assign(0)
-        for _ in range(2):
-            test.fail_next_commit(stored=True)
-        assert (await send("1", amount=5)).status_code == 504
-        assert (await send("1", amount=5)).json() == {"accepted": True, "number": 1}
-        assert (await send("2", amount=996)).json() == {"accepted": False}
+        test.fail_next_commit(stored=True)
+        for key, amount, number in (("1", 5, 1), ("1", 5, 1), ("2", 7, 2)):
+            assert (await send(key, amount=amount)).json() == {"number": number}
+        assert (await send("3", amount=989)).json()["code"] == "INSUFFICIENT_FUNDS"
         for bad in ({"amount": 0}, {"amount": "5"}, {"amount": 1, "to": "b/c"}):
-            assert (await send("3", **bad)).status_code == 422
-        await test.advance()
-        await test.advance(1)
+            assert (await send("4", **bad)).status_code == 422
+        await test.deliver()
         assert [(await client.get(f"/accounts/{key}")).json() for key in "ab"] == [
-            {"balance": 995, "sent": 1, "outbox": [], "received": {}},
-            {"balance": 1005, "sent": 0, "outbox": [], "received": {"a": 1}},
+            {"balance": 988, "last": 2},
+            {"balance": 1012, "last": 2},
         ]
+        cursor, data = await first_event()
+        assert data == 'data: {"other": "a", "amount": 5, "transfer": 1}'
+        _, data = await first_event(**{"Last-Event-ID": cursor})
+        assert data == 'data: {"other": "a", "amount": 7, "transfer": 2}'

@@ -1,107 +1,87 @@
 /**
- * Moves money between accounts that may live in different processes. A transfer commits the withdrawal with a message in
- * the account's outbox, and an alarm delivers that message, also after a crash.
+ * Accounts that send each other money by messages. The Python and Rust banks can join the same cluster.
  *
- * Usage: `bank MANAGERS ADDRESS STORE GATEWAY`, with a gateway whose key is `path:/accounts/{key}`. Then
- * `POST /accounts/a/transfers` with `{"to":"b","amount":5}` and an `Idempotency-Key`, and `GET /accounts/b`.
+ * Usage: `bank MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
+ * `{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
+ * events. It checks nobody's identity.
  */
 
-import { createServer } from "node:http";
+import { Readable } from "node:stream";
 import Fastify from "fastify";
-import { join, ShardMiddleware } from "leasehold";
+import { join, Kind, Rejected, ShardMiddleware, type Turn } from "leasehold";
+import { z } from "zod";
 
 interface Account {
   balance: number;
-  /** The number of the last message that was put into the outbox. */
-  sent: number;
-  outbox: { number: number; to: string; amount: number }[];
-  /** The number of the last message from each sender. */
-  received: Record<string, number>;
+  /** The number of the ledger's last entry. */
+  last: number;
 }
 
-const DELIVER_WITHIN_MS = 10_000;
-const NAME = { type: "string", pattern: "^[\\w-]{1,64}$" };
-const POSITIVE = { type: "integer", minimum: 1, maximum: Number.MAX_SAFE_INTEGER };
+interface Entry {
+  other: string;
+  /** Negative for money that left. */
+  amount: number;
+  /** The number of the entry in the sender's ledger. */
+  transfer: number;
+}
 
-const [managers, address, store, gateway, ...rest] = process.argv.slice(2);
-if (!managers || !address || !store || !gateway || rest.length > 0) {
-  console.error("usage: bank MANAGERS ADDRESS STORE GATEWAY");
+const Name = z.string().regex(/^[\w-]{1,64}$/);
+const Amount = z.uint32().positive();
+
+const accounts = new Kind<Account, { ledger: Entry }>("account", { initial: () => ({ balance: 1000, last: 0 }) });
+
+function book(account: Turn<Account, { ledger: Entry }>, entry: Entry): void {
+  account.state.balance += entry.amount;
+  account.state.last = account.log("ledger").append(entry);
+}
+
+/** The withdrawal and the message are stored together, or not at all. */
+const transfer = accounts.method("transfer", { args: [Name, Amount] }, (account, to, amount) => {
+  if (account.state.balance < amount) throw new Rejected("the balance is too low", { code: "INSUFFICIENT_FUNDS" });
+  const number = account.state.last + 1;
+  book(account, { other: to, amount: -amount, transfer: number });
+  account.send(deposit, to, account.key, amount, number);
+  return number;
+});
+
+const deposit = accounts.method("deposit", (account, sender: string, amount: number, number: number) =>
+  book(account, { other: sender, amount, transfer: number }),
+);
+
+const [managers, address, store, ...rest] = process.argv.slice(2);
+if (!managers || !address || !store || rest.length > 0) {
+  console.error("usage: bank MANAGERS ADDRESS STORE");
   process.exit(1);
 }
-const shards = await join(managers, { address, store, service: "bank" });
-const accounts = shards.objects<Account>("account", {
-  initial: () => ({ balance: 1000, sent: 0, outbox: [], received: {} }),
-  onAlarm: deliver,
-});
+const shards = await join(managers, { address, store, service: "bank", kinds: [accounts] });
+const app = Fastify();
+new ShardMiddleware(shards).attach(app.server);
 
-/** If it throws, the alarm stays, and it is called again. */
-async function deliver(from: string, signal: AbortSignal): Promise<void> {
-  let delivered = 0;
-  try {
-    for (const { number, to, amount } of (await accounts.read(from)).outbox) {
-      signal.throwIfAborted();
-      const response = await fetch(`http://${gateway}/accounts/${to}/deposits`, {
-        method: "POST",
-        headers: { "content-type": "application/json" },
-        body: JSON.stringify({ from, number, amount }),
-        signal: AbortSignal.timeout(DELIVER_WITHIN_MS),
-      });
-      const text = await response.text();
-      if (!response.ok) throw new Error(`the deposit for ${to} got ${response.status}: ${text}`);
-      delivered = number;
-    }
-  } finally {
-    await accounts.open(from, ({ state }) => {
-      state.outbox = state.outbox.filter(({ number }) => number > delivered);
-    });
-  }
+interface Route {
+  Params: { key: string };
+  Headers: { "idempotency-key"?: string; "last-event-id"?: string };
+  Body: { to: string; amount: number };
 }
 
-const middleware = new ShardMiddleware(shards);
-const app = Fastify({
-  serverFactory: (handler) => middleware.attach(createServer(handler)),
-  ajv: { customOptions: { coerceTypes: false } },
+app.get<Route>("/accounts/:key", ({ params }) => accounts.at(params.key).read());
+
+app.post<Route>("/accounts/:key/transfers", { schema: { body: { type: "object" } } }, async (request) => {
+  const once = transfer.with({ idempotencyKey: request.headers["idempotency-key"] });
+  return { number: await once.call(request.params.key, request.body.to, request.body.amount) };
 });
-const fields = (properties: object) => ({ type: "object", properties, required: Object.keys(properties) });
-const params = fields({ key: NAME });
-type Route<Body = unknown> = { Params: { key: string }; Headers: { "idempotency-key"?: string }; Body: Body };
 
-app.get<Route>("/accounts/:key", { schema: { params } }, (request) => accounts.read(request.params.key));
-
-app.post<Route<{ to: string; amount: number }>>(
-  "/accounts/:key/transfers",
-  { schema: { params, body: fields({ to: NAME, amount: POSITIVE }) } },
-  ({ params: { key }, headers, body: { to, amount } }) =>
-    accounts.open(
-      key,
-      (account) => {
-        const { state } = account;
-        if (state.balance < amount) return { accepted: false };
-        state.balance -= amount;
-        state.outbox.push({ number: ++state.sent, to, amount });
-        account.alarm = accounts.now();
-        return { accepted: true, number: state.sent };
-      },
-      { idempotencyKey: headers["idempotency-key"] },
-    ),
-);
-
-app.post<Route<{ from: string; number: number; amount: number }>>(
-  "/accounts/:key/deposits",
-  { schema: { params, body: fields({ from: NAME, number: POSITIVE, amount: POSITIVE }) } },
-  async ({ params: { key }, body: { from, number, amount } }) => {
-    await accounts.open(key, ({ state }) => {
-      // A Map, because a sender may be named "constructor" or "__proto__".
-      const received = new Map(Object.entries(state.received));
-      if (number <= (received.get(from) ?? 0)) return;
-      state.balance += amount;
-      state.received = Object.fromEntries(received.set(from, number));
-    });
-    return {};
-  },
-);
+app.get<Route>("/accounts/:key/ledger", ({ params, headers }, reply) => {
+  const closed = new AbortController();
+  reply.raw.on("close", () => closed.abort());
+  async function* events() {
+    const ledger = accounts.at(params.key).log("ledger");
+    for await (const { cursor, value } of ledger.follow({ after: headers["last-event-id"], signal: closed.signal })) {
+      yield `id: ${cursor}\ndata: ${JSON.stringify(value)}\n\n`;
+    }
+  }
+  return reply.type("text/event-stream").send(Readable.from(events()));
+});
 
 const colon = address.lastIndexOf(":");
 await app.listen({ host: address.slice(0, colon).replace(/[[\]]/g, ""), port: Number(address.slice(colon + 1)) });
 await shards.runUntilSignal(app.server);
-await app.close();

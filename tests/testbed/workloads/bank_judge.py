@@ -1,26 +1,35 @@
-"""Compares the bank's rows with what its callers noted."""
+"""Compares the bank's rows and ledgers with each other, and with what its callers and followers noted."""
 
 import collections
-from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Any
+import itertools
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
 
 OPENING_BALANCE = 1000
 ACCOUNTS = [f"account-{number}" for number in range(1000)]
-UNUSED = {"balance": OPENING_BALANCE, "sent": 0, "outbox": [], "received": {}}
 
-State = dict[str, Any]
+Item = TypeVar("Item")
 
 
-@dataclass(frozen=True)
-class Transfer:
-    """One that was accepted, and when its caller learnt that."""
+class State(NamedTuple):
+    balance: int = OPENING_BALANCE
+    last: int = 0
 
+
+class Entry(NamedTuple):
+    """Money that left is negative. `transfer` is the number of the entry in the sender's ledger."""
+
+    other: str
+    amount: int
+    transfer: int
+
+
+class Transfer(NamedTuple):
     source: str
     target: str
     amount: int
     number: int
-    ended: float
 
 
 @dataclass(frozen=True)
@@ -31,58 +40,117 @@ class Read:
     ended: float
 
 
-class History:
-    """The notes about one account."""
+@dataclass
+class Follower:
+    """`streams` counts the connections that brought entries. It needs one for each start of its executor."""
 
-    def __init__(self) -> None:
-        self.sent: list[Transfer] = []
-        self.received: list[Transfer] = []
-        self.reads: list[Read] = []
-
-    def balance_at(self, state: State) -> int:
-        """The balance after exactly the transfers that a state says it has seen."""
-        sent = sum(it.amount for it in self.sent if it.number <= state["sent"])
-        received = sum(it.amount for it in self.received if it.number <= state["received"].get(it.source, 0))
-        return OPENING_BALANCE - sent + received
-
-    def check_row(self, row: State) -> Iterator[str]:
-        numbers = sorted(it.number for it in self.sent)
-        if numbers != list(range(1, row["sent"] + 1)):
-            yield f"it sent {row['sent']} transfers, but callers were told the numbers {numbers}"
-        expected = OPENING_BALANCE - sum(it.amount for it in self.sent) + sum(it.amount for it in self.received)
-        if row["balance"] != expected:
-            yield f"its balance is {row['balance']}, but the acknowledged transfers make {expected}"
-
-    def check_reads(self) -> Iterator[str]:
-        """A read must have everything that any caller knew before it began."""
-        facts = [(it.ended, {"sent": it.number}) for it in self.sent] + [(it.ended, progress(it)) for it in self.reads]
-        facts.sort(key=lambda it: it[0], reverse=True)
-        known: collections.Counter[str] = collections.Counter()
-        for read in sorted(self.reads, key=lambda it: it.began):
-            while facts and facts[-1][0] < read.began:
-                known |= facts.pop()[1]
-            if missing := known - progress(read):
-                yield f"a read went back in time, by {dict(missing)}"
-            if not 0 <= read.state["balance"] == self.balance_at(read.state):
-                yield f"a read showed a balance that never was: {read.state['balance']}"
+    executor: str
+    account: str
+    entries: list[Entry] = field(default_factory=list)
+    streams: int = 0
 
 
-def progress(read: Read) -> collections.Counter[str]:
-    """The numbers of a state that never fall."""
-    return collections.Counter(read.state["received"], sent=read.state["sent"])
+@dataclass
+class Stored:
+    """What SQL shows. A ledger has its entries by number."""
+
+    rows: dict[str, State]
+    ledgers: dict[str, dict[int, Entry]]
+
+    def row(self, account: str) -> State:
+        return self.rows.get(account, State())
+
+    def ledger(self, account: str) -> list[Entry]:
+        return [entry for _, entry in sorted(self.ledgers.get(account, {}).items())]
 
 
-def violations(rows: dict[str, State], transfers: list[Transfer], reads: list[Read]) -> Iterator[str]:
-    """Call it when every transfer is answered and every outbox is empty."""
-    total = sum(row["balance"] for row in (dict.fromkeys(ACCOUNTS, UNUSED) | rows).values())
-    if total != OPENING_BALANCE * len(ACCOUNTS):
+@dataclass
+class Notes:
+    """`transfers` has those that were accepted, each with the time when its caller learnt that."""
+
+    transfers: list[tuple[Transfer, float]] = field(default_factory=list)
+    reads: list[Read] = field(default_factory=list)
+    followers: list[Follower] = field(default_factory=list)
+    starts: collections.Counter[str] = field(default_factory=collections.Counter)
+
+
+def differences(expected: Sequence[Item], found: Sequence[Item]) -> Iterator[str]:
+    wanted, got = collections.Counter(expected), collections.Counter(found)
+    yield from (f"missing: {it}" for it in wanted - got)
+    yield from (f"{'doubled' if it in wanted else 'made up'}: {it}" for it in got - wanted)
+    if wanted == got and expected != found:
+        yield f"out of order: {next(b for a, b in zip(expected, found, strict=True) if a != b)}"
+
+
+def withdrawals(stored: Stored) -> list[Transfer]:
+    entries = ((account, it) for account in stored.ledgers for it in stored.ledger(account))
+    return [Transfer(account, it.other, -it.amount, it.transfer) for account, it in entries if it.amount < 0]
+
+
+def deposits(stored: Stored) -> list[Transfer]:
+    entries = ((account, it) for account in stored.ledgers for it in stored.ledger(account))
+    return [Transfer(it.other, account, it.amount, it.transfer) for account, it in entries if it.amount >= 0]
+
+
+def states(ledger: list[Entry]) -> list[State]:
+    """Every state that an account has had."""
+    balances = itertools.accumulate((it.amount for it in ledger), initial=OPENING_BALANCE)
+    return [State(balance, last) for last, balance in enumerate(balances)]
+
+
+def check_rows(stored: Stored) -> Iterator[str]:
+    if (total := sum(stored.row(it).balance for it in ACCOUNTS)) != OPENING_BALANCE * len(ACCOUNTS):
         yield f"the total is {total}"
-    histories = {account: History() for account in ACCOUNTS}
-    for transfer in transfers:
-        histories[transfer.source].sent.append(transfer)
-        histories[transfer.target].received.append(transfer)
-    for read in reads:
-        histories[read.account].reads.append(read)
-    for account, history in histories.items():
-        for violation in (*history.check_row(rows.get(account, UNUSED)), *history.check_reads()):
-            yield f"{account}: {violation}"
+    for account in ACCOUNTS:
+        history = states(stored.ledger(account))
+        if sorted(stored.ledgers.get(account, {})) != list(range(1, len(history))):
+            yield f"{account}: its ledger's numbers have a gap"
+        if stored.row(account) != history[-1]:
+            yield f"{account}: its row is {stored.row(account)}, but its ledger makes {history[-1]}"
+        if min(it.balance for it in history) < 0:
+            yield f"{account}: it was overdrawn"
+
+
+def check_calls(stored: Stored, notes: Notes) -> Iterator[str]:
+    acknowledged = sorted(transfer for transfer, _ in notes.transfers)
+    yield from (f"a withdrawal is {it}" for it in differences(acknowledged, sorted(withdrawals(stored))))
+
+
+def check_messages(stored: Stored) -> Iterator[str]:
+    # The sort is stable, so each pair keeps the order of its ledgers.
+    sent, received = (sorted(side(stored), key=lambda it: (it.source, it.target)) for side in (withdrawals, deposits))
+    yield from (f"a message is {it}" for it in differences(sent, received))
+
+
+def check_reads(stored: Stored, notes: Notes) -> Iterator[str]:
+    """A read must have everything that any caller knew before it began."""
+    facts = [(ended, it.source, it.number) for it, ended in notes.transfers]
+    facts = sorted(facts + [(it.ended, it.account, it.state.last) for it in notes.reads], reverse=True)
+    known: collections.Counter[str] = collections.Counter()
+    real = {account: set(states(stored.ledger(account))) for account in ACCOUNTS}
+    for read in sorted(notes.reads, key=lambda it: it.began):
+        while facts and facts[-1][0] < read.began:
+            _, account, last = facts.pop()
+            known[account] = max(known[account], last)
+        if read.state.last < known[read.account]:
+            yield f"{read.account}: a read went back in time, from entry {known[read.account]} to {read.state.last}"
+        if read.state not in real[read.account]:
+            yield f"{read.account}: a read showed a state that never was: {read.state}"
+
+
+def check_followers(stored: Stored, notes: Notes) -> Iterator[str]:
+    for follower in notes.followers:
+        name = f"the follower of {follower.account} at {follower.executor}"
+        for difference in differences(stored.ledger(follower.account), follower.entries):
+            yield f"{name}: an entry is {difference}"
+        if follower.streams > notes.starts[follower.executor]:
+            yield f"{name}: its stream ended while the executor lived"
+
+
+def violations(stored: Stored, notes: Notes) -> Iterator[str]:
+    """Call it when every transfer is answered, no message waits, and the followers have had time to catch up."""
+    yield from check_rows(stored)
+    yield from check_calls(stored, notes)
+    yield from check_messages(stored)
+    yield from check_reads(stored, notes)
+    yield from check_followers(stored, notes)
