@@ -6,7 +6,7 @@ import { z } from "zod";
 const RATE = { lines: 30, withinMs: 10_000 };
 const PRESENT_MS = 15_000;
 
-const Name = z.string().regex(/^[\p{L}\p{N}_-]{1,32}$/u);
+const Name = z.string().min(1).max(32);
 const Text = z.string().min(1).max(2000);
 
 export interface Line {

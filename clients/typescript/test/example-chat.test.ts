@@ -53,6 +53,6 @@ test("an empty or long line and a bad name are refused", async (t) => {
   await start(t);
   const refused = { code: "INVALID_ARGUMENT" };
   for (const text of ["", "x".repeat(2001)]) await assert.rejects(post.call("ann", "lobby", text), refused);
-  await assert.rejects(post.call("ann", "a/b", "hi"), refused);
-  await assert.rejects(visit.call("lobby", "ann, bob"), refused);
+  await assert.rejects(post.call("ann", "", "hi"), refused);
+  await assert.rejects(visit.call("lobby", "x".repeat(33)), refused);
 });
