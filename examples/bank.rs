@@ -1,132 +1,114 @@
-//! Transfers money between accounts by an outbox. The Python and TypeScript banks can join the same cluster.
+//! Accounts that send each other money by messages. The Python and TypeScript banks can join the same cluster.
 //!
-//! Usage: `bank MANAGERS ADDRESS STORE GATEWAY`, with a gateway that finds keys at `path:/accounts/{key}`. Then
-//! `POST /accounts/alice/transfers` with an `Idempotency-Key` and `{"to":"bob","amount":5}`, and `GET /accounts/bob`.
+//! Usage: `bank MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
+//! `{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
+//! events. It checks nobody's identity.
 
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, Request, StatusCode, header::CONTENT_TYPE};
-use axum::{Json, Router, body::Body, response::Result, routing::get, routing::post};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use leasehold_objects::{Error, Objects};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Result};
+use axum::{Json, Router, routing::get, routing::post};
+use futures::StreamExt;
+use leasehold_objects::{Client, Error, Kind, Method, MethodError, MethodResult, Methods, Start, Turn};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
+use std::num::NonZeroU32;
 use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
-
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-
-type Accounts = Objects<Account>;
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Serialize, Deserialize)]
 struct Account {
-    balance: u64,
-    /// The number of its last message.
-    sent: u64,
-    outbox: Vec<Message>,
-    /// The number of the last message from each sender.
-    received: BTreeMap<String, u64>,
+    balance: i64,
+    /// The number of the ledger's last entry.
+    last: u64,
 }
 
 impl Default for Account {
     fn default() -> Self {
-        Self { balance: 1000, sent: 0, outbox: Vec::new(), received: BTreeMap::new() }
+        Self { balance: 1000, last: 0 }
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct Message {
-    number: u64,
-    to: String,
-    amount: NonZeroU32,
+struct Entry {
+    other: String,
+    /// Negative for money that left.
+    amount: i64,
+    /// The number of the entry in the sender's ledger.
+    transfer: u64,
+}
+
+const ACCOUNTS: Kind<Account> = Kind::new("account");
+const TRANSFER: Method<Account, (String, u32), u64> = ACCOUNTS.method("transfer");
+const DEPOSIT: Method<Account, (String, u32, u64)> = ACCOUNTS.method("deposit");
+
+fn book(account: &mut Turn<Account>, entry: &Entry) -> MethodResult {
+    account.state.balance += entry.amount;
+    account.state.last = account.log("ledger").append(entry)?;
+    Ok(())
+}
+
+/// The withdrawal and the message are stored together, or not at all.
+fn transfer(account: &mut Turn<Account>, to: String, amount: u32) -> MethodResult<u64> {
+    if account.state.balance < amount.into() {
+        return Err(MethodError::rejected("INSUFFICIENT_FUNDS", "the balance is too low"));
+    }
+    let number = account.state.last + 1;
+    account.send(DEPOSIT, &to, (account.key().to_string(), amount, number))?;
+    book(account, &Entry { other: to, amount: -i64::from(amount), transfer: number })?;
+    Ok(number)
+}
+
+fn deposit(account: &mut Turn<Account>, sender: String, amount: u32, number: u64) -> MethodResult {
+    book(account, &Entry { other: sender, amount: amount.into(), transfer: number })
 }
 
 #[derive(Deserialize)]
-struct Transfer {
+struct Order {
     to: String,
     amount: NonZeroU32,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Deposit {
-    from: String,
-    number: u64,
-    amount: NonZeroU32,
+fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Error> {
+    let value = headers.get(name).map(|it| it.to_str()).transpose();
+    value.map_err(|_| Error::InvalidField(format!("{name}: expected ASCII")))
 }
 
-/// The money leaves the balance and enters the outbox in one commit.
-async fn transfer(
-    State(accounts): State<Accounts>,
+async fn send(
+    State(client): State<Client>,
     Path(key): Path<String>,
     headers: HeaderMap,
-    Json(Transfer { to, amount }): Json<Transfer>,
+    Json(Order { to, amount }): Json<Order>,
 ) -> Result<Json<Value>> {
-    let request = headers.get("idempotency-key").and_then(|it| it.to_str().ok());
-    let request = request.ok_or((StatusCode::BAD_REQUEST, "Idempotency-Key: it is missing\n"))?;
     if !(1..=64).contains(&to.len()) || !to.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it)) {
         return Err((StatusCode::BAD_REQUEST, "to: expected 1 to 64 letters, digits, - or _\n").into());
     }
-    let turn = accounts.once(&key, request, async |account| {
-        let Some(balance) = account.state.balance.checked_sub(amount.get().into()) else {
-            return Ok(json!({ "accepted": false }));
-        };
-        let number = account.state.sent + 1;
-        (account.state.balance, account.state.sent) = (balance, number);
-        account.state.outbox.push(Message { number, to, amount });
-        account.set_alarm(accounts.now());
-        Ok::<_, Error>(json!({ "accepted": true, "number": number }))
-    });
-    Ok(Json(turn.await?))
+    let call = client.call(TRANSFER, &key, (to, amount.get())).idempotency_key(header(&headers, "Idempotency-Key")?);
+    Ok(Json(json!({ "number": call.await? })))
 }
 
-/// Sends the outbox in order. After a failure or a crash, the alarm runs again.
-async fn deliver(
-    accounts: Accounts,
-    key: String,
-    (client, gateway): (Client<HttpConnector, Body>, String),
-) -> Result<(), AnyError> {
-    let mut delivered = 0;
-    for Message { number, to, amount } in accounts.read(&key).await?.outbox {
-        let body = serde_json::to_string(&Deposit { from: key.clone(), number, amount })?;
-        let request = Request::post(format!("http://{gateway}/accounts/{to}/deposits"));
-        let request = request.header(CONTENT_TYPE, "application/json").body(body.into())?;
-        let status = tokio::time::timeout(DELIVERY_TIMEOUT, client.request(request)).await??.status();
-        if !status.is_success() {
-            return Err(format!("the deposit to {to} got {status}").into());
-        }
-        delivered = number;
-    }
-    let turn = accounts.open(&key, async |account| {
-        account.state.outbox.retain(|message| message.number > delivered);
-        Ok(())
-    });
-    turn.await
+async fn show(State(client): State<Client>, Path(key): Path<String>) -> Result<Json<Account>, Error> {
+    client.at(ACCOUNTS, &key).read().await.map(Json)
 }
 
-/// A message may come twice.
-async fn deposit(
-    State(accounts): State<Accounts>,
+async fn follow(
+    State(client): State<Client>,
     Path(key): Path<String>,
-    Json(deposit): Json<Deposit>,
-) -> Result<(), Error> {
-    let turn = accounts.open(&key, async |account| {
-        if deposit.number > account.state.received.get(&deposit.from).copied().unwrap_or(0) {
-            account.state.balance += u64::from(deposit.amount.get());
-            account.state.received.insert(deposit.from, deposit.number);
-        }
-        Ok(())
-    });
-    turn.await
-}
-
-async fn show(State(accounts): State<Accounts>, Path(key): Path<String>) -> Result<Json<Account>, Error> {
-    accounts.read(&key).await.map(Json)
+    headers: HeaderMap,
+) -> Result<impl IntoResponse> {
+    let cursor = header(&headers, "Last-Event-ID")?.filter(|it| !it.is_empty());
+    let start = cursor.map_or(Start::Oldest, |cursor| Start::After(cursor.into()));
+    let entries = client.at(ACCOUNTS, &key).log::<Entry>("ledger").follow(start).await?;
+    Ok(Sse::new(entries.filter_map(async |entry| {
+        let entry = entry.inspect_err(|error| tracing::warn!(%error, "a follower of a ledger ends")).ok()?;
+        Some(Event::default().id(&entry.cursor).json_data(&entry.value))
+    })))
 }
 
 #[tokio::main]
-async fn main() -> Result<(), AnyError> {
-    let [_, managers, address, store, gateway] = &std::env::args().collect::<Vec<_>>()[..] else {
-        return Err("usage: bank MANAGERS ADDRESS STORE GATEWAY".into());
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let [_, managers, address, store] = &std::env::args().collect::<Vec<_>>()[..] else {
+        return Err("usage: bank MANAGERS ADDRESS STORE".into());
     };
     tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
     let listener = tokio::net::TcpListener::bind(address).await?;
@@ -134,14 +116,14 @@ async fn main() -> Result<(), AnyError> {
     let identity = std::env::temp_dir().join(format!("bank-{address}.identity"));
     let shards =
         leasehold_shards::join(managers).address(address).service("bank").identity_file(identity).start(()).await?;
-    let accounts: Accounts = database.start(&shards).await?.objects("account")?;
-    let gateway = (Client::builder(hyper_util::rt::TokioExecutor::new()).build_http(), gateway.clone());
-    accounts.on_alarm(256, move |accounts, key| deliver(accounts, key, gateway.clone()))?;
+    let store = database.start(&shards).await?;
+    store.serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
     let routes = Router::new()
         .route("/accounts/{key}", get(show))
-        .route("/accounts/{key}/transfers", post(transfer))
-        .route("/accounts/{key}/deposits", post(deposit));
-    tokio::spawn(axum::serve(listener, routes.layer(shards.layer()).with_state(accounts)).into_future());
+        .route("/accounts/{key}/transfers", post(send))
+        .route("/accounts/{key}/ledger", get(follow));
+    let routes = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
+    tokio::spawn(axum::serve(listener, routes).into_future());
     let mut terminate = signal(SignalKind::terminate())?;
     let stop = async {
         tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }

@@ -31,7 +31,7 @@ from testbed.stores.postgres import PostgresServer, postgres_server, postgres_ur
 from testbed.stores.postgres_relay import PostgresRelay
 from testbed.stores.sql import Postgres
 from testbed.waiting import poll, wait_for
-from testbed.workloads.bank_judge import ACCOUNTS, OPENING_BALANCE, Entry, Notes, State, Stored, violations
+from testbed.workloads.bank_judge import ACCOUNTS, OPENING_BALANCE, Entry, Notes, Restart, State, Stored, violations
 
 SHARDS = 24
 LOOK_PAUSE = 0.2
@@ -61,7 +61,6 @@ class Bank:
     def start(self, language: str) -> None:
         store = postgres_url(self.relays[language].port)
         command = [*example(language, "bank"), self.world.manager_grpc, self.addresses[language], store]
-        self.notes.starts[language] += 1
         self.processes[language] = Child(self.world, language, command)
 
     def shards_of(self, language: str) -> set[tuple[int, int]]:
@@ -91,11 +90,19 @@ class Bank:
         self.callers.avoided = None
         fault.resume.set()
 
+    @contextlib.contextmanager
+    def restarting(self, language: str) -> Iterator[None]:
+        """The block ends the process. Only this may end the streams of its followers."""
+        began = time.monotonic()
+        yield
+        self.start(language)
+        self.wait_for_shares()
+        self.notes.restarts.append(Restart(language, began, time.monotonic()))
+
     def kill_the_process(self, language: str) -> None:
-        with self.losing_its_shards(language):
+        with self.restarting(language), self.losing_its_shards(language):
             self.world.adopt_children(self.processes[language])
             self.processes[language].kill()
-        self.start(language)
 
     def kill_the_holder(self, language: str) -> None:
         with self.losing_its_shards(language):
@@ -114,10 +121,10 @@ class Bank:
             holder.thaw()
 
     def move_the_shards_by_a_restart(self, language: str) -> None:
-        self.processes[language].signal(signal.SIGTERM)
-        # uvicorn ends by the signal that stopped it.
-        assert self.processes[language].exit_code() in (0, -signal.SIGTERM), f"the {language} process failed to stop"
-        self.start(language)
+        with self.restarting(language):
+            self.processes[language].signal(signal.SIGTERM)
+            # uvicorn ends by the signal that stopped it.
+            assert self.processes[language].exit_code() in (0, -signal.SIGTERM), f"{language} failed to stop"
 
     def lose_answers_to_commits(self, language: str) -> None:
         for _ in range(3):

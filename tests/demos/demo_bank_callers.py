@@ -121,9 +121,10 @@ class Callers:
                 response = send(connection, f"GET /accounts/{follower.account}/ledger", **headers).getresponse()
                 assert response.status in (200, *WORTH_RETRYING), (follower.executor, response.status, response.read())
                 while event := next_event(response):
-                    follower.streams += len(follower.entries) == seen
                     follower.entries.append(Entry(**json.loads(event["data"])))
                     headers["Last_Event_ID"] = event["id"]
+            if len(follower.entries) > seen:
+                follower.breaks.append(time.monotonic())
 
     def check(self) -> None:
         """Fails if a caller or a follower has failed."""

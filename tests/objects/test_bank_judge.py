@@ -1,7 +1,5 @@
 """The judge of `make demo-bank` finds what it promises to find."""
 
-from collections import Counter
-
 import pytest
 
 from testbed.workloads.bank_judge import (
@@ -10,6 +8,7 @@ from testbed.workloads.bank_judge import (
     Follower,
     Notes,
     Read,
+    Restart,
     State,
     Stored,
     Transfer,
@@ -34,7 +33,7 @@ def bank(ledgers=None):
 
 
 def found(stored=None, transfers=TRANSFERS, reads=(), followers=()):
-    notes = Notes(transfers, list(reads), list(followers), Counter(node=2))
+    notes = Notes(transfers, list(reads), list(followers), [Restart("node", 1, 2), Restart("rust", 3, 4)])
     return "\n".join(violations(stored or bank(), notes))
 
 
@@ -48,7 +47,7 @@ def test_messages_of_different_pairs_may_overtake_each_other():
 
 
 def test_a_follower_may_connect_again_after_a_restart():
-    assert not found(followers=[Follower("node", B, RECEIVED, streams=2)])
+    assert not found(followers=[Follower("node", B, RECEIVED, breaks=[1.5])])
 
 
 @pytest.mark.parametrize(
@@ -105,11 +104,12 @@ def test_m8_a_message_that_reached_another_account_is_found():
 
 @pytest.mark.parametrize(("entries", "expected"), WRONG)
 def test_m7_a_follower_that_did_not_see_each_entry_once_and_in_order_is_found(entries, expected):
-    assert f"an entry is {expected}" in found(followers=[Follower("node", B, entries, streams=1)])
+    assert f"an entry is {expected}" in found(followers=[Follower("node", B, entries)])
 
 
-def test_m7_a_stream_that_ended_without_a_restart_is_found():
-    assert "ended while the executor lived" in found(followers=[Follower("node", B, RECEIVED, streams=3)])
+@pytest.mark.parametrize("time", [0, 3.5])
+def test_m7_a_stream_that_ended_without_a_restart_of_its_own_executor_is_found(time):
+    assert "without a restart" in found(followers=[Follower("node", B, RECEIVED, breaks=[1.5, time])])
 
 
 @pytest.mark.parametrize(

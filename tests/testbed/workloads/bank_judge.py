@@ -42,12 +42,18 @@ class Read:
 
 @dataclass
 class Follower:
-    """`streams` counts the connections that brought entries. It needs one for each start of its executor."""
+    """`breaks` has the times at which a stream ended that had brought entries."""
 
     executor: str
     account: str
     entries: list[Entry] = field(default_factory=list)
-    streams: int = 0
+    breaks: list[float] = field(default_factory=list)
+
+
+class Restart(NamedTuple):
+    executor: str
+    began: float
+    ended: float
 
 
 @dataclass
@@ -71,7 +77,7 @@ class Notes:
     transfers: list[tuple[Transfer, float]] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)
     followers: list[Follower] = field(default_factory=list)
-    starts: collections.Counter[str] = field(default_factory=collections.Counter)
+    restarts: list[Restart] = field(default_factory=list)
 
 
 def differences(expected: Sequence[Item], found: Sequence[Item]) -> Iterator[str]:
@@ -143,8 +149,9 @@ def check_followers(stored: Stored, notes: Notes) -> Iterator[str]:
         name = f"the follower of {follower.account} at {follower.executor}"
         for difference in differences(stored.ledger(follower.account), follower.entries):
             yield f"{name}: an entry is {difference}"
-        if follower.streams > notes.starts[follower.executor]:
-            yield f"{name}: its stream ended while the executor lived"
+        restarts = [it for it in notes.restarts if it.executor == follower.executor]
+        if not all(any(it.began <= time <= it.ended for it in restarts) for time in follower.breaks):
+            yield f"{name}: its stream ended without a restart"
 
 
 def violations(stored: Stored, notes: Notes) -> Iterator[str]:
