@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from cluster import HERE, HOUR_MS, SHARDS, App, Cluster, note, now_ms, tell, timer
-from front import Request, proved
+from front import CALL_PATH, Request, proved
 
 from testbed.clusters.local import LONG
 from testbed.paths import ROOT
@@ -200,3 +200,17 @@ def test_m11_an_old_package_on_a_new_sidecar_serves_and_is_sent_no_method(fresh:
     fresh.move()
     fresh.delivers("a")
     assert fresh.room("b").n == 11
+
+
+@pytest.mark.only("sqlite")
+def test_m7_a_follower_waits_while_an_old_executor_has_its_object(fresh: Cluster, start_old: StartOld) -> None:
+    new = fresh.owner = fresh.app()
+    new.holds(SHARDS)
+    new.run("a", note("before"))
+    follower = new.follow("a", log="log")
+    assert follower.take(1) == [(1, "before")]
+    old = fresh.spare = start_old()
+    old.held()
+    fresh.move().logs("caught", CALL_PATH)
+    fresh.move().run("a", note("after"))
+    assert follower.take(1) == [(2, "after")]

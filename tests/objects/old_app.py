@@ -1,7 +1,8 @@
 """A service on the Python package of 0.1.2, for beside_old_release.py. It takes the argument of app.py.
 
 Its kind `room` has no methods. POST /turn takes `key`, and the optional `add`, `delete` and `once`, and answers
-`{"n": N}`. GET /held is as in app.py. A catch-all route answers every other request with 200.
+`{"n": N}`. GET /held is as in app.py. A catch-all route answers every other request with 200, and prints
+`event caught PATH`.
 """
 
 import asyncio
@@ -35,7 +36,8 @@ async def held(_: Request) -> Response:
     return JSONResponse([(lease.shard, lease.epoch) for lease in shards.held()])
 
 
-async def catch_all(_: Request) -> Response:
+async def catch_all(request: Request) -> Response:
+    print("event caught", request.url.path, flush=True)
     return JSONResponse({"result": "welcome"})
 
 

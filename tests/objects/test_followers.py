@@ -8,8 +8,6 @@ from test_restores import back_up
 from testbed.clusters.local import T
 from testbed.waiting import wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
-
 
 def lost(cluster: Cluster, key: str, cursor: str) -> str:
     return cluster.spare.follow(key, log="log", after=cursor).line()["error"]

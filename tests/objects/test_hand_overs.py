@@ -7,8 +7,6 @@ from testbed.calls import answer
 from testbed.clusters.local import G
 from testbed.waiting import wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
-
 
 @pytest.mark.short
 def test_m3_a_call_inside_a_turn_fails_at_once_and_points_to_send(shared: Cluster) -> None:

@@ -11,7 +11,6 @@ from testbed.clusters.local import T
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
 
 FAILING, BACKLOG = "message failing", "message backlog"
 MAX_BACKLOG = 1000
@@ -174,7 +173,7 @@ def test_m9_an_operator_drops_a_failing_message_by_sql_and_its_pair_goes_on(shar
         shared.owner.run(sender, tell(receiver, ["fail", sender], note(1)), tell(receiver, note(2)))
         number = re.search(r"id (\d+)", shared.says(FAILING, "status").stdout)[1]
         shared.sql(f"DELETE FROM messages WHERE id = {number}")
-        wait_for("the next message", lambda: shared.notes(receiver) == [2], patience=90)
+        wait_for("the next message", lambda: shared.notes(receiver) == [2])
         shared.shows()
 
 

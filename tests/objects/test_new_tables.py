@@ -10,7 +10,6 @@ from test_restores import back_up
 from testbed.paths import BIN
 from testbed.waiting import wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
 
 TABLES = {"lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"}
 
@@ -64,16 +63,18 @@ def test_m11_a_login_that_may_not_create_tables_is_told_the_sql_and_works_once_t
     assert (fresh.notes("a"), fresh.notes("b")) == ([], ["b"])
 
 
-@pytest.mark.only("sqlite")
-def test_m11_tables_that_a_restore_has_removed_are_made_again(fresh: Cluster, store: str) -> None:
+def test_m11_after_a_restore_from_before_the_new_tables_they_work_and_hold_nothing_of_lost_objects(
+    fresh: Cluster,
+) -> None:
+    """SQLite loses the tables. On PostgreSQL they stay, and lose their trigger."""
     app = fresh.boot()
     app.change("a", add=1)
     restore = back_up(fresh)
     fresh.add_spare().run("a", note("lost"))
     restore()
-    assert tables(fresh, store) == set()
-    wait_for(
-        "a call", lambda: fresh.spare.call("a", "run", [note("new"), tell("b", note("b"))], once="a").status == 200
-    )
+    wait_for("the owner to notice", lambda: app.metric("restores_total"), 0.1)
+    assert fresh.spare.run("a", note("new"), tell("b", note("b")), once="a")[0] == 1
     fresh.delivers("a")
     assert (fresh.entries("a"), fresh.notes("b")) == ([(1, "new")], ["b"])
+    fresh.sql("DELETE FROM objects WHERE key = 'b'")
+    assert fresh.notes("b") == []

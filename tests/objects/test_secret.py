@@ -12,7 +12,6 @@ from testbed.paths import BIN
 from testbed.ports import free_port
 from testbed.waiting import PATIENCE, wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
 
 NOTICED_WITHIN = 10
 WRONG = "a secret of another cluster"

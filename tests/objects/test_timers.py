@@ -7,8 +7,6 @@ from testbed.calls import answer
 from testbed.clusters.local import T
 from testbed.waiting import wait_for
 
-pytestmark = pytest.mark.only("python", "node")  # app.rs has no rooms yet.
-
 
 def due_times(cluster: Cluster, key: str) -> list[int]:
     return [
