@@ -310,6 +310,13 @@ sim-witnesses: protoc ## simulate only N seeds with witnesses
 sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulation find each; BUG=NAME for some
 	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"
 
+.PHONY: test-calls calls-bugs
+test-calls: ## calls, messages and timers under random faults, judged by the rows; N seeds from SEED on
+	CALLS_SEED=$(SEED) CALLS_SEEDS=$(N) $(CARGO) test --locked --package leasehold-objects --lib hold_under_random_faults
+
+calls-bugs: ## plant known bugs in a copy of the tree, and see that test find each; BUG=NAME for some
+	@CARGO="$(CARGO)" tests/bugs/run.sh tests/bugs/calls.sh "$(BUG)"
+
 # Packages and their checks. BIN_AMD64 and BIN_ARM64 name folders of binaries to use instead of building them.
 .PHONY: package image manifests test-package test-manual test-image test-chart test-crates test-alerts
 WITH_TOOLS = PATH="$(CURDIR)/target/tools/bin:$$PATH"

@@ -34,12 +34,12 @@ fn every_patch_applies_alone_and_with_the_others() {
 #[test]
 fn every_bug_is_guarded_by_its_name_and_listed_by_a_checker_and_the_docs() {
     let (model, simulation) = (read("tests/model/src/bug.rs"), read("tests/simulation/src/bugs.rs"));
-    let docs = read("docs/internals/testing.md");
+    let (calls, docs) = (read("tests/bugs/calls.sh"), read("docs/internals/testing.md"));
     for file in patches().iter().filter(|file| !file.ends_with("/switch.patch")) {
         let name = file.trim_start_matches("tests/bugs/").trim_end_matches(".patch");
         assert!(read(file).contains(&format!("planted(\"{name}\")")), "{file} asks for another name");
         let listed = model.contains(&format!(" {name}, \"")) || simulation.contains(&format!("(\"{name}\", "));
-        assert!(listed, "no checker looks for {name}");
+        assert!(listed || calls.split([' ', '(', ')']).any(|word| word == name), "no checker looks for {name}");
         assert!(docs.contains(&format!("`{name}`")), "docs/internals/testing.md lacks {name}");
     }
 }
