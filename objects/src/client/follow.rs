@@ -114,7 +114,10 @@ impl<V: DeserializeOwned + Send + Sync + 'static> LogFeed<V> {
             let page = answer(&asker, &named, &own).await.and_then(|answer| Answered::of(answer, &named));
             let mut pages = lock(&shared);
             pages.asked.remove(&own);
-            if let (Ok(page), (_, true)) = (&page, &own) {
+            // Before its first entry, an object has the same cursor in each of its lives.
+            if let (Ok(page), (Start::After(cursor), true)) = (&page, &own)
+                && !cursor.starts_with("0-")
+            {
                 pages.keep(own, Arc::clone(page));
             }
             page

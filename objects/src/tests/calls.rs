@@ -321,6 +321,20 @@ async fn m7_followers_share_a_request_outlive_a_move_and_are_told_of_a_trim() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn m7_a_new_follower_gets_nothing_from_an_earlier_life() {
+    let (_cluster, _test, client) = start().await;
+    let chat = client.at(COUNTS, "a").log::<String>("chat");
+    let mut followers = Vec::new();
+    for text in ["first life", "second life"] {
+        let mut follower = chat.follow(Start::Oldest).await.unwrap();
+        client.call(SAY, "a", (text.into(), None)).await.unwrap();
+        assert_eq!(*follower.try_next().await.unwrap().unwrap().value, text);
+        client.call(DELETE, "a", ()).await.unwrap();
+        followers.push(follower);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn m7_a_watcher_outlives_a_move_uses_the_kinds_migration_and_ends_when_the_process_leaves() {
     let (cluster, _test, client) = start().await;
     let negated =
