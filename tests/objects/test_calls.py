@@ -206,7 +206,8 @@ def test_m2_a_call_cannot_commit_once_its_id_has_expired(shared: Cluster) -> Non
     with shared.holding(key):
         pending = request.send(shared.owner.address)
         shared.owner.logs("begun", key)
-        wait_for("the id to expire", lambda: now_ms() > json.loads(request.body)["expires"])
+        # SQLite's clock has whole seconds.
+        wait_for("the id to expire", lambda: now_ms() > json.loads(request.body)["expires"] + 1000)
     assert "Err" in json.loads(answer(pending).text)["with"]
     assert "expired" in request.post(shared.owner.address).text
     assert (shared.spare.call(key, "add", 0).value, shared.owner.events("begun").count(key)) == (1, 1)
