@@ -15,7 +15,6 @@ from testbed.paths import LANGUAGES
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
-
 UNKNOWN, FAILED = (504, "OUTCOME_UNKNOWN"), (500, "METHOD_ERROR")
 
 

@@ -9,7 +9,6 @@ from cluster import HOUR_MS, MIB, App, Cluster, Row, note, now_ms, tell, timer
 from testbed.processes import children
 from testbed.waiting import PATIENCE, wait_for
 
-
 # In the order of their bytes, which is not that of UTF-16, or of any locale.
 KEYS = [" ", "10", "9", "B", "a", "a\x01", "ab", "é", "\uffff", "😀"]
 

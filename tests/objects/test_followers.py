@@ -141,3 +141,20 @@ def test_m7_a_follower_is_told_when_the_database_has_lost_its_entry_also_once_th
     assert app.run("a", note("another"), note("third")) == [2, 3]
     assert lost(fresh, "a", follower.cursor) == "LOG_REWOUND"
     assert fresh.spare.follow("a", log="log", after=kept).take(1) == [(2, "another")]
+
+
+def test_m7_a_new_follower_gets_nothing_of_a_deleted_object_from_a_slow_follower_beside_it(fresh: Cluster) -> None:
+    app, key = fresh.boot(), fresh.key()
+    with fresh.holding(key):
+        slow = app.follow(key, log="log", tag=key)
+        app.reports("long_polls", 1)
+        app.run(key, note("old"))
+        assert slow.take(1) == [(1, "old")]
+        app.run(key, ["delete"])
+        app.reports("long_polls", 0)
+        later = app.follow(key, log="log")
+        # It must have begun on the empty log.
+        app.reports("long_polls", 1)
+        app.run(key, note("new"))
+        assert later.take(1) == [(1, "new")]
+    assert slow.line() == {"error": "OBJECT_DELETED"}

@@ -11,7 +11,6 @@ from testbed.clusters.local import T
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
-
 FAILING, BACKLOG = "message failing", "message backlog"
 MAX_BACKLOG = 1000
 

@@ -10,7 +10,6 @@ from test_restores import back_up
 from testbed.paths import BIN
 from testbed.waiting import wait_for
 
-
 TABLES = {"lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"}
 
 

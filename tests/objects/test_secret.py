@@ -12,7 +12,6 @@ from testbed.paths import BIN
 from testbed.ports import free_port
 from testbed.waiting import PATIENCE, wait_for
 
-
 NOTICED_WITHIN = 10
 WRONG = "a secret of another cluster"
 

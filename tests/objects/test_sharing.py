@@ -9,7 +9,6 @@ from testbed.calls import answer
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
-
 CALLS = 12
 
 
