@@ -13,8 +13,9 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, query, query_as, query_scalar, raw_sql};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 /// Marks the file as a store of objects: "LHOB".
@@ -35,6 +36,7 @@ struct Session {
     options: SqliteConnectOptions,
     begin: &'static str,
     connection: Mutex<Option<SqliteConnection>>,
+    failures: AtomicU64,
 }
 
 impl Session {
@@ -56,7 +58,10 @@ impl Session {
             *kept = Some(connection);
             Ok(answer)
         };
-        timeout(SILENCE, run).await.unwrap_or_else(|_| Err(unknown(format!("no answer within {SILENCE:?}"))))
+        let answer =
+            timeout(SILENCE, run).await.unwrap_or_else(|_| Err(unknown(format!("no answer within {SILENCE:?}"))));
+        self.failures.fetch_add(answer.is_err().into(), Ordering::AcqRel);
+        answer
     }
 
     fn unwritten(&self, error: &sqlx::Error) -> Error {
@@ -70,13 +75,19 @@ impl Session {
     }
 }
 
+/// What one process knows of a group of tables that is made at its first use.
+#[derive(Default)]
+struct LateTables {
+    was_seen: AtomicBool,
+    /// One more than the count of failures when it was last checked. A restore may have removed it since.
+    checked_at: AtomicU64,
+}
+
 pub(super) struct SqliteObjectStore {
     writer: Session,
     reader: Session,
-    /// Set when the tables of crash marks are first used.
-    marks_version: OnceCell<i64>,
-    /// Set when the tables of effects are first found or made.
-    effects_version: OnceCell<i64>,
+    marks: LateTables,
+    effects: LateTables,
 }
 
 impl SqliteObjectStore {
@@ -89,7 +100,7 @@ impl SqliteObjectStore {
         }
         let options = SqliteConnectOptions::new().filename(file).busy_timeout(BUSY_TIMEOUT).disable_statement_logging();
         let options = options.synchronous(SqliteSynchronous::Full);
-        let session = |options, begin| Session { options, begin, connection: Mutex::default() };
+        let session = |options, begin| Session { options, begin, connection: Mutex::default(), failures: 0.into() };
         match session(options.clone(), "BEGIN IMMEDIATE").transaction((), |db, ()| Box::pin(prepare(db))).await? {
             (APPLICATION_ID, FORMAT) => {}
             (APPLICATION_ID, newer) => return Err(invalid(&format!("it has format {newer}; use a newer build"))),
@@ -99,8 +110,8 @@ impl SqliteObjectStore {
         Ok(Self {
             writer: session(options.clone(), "BEGIN IMMEDIATE"),
             reader: session(options, "BEGIN"),
-            marks_version: OnceCell::new(),
-            effects_version: OnceCell::new(),
+            marks: LateTables::default(),
+            effects: LateTables::default(),
         })
     }
 }
@@ -127,13 +138,28 @@ async fn prepare_group(db: &mut SqliteConnection, &(versions, tables): &(&str, &
 }
 
 impl SqliteObjectStore {
-    /// Makes or checks a group of tables at its first use. `known` remembers its version.
-    async fn prepare_group(&self, known: &OnceCell<i64>, group: (&str, &'static str)) -> Result<(), Error> {
-        let prepare = || self.writer.transaction(group, |db, group| Box::pin(prepare_group(db, group)));
-        match *known.get_or_try_init(prepare).await? {
-            GROUP_VERSION => Ok(()),
-            newer => Err(Error::Invalid(format!("the table {} has version {newer}; use a newer build", group.0))),
+    /// It changes with each failure.
+    fn stage(&self) -> u64 {
+        1 + self.reader.failures.load(Ordering::Acquire) + self.writer.failures.load(Ordering::Acquire)
+    }
+
+    fn is_checked(&self, late: &LateTables) -> bool {
+        late.checked_at.load(Ordering::Acquire) == self.stage()
+    }
+
+    /// Makes or checks a group of tables, at its first use and after each failure.
+    async fn prepare_group(&self, late: &LateTables, group: (&str, &'static str)) -> Result<(), Error> {
+        if self.is_checked(late) {
+            return Ok(());
         }
+        let stage = self.stage();
+        let version = self.writer.transaction(group, |db, group| Box::pin(prepare_group(db, group))).await?;
+        late.was_seen.store(true, Ordering::Release);
+        if version != GROUP_VERSION {
+            return Err(Error::Invalid(format!("the table {} has version {version}; use a newer build", group.0)));
+        }
+        late.checked_at.store(stage, Ordering::Release);
+        Ok(())
     }
 }
 
@@ -322,7 +348,7 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     fn has_effects(&self) -> bool {
-        self.effects_version.initialized()
+        self.effects.was_seen.load(Ordering::Acquire)
     }
 
     async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error> {

@@ -71,13 +71,13 @@ impl<'a> Attempts<'a> {
             _ if ended.attempts.may_have_run && !matches!(self.request.wants, Wants::Query(_)) => {
                 Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
             }
-            Some(Error::Unreachable(_) | Error::OutcomeUnknown(_)) | None => match &ended.last {
-                Outcome::Refused(Refusal::Overloaded { .. }) => Error::Overloaded(format!("{kind} {key:?}: {cause}")),
-                _ if ended.out_of_time => {
-                    Error::Unreachable(format!("{kind} {key:?}: not served within {timeout:?}: {cause}"))
-                }
-                _ => Error::Unreachable(format!("{kind} {key:?}: {cause}")),
-            },
+            None if matches!(ended.last, Outcome::Refused(Refusal::Overloaded { .. })) => {
+                Error::Overloaded(format!("{kind} {key:?}: {cause}"))
+            }
+            Some(Error::Unreachable(_) | Error::OutcomeUnknown(_)) | None => {
+                let late = if ended.out_of_time { format!("not served within {timeout:?}: ") } else { String::new() };
+                Error::Unreachable(format!("{kind} {key:?}: {late}{cause}"))
+            }
             Some(Error::UnknownMethod(why)) if self.is_long_poll() => Error::Unreachable(why),
             Some(refusal) => refusal,
         }

@@ -80,12 +80,9 @@ impl Owner {
                 self.detached(async move { own.call(run, id.into(), expiry, deadline).await }.boxed()).await
             }
         };
-        answer.map_err(|error| match error {
-            Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_) => {
-                Error::Unreachable(error.to_string())
-            }
-            other => other,
-        })
+        let may_repeat =
+            |error: &Error| matches!(error, Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_));
+        answer.map_err(|error| if may_repeat(&error) { Error::Unreachable(error.to_string()) } else { error })
     }
 
     /// Twins and crash marks must outlast a caller that leaves.

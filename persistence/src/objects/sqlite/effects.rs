@@ -3,9 +3,10 @@
 use super::SqliteObjectStore;
 use super::{entries, messages};
 use crate::objects::effects::EXPIRY_MARGIN_MS;
-use crate::objects::{Commit, Error, SecretChange, Written, columns};
+use crate::objects::{Commit, Error, ObjectStore, SecretChange, Written, columns};
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
+use std::sync::atomic::Ordering;
 
 /// It has the parameters and the columns of the read of a row.
 pub(super) const READ_OUTCOME: &str = "SELECT ?6, version, size, iif(size <= ?5, outcome, NULL), NULL, NULL, ?7 \
@@ -55,15 +56,21 @@ pub(super) async fn apply(
 impl SqliteObjectStore {
     pub(super) async fn prepare_effects(&self) -> Result<(), Error> {
         let tables = include_str!("../../../migrations/objects/calls_0001.sql");
-        self.prepare_group(&self.effects_version, ("calls_versions", tables)).await
+        self.prepare_group(&self.effects, ("calls_versions", tables)).await
     }
 
-    /// Whether the tables are there. It asks the database, unless they were seen.
+    /// Whether the tables are there. It asks the database, unless they were checked since the last failure.
     pub(super) async fn look_for_effects(&self) -> Result<bool, Error> {
-        let ask = || query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'calls_versions')");
-        let is_there = self.effects_version.initialized()
-            || self.reader.transaction((), |db, ()| Box::pin(ask().fetch_one(db))).await?;
-        if is_there {
+        if self.is_checked(&self.effects) {
+            return Ok(true);
+        }
+        // It takes no write lock, so reads go on while another process has that.
+        let (stage, ask) =
+            (self.stage(), query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'lives')"));
+        let is_there = self.reader.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await?;
+        if is_there && self.has_effects() {
+            self.effects.checked_at.store(stage, Ordering::Release);
+        } else if is_there {
             self.prepare_effects().await?;
         }
         Ok(is_there)
@@ -71,7 +78,7 @@ impl SqliteObjectStore {
 
     /// The same for tables that were seen. Otherwise it says no, without asking.
     pub(super) async fn can_use_effects(&self) -> Result<bool, Error> {
-        Ok(self.effects_version.initialized() && self.look_for_effects().await?)
+        Ok(self.has_effects() && self.look_for_effects().await?)
     }
 
     pub(super) async fn remove_outcomes(&self, limit: u32) -> Result<u64, Error> {

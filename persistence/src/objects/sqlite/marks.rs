@@ -85,7 +85,7 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&MarkWrite]
 impl SqliteObjectStore {
     async fn prepare_marks(&self) -> Result<(), Error> {
         let tables = include_str!("../../../migrations/objects/marks_0001.sql");
-        self.prepare_group(&self.marks_version, ("crash_marks_versions", tables)).await
+        self.prepare_group(&self.marks, ("crash_marks_versions", tables)).await
     }
 }
 
