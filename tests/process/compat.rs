@@ -19,7 +19,7 @@ mod format_3;
 #[path = "../compat/b1b0871/program.rs"]
 mod moves_program;
 #[rustfmt::skip]
-#[allow(clippy::all, reason = "frozen with its release")]
+#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
 #[path = "../compat/ef044e5/program.rs"]
 mod objects_program;
 mod records;
