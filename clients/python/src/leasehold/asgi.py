@@ -166,9 +166,9 @@ class ShardMiddleware:
         request.is_from_gateway |= MEMBER_HEADER in names
         token = current.set(request)
         try:
-            if not await self._check_member(scope, reply):
-                pass
-            elif calls.is_call(scope) and "store" in self._shards._options:
+            if MEMBER_HEADER in names and not await self._check_member(scope, reply):
+                return
+            if calls.is_call(scope) and "store" in self._shards._options:
                 await calls.serve(scope, receive, reply, self._shards._objects.requests.serve)
             else:
                 # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
@@ -176,7 +176,9 @@ class ShardMiddleware:
                     raise no_shard("this process serves no shard now")
                 if MEMBER_HEADER in names or EXPECT_HEADER in names:
                     _hide_gateway_headers(scope)
-                await self._serve(scope, receive, reply, request)
+                await (
+                    self._serve(scope, receive, reply, request) if self._key else self._app(scope, receive, reply.send)
+                )
         except Exception as error:
             ours = answerable_in(error)
             if ours is None or reply.begun and not reply.is_websocket:
@@ -193,8 +195,6 @@ class ShardMiddleware:
         """F7: answers probes, and requests that are meant for another member. Returns whether this is neither."""
         membership = self._executor.membership
         meant = {value.decode("latin-1") for name, value in scope.get("headers", ()) if name == MEMBER_HEADER}
-        if not meant:
-            return True
         # An older holder does not tell the id.
         if meant != {membership.id} and (membership.id is not None or not membership.has_joined):
             body = problem_body(421, "WRONG_MEMBER", "the request is meant for another member", {})

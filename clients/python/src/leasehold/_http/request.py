@@ -14,13 +14,17 @@ from .._core.responses import ErrorWithResponse
 BARRED_S = 10.0
 
 
+def _always() -> bool:
+    return True
+
+
 class Request(Caller):
     def __init__(self, membership: Membership) -> None:
         super().__init__()
         self._membership, self._began = membership, now()
         self.is_from_gateway = False
         # It turns false when the middleware has ended the request.
-        self.may_go_on: Callable[[], bool] = lambda: True
+        self.may_go_on: Callable[[], bool] = _always
         # An error of ours that the application did not catch, and that its framework turned into a 500.
         self.uncaught: ErrorWithResponse | None = None
 

@@ -20,6 +20,8 @@ log = logging.getLogger("leasehold")
 # What the holder gets beyond a request's own time to report its own error.
 ANSWER_MARGIN_S = 2.0
 WATCH_S = 0.1
+# So many requests do not wait for the end of a long iteration of the event loop: the database works on them meanwhile.
+FLUSH_AT = 16
 # Requests for the database have their own count, so that calls and long polls cannot crowd them out.
 MAX_OPEN_REQUESTS, MAX_OPEN_CALLS, MAX_OPEN_BYTES = 16_384, 32_768, 256 * 1024 * 1024
 # These may have had an effect once they are sent.
@@ -79,6 +81,8 @@ class StoreChannel:
         elif self._bytes > MAX_OPEN_BYTES and size:
             self._refuse_soon(pending, "too many bytes wait for the holder and the database")
         else:
+            if len(self._unsent) >= FLUSH_AT:
+                self._flush()
             self._unsent.append(pending)
             self._flush_soon()
             if self._timer is None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from base64 import b64decode
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from .._core.scope import Changes
 from .._core.tasks import start_task
 from .definition import Encoded
 from .errors import ObjectError
+from .pacer import Pacer
 from .ranges import Named
 from .requests import ENDED, Requests, checked
 
@@ -25,6 +27,7 @@ log = logging.getLogger("leasehold")
 # After these, a follower that has begun asks again, after a pause.
 TEMPORARY = ("UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
 PAUSE_S = 0.2
+MIN_PRUNED = 1024
 # What a feed keeps of its last answers, for followers that are a little behind.
 KEPT_PAGES, KEPT_BYTES = 32, 4 * 1024 * 1024
 
@@ -98,17 +101,37 @@ class Page:
         return page
 
 
+class Coming:
+    """A request that followers share. They wake through the pacer, and one that is cancelled leaves it running."""
+
+    def __init__(self, work: Coroutine[Any, Any, Page], pacer: Pacer) -> None:
+        self.task, self._pacer = _start(work), pacer
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._prune_at = MIN_PRUNED
+        self.task.add_done_callback(lambda _: pacer.admit(self._waiting))
+
+    def wait(self) -> Awaitable[None]:
+        """Also until the follower may run."""
+        if self.task.done():
+            return self._pacer.wait()
+        if len(self._waiting) >= self._prune_at:
+            # Followers come and go while a log is quiet.
+            self._waiting = deque(it for it in self._waiting if not it.done())
+            self._prune_at = max(2 * len(self._waiting), MIN_PRUNED)
+        return self._pacer.wait_in(self._waiting)
+
+
 class LogFeed:
     """Followers that have come equally far share a request. One that is behind reads pages of its own."""
 
     def __init__(self, requests: Requests, line: Message, named: Named) -> None:
         self._requests, self._line, self._named, self.users = requests, line, named, 0
-        self._first: dict[tuple[str | None, int | None], asyncio.Task[Page]] = {}
-        self._next: dict[str, asyncio.Task[Page]] = {}
+        self._first: dict[tuple[str | None, int | None], Coming] = {}
+        self._next: dict[str, Coming] = {}
         # The cursors in `_next` that have their answer, the oldest first, with its size.
         self._kept: dict[str, int] = {}
 
-    def first(self, after: str | None, last: int | None) -> asyncio.Task[Page]:
+    def first(self, after: str | None, last: int | None) -> Coming:
         async def read() -> Page:
             try:
                 return Page.of(await self._requests.exchange(self._line | {"cursor": after, "last": last}), self._named)
@@ -116,12 +139,12 @@ class LogFeed:
                 del self._first[after, last]
 
         if (after, last) not in self._first:
-            self._first[after, last] = _start(read())
+            self._first[after, last] = Coming(read(), self._requests.pacer)
         return self._first[after, last]
 
-    def next(self, cursor: str) -> asyncio.Task[Page]:
+    def next(self, cursor: str) -> Coming:
         if cursor not in self._next:
-            self._next[cursor] = _start(self._wait_for_entries(cursor))
+            self._next[cursor] = Coming(self._wait_for_entries(cursor), self._requests.pacer)
         return self._next[cursor]
 
     async def _wait_for_entries(self, cursor: str) -> Page:
@@ -140,8 +163,8 @@ class LogFeed:
         return page
 
     def close(self) -> None:
-        for task in (*self._first.values(), *self._next.values()):
-            task.cancel()
+        for coming in (*self._first.values(), *self._next.values()):
+            coming.task.cancel()
 
 
 async def follow(
@@ -151,12 +174,14 @@ async def follow(
     with _shared(requests, name, lambda: LogFeed(requests, line, named)) as feed:
         coming = feed.first(*start)
         while True:
-            page = await asyncio.shield(coming)
+            await coming.wait()
+            page = coming.task.result()
             if page.answer is ENDED:
                 return
             cursor = checked(page.answer)["cursor"]
-            for entry in page.entries:
-                await requests.pacer.wait()
+            for at, entry in enumerate(page.entries):
+                if at:
+                    await requests.pacer.wait()
                 yield entry
             if page.failure is not None:
                 raise noted(ObjectError(page.failure.code, page.failure.message))

@@ -25,9 +25,18 @@ class Pacer:
         """Returns without a pause while the slice lasts and nobody waits."""
         if not self._waiting and not self._late and self._pass():
             return
-        await self._join(self._waiting)
+        await self.wait_in(self._waiting)
+
+    async def wait_in(self, queue: deque[asyncio.Future[None]]) -> None:
+        """Waits until `queue` is given to `admit`, and then for a slice."""
+        await self._join(queue)
         while not self._pass():
             await self._join(self._late)
+
+    def admit(self, queue: deque[asyncio.Future[None]]) -> None:
+        self._waiting += queue
+        queue.clear()
+        self._schedule()
 
     def _join(self, queue: deque[asyncio.Future[None]]) -> asyncio.Future[None]:
         queue.append(asyncio.get_running_loop().create_future())
