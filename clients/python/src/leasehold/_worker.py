@@ -198,7 +198,7 @@ class Worker:
                     _inherited.append(self._session)
                     self._start_thread()
         if self._session is None:
-            raise InvalidOption("the worker is closed; make calls within its `with`")
+            raise InvalidOption("the worker that got this kind is closed; list the kind in `kinds` of an open one")
         return self._session.requests
 
 

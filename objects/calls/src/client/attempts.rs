@@ -169,7 +169,8 @@ async fn read(response: http::Response<Body>, id: &str) -> Result<Result<Answer,
 
 fn not_served(status: StatusCode) -> Error {
     Error::UnknownMethod(format!(
-        "the owner serves no calls, and answered {status}: upgrade it, and let POST {CALL_PATH} reach its Leasehold middleware"
+        "the owner serves no calls, and answered {status}: it needs the middleware of Leasehold 0.1.3 or later, \
+         and POST {CALL_PATH} must reach that"
     ))
 }
 

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable
 from functools import cached_property
 from types import SimpleNamespace
-from typing import Any, Generic, TypeVar, TypeVarTuple, get_type_hints
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, get_type_hints
 
 from .._core.channel import Message
 from .._core.errors import InvalidOption
@@ -123,6 +123,11 @@ class Method(Generic[*Arguments, R]):
             except BadValue as error:
                 raise bad_argument(f"{self}: {name}{error.path}: {error}") from error
         return converted
+
+    if not TYPE_CHECKING:  # A type checker must go on refusing it.
+
+        def __call__(self, *_: object, **__: object) -> None:
+            raise TypeError(f"{self} is a method: use .call(key, …), turn.send, or .function(turn, …) within a turn")
 
     def __str__(self) -> str:
         return f"{self._kind.name}.{self.name}"

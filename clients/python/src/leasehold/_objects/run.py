@@ -54,7 +54,9 @@ class Run:
                 self._result = self.method.function(turn, *self._take_arguments())
                 if inspect.iscoroutine(self._result):
                     self._result.close()
-                    raise TypeError(f"{self.method} returned a coroutine; its decorators must be `async def` too")
+                    raise TypeError(
+                        f"{self.method} returned a coroutine; await it in an `async def`, also in decorators"
+                    )
 
     async def attempt_async(self, access: TurnAccess, load: tuple[int, int] | None) -> None:
         with self._turn(access, access.cached, load) as turn:
@@ -115,7 +117,8 @@ class Run:
         else:
             log.error("%s failed on %s", self.method, access.cached, exc_info=error)
             self.is_error = True
-            self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(str(error))}})
+            message = f"{error.code}: {error}" if isinstance(error, ObjectError) else str(error)
+            self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(message)}})
 
 
 def _cut(text: str) -> str:

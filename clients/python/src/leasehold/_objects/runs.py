@@ -37,7 +37,11 @@ class Runs:
         store, key = self._store, line["key"]
         kind = store.kinds.get(line["kind"])
         if kind is None or (method := kind.methods.get(line["method"])) is None:
-            what = f"the kind {line['kind']}" if kind is None else f"the method {kind.name}.{line['method']}"
+            what = (
+                f"the kind {line['kind']} in `kinds` of its join"
+                if kind is None
+                else f"the method {kind.name}.{line['method']}"
+            )
             raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks {what}")
         assignment = store.membership.held(store.membership.shard_of(key))
         if assignment is None or assignment.epoch != line["epoch"] or assignment.ended:
