@@ -14,7 +14,7 @@ export function answerReading(line: Reading, row: Row | undefined, to: number): 
   return tag === line.seen ? undefined : { type: "state", to, tag, ...row?.state };
 }
 
-/** A cursor is `LIFE.NUMBER`. One from before the object's first entry has the life 0, and fits any. */
+/** A cursor is `NUMBER-LIFE`, as the holder's begins. One from before the object's first entry has the life 0, and fits any. */
 function answerFollower(line: Follow, row: Row | undefined, to: number): Answer | Failure | undefined {
   const { log, cursor } = line;
   const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
@@ -25,7 +25,7 @@ function answerFollower(line: Follow, row: Row | undefined, to: number): Answer 
       row?.entries.select({ log, limit: line.last ?? 1, reverse: line.last ? true : undefined }).slice(-1) ?? [];
     after = oldest ? Number(oldest[0]) - 1 : last;
   } else {
-    const [, life, number] = /^(\d+)\.(\d+)$/.exec(cursor) ?? [];
+    const [, number, life] = /^(\d+)-(\d+)$/.exec(cursor) ?? [];
     if (life === undefined) return fail("INVALID_FIELD", "after: it is not a cursor");
     after = Number(number);
     if (life !== "0" && Number(life) !== row?.life) return fail("OBJECT_DELETED", "the cursor's object was deleted");
@@ -36,7 +36,7 @@ function answerFollower(line: Follow, row: Row | undefined, to: number): Answer 
   }
   const found = row?.entries.select({ log, after, limit: MAX_PAGE_ENTRIES }) ?? [];
   if (found.length === 0 && line.wait) return undefined;
-  const cursorAt = (number: number): string => `${row?.life ?? 0}.${number}`;
+  const cursorAt = (number: number): string => `${number}-${row?.life ?? 0}`;
   const entries = found.map(([at, text]): [string, number, string] => [cursorAt(Number(at)), Number(at), text ?? ""]);
   return { type: "appended", to, cursor: entries.at(-1)?.[0] ?? cursorAt(after), entries };
 }
