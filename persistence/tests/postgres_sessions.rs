@@ -188,12 +188,12 @@ async fn a_lost_statement_is_given_up_long_before_a_long_store_timeout_and_its_s
     let (server, url) = with_set_role();
     let network = Proxy::before(server.port());
     let store = objects_at(&url.replace(&server.port().to_string(), &network.port().to_string()), HOUR).await;
-    let last_used =
-        server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' ORDER BY query_start DESC LIMIT 1");
+    let writer =
+        server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' AND query LIKE '%Records each fence%'");
     // The proxy keeps the server's side of the connection open.
     network.set(Relay::HoldRequestsWith("marked"));
     let lost = tokio::time::timeout(PATIENCE, create(&*store, "marked")).await;
     assert!(matches!(lost, Ok(Err(objects::Error::Unknown(_)))), "{lost:?}");
-    let there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {last_used}");
+    let there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {writer}");
     eventually(async || (server.sql(&there) == "0").then_some(())).await;
 }
