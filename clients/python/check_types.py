@@ -78,4 +78,6 @@ async def reads() -> None:
 def kinds_of_different_states_make_one_list() -> None:
     assert_type(leasehold.join("m:1", address="a:1", store="sqlite:a", kinds=[rooms, users]), leasehold.Shards[None])
     assert_type(leasehold.connect("m:1", store="sqlite:a", kinds=[rooms, users]), leasehold.Worker)
+    assert_type(leasehold.join(), leasehold.Shards[None])
+    assert_type(leasehold.connect(kinds=[rooms]), leasehold.Worker)
     assert_type(TestShards(kinds=[rooms, users]), TestShards[None])

@@ -1,5 +1,6 @@
 """The shop's routes. Methods trust their callers, so a real shop checks the user here."""
 
+import os
 import sys
 from typing import Annotated
 
@@ -50,14 +51,15 @@ async def show_order(order_id: str) -> Order:
     return order
 
 
-def main(managers: str, address: str, store: str) -> None:
-    host, _, port = address.rpartition(":")
+def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
+    """Without arguments, `shard-manager up` or `dev` says where to join and to listen."""
     shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
+    host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
     app.add_middleware(ShardMiddleware, shards=shards)
     uvicorn.run(app, host=host, port=int(port))
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
-        sys.exit("usage: python -m shop.server MANAGERS ADDRESS STORE")
+    if len(sys.argv) not in (1, 4):
+        sys.exit("usage: python -m shop.server [MANAGERS ADDRESS STORE]")
     main(*sys.argv[1:])

@@ -16,12 +16,12 @@ async def ship_orders() -> None:
         await finish.call(WAREHOUSE, cursor.number, order_id)
 
 
-async def main(managers: str, store: str) -> None:
+async def main(managers: str | None = None, store: str | None = None) -> None:
     async with leasehold.connect(managers, store=store, kinds=KINDS):
         await ship_orders()
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
-        sys.exit("usage: python -m shop.worker MANAGERS STORE")
+    if len(sys.argv) not in (1, 3):
+        sys.exit("usage: python -m shop.worker [MANAGERS STORE]")
     asyncio.run(main(*sys.argv[1:]))

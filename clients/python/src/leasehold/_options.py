@@ -1,6 +1,7 @@
 """The options of `join` and `connect`, and their form in the holder's `hello`."""
 
 import difflib
+import json
 import os
 import re
 import sys
@@ -17,10 +18,15 @@ FilePath = str | os.PathLike[str]
 DEFAULT_MAX_PREPARING = 8
 # The holder is not told of these.
 PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
+# `shard-manager up` and `dev` set it to a JSON object of options, in the holder's form.
+JOIN_VARIABLE = "LEASEHOLD_JOIN"
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of `join`. Durations are in seconds. `None` selects the default."""
+    """The keyword arguments of `join`. Durations are in seconds. `None` selects the default.
+
+    Without `managers` and `via`, the defaults are first those that `shard-manager up` or `dev` gives.
+    """
 
     address: str | None
     """The `host:port` at which gateways and callers reach this process.
@@ -43,7 +49,8 @@ class Options(TypedDict, total=False):
     service: str | None
     """The service that this executor belongs to.
 
-    A manager whose `cluster.service` is another refuses it. Default: the name of the main script.
+    A manager whose `cluster.service` is another refuses it, and so does `shard-manager up` if its name is known for
+    another. Default: the name of the main script; `up` first goes by the kinds.
     """
     cluster: str | None
     """The managers' `cluster.name`. Those of another cluster refuse this process. Default: `leasehold`."""
@@ -169,27 +176,60 @@ _DURATIONS = [name for name, kind in _TYPES.items() if kind == float | None]
 
 def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
-    options: dict[str, Any] = {
-        "service": program_name(sys.argv[0] if sys.argv else ""),
+    checked = _checked(given, _EXECUTOR_TYPES)
+    inherited = _inherited(checked)
+    defaults = {
+        # Two services may both be `main.py`, so a unit must know that nobody chose this name.
+        "program" if "unit" in inherited else "service": program_name(sys.argv[0] if sys.argv else ""),
         "max_preparing": DEFAULT_MAX_PREPARING if callback(handler, "on_prepare") else 0,
     }
-    return _checked(options, given, _EXECUTOR_TYPES, ("address", "name"))
+    return _complete(defaults | inherited | checked, ("address", "name"))
 
 
 def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
     """The same for a worker."""
-    return _checked({}, given, _WORKER_TYPES, ("store", "secret_file"))
+    checked = _checked(given, _WORKER_TYPES)
+    inherited = {name: value for name, value in _inherited(checked).items() if name in _WORKER_TYPES}
+    if "secret_file" in checked:
+        inherited.pop("store", None)
+    return _complete(inherited | checked, ("store", "secret_file"))
 
 
-def _checked(
-    options: dict[str, Any], given: Mapping[str, object], known: Mapping[str, object], needed: tuple[str, str]
-) -> dict[str, Any]:
+def _inherited(checked: Mapping[str, object]) -> dict[str, Any]:
+    """The options from `up` or `dev`. A process that names its own cluster takes none."""
+    if "managers" in checked or "via" in checked:
+        return {}
+    if not (text := os.environ.get(JOIN_VARIABLE)):
+        raise InvalidOption(
+            "give managers or via, or start this program by `shard-manager up -- COMMAND` or "
+            "`shard-manager dev -- COMMAND`"
+        )
+    # The text may hold a password, so no error quotes it or has it as its context.
+    try:
+        options = json.loads(text)
+    except ValueError:
+        options = None
+    if not isinstance(options, dict):
+        raise InvalidOption(f"{JOIN_VARIABLE} must be a JSON object; `shard-manager up` and `dev` set it")
+    options = {name: value for name, value in options.items() if value is not None}
+    for name in (f"{duration}_ms" for duration in _DURATIONS):
+        if type(options.get(name, 0)) is not int:
+            raise InvalidOption(f"{name} in {JOIN_VARIABLE} must be a whole number")
+    return options
+
+
+def _checked(given: Mapping[str, object], known: Mapping[str, object]) -> dict[str, Any]:
+    options = {}
     for name, value in given.items():
         if name not in known:
             hint = "".join(f"; did you mean {near}?" for near in difflib.get_close_matches(name, known, n=1))
             raise InvalidOption(f"there is no option {name}{hint}")
         if value is not None:
             options[f"{name}_ms" if name in _DURATIONS else name] = _convert(name, value)
+    return options
+
+
+def _complete(options: dict[str, Any], needed: tuple[str, str]) -> dict[str, Any]:
     for one, other in (("managers", "via"), needed):
         if not options.get(one) and not options.get(other):
             raise InvalidOption(f"give {one} or {other}")

@@ -61,10 +61,12 @@ def join(
     After its end the same shards can join again, as a new member.
 
     Args:
-        managers: Each as `host:port`, in a list or separated by commas. With the option `via`, you may leave it out.
+        managers: Each as `host:port`, in a list or separated by commas. Without it and the option `via`, the
+            process joins the cluster of the `shard-manager up` or `dev` that has started it.
         handler: Hears when shards come and go. Objects need none.
         kinds: The kinds of object that this process serves and calls. Every executor of a cluster needs the same.
-        **options: See [`Options`][leasehold.Options]. Give at least `address` or `name`, and `store` for objects.
+        **options: See [`Options`][leasehold.Options]. With `managers` or `via`, give at least `address` or `name`,
+            and `store` for objects.
     """
     handler = checked_handler(handler)
     checked = for_holder({"managers": managers, **options}, handler)
@@ -96,6 +98,9 @@ class HandlerService:
     def lease_of(self, assignment: Assignment) -> Lease:
         return Lease(assignment, self._shards)
 
+    def kinds(self) -> list[str]:
+        return self._shards._objects.kind_names()
+
 
 class Shards(Generic[S]):
     """The shards of this process. `join` makes it. Await it only on the event loop on which it joined."""
@@ -121,8 +126,14 @@ class Shards(Generic[S]):
         self._kinds = checked_kinds(kinds)
         for kind in self._kinds:
             self._check_store()
-            self._objects.declare(kind._kind)
+            self._declare(kind._kind)
             kind._runtime = self._objects
+
+    def _declare(self, kind: Definition) -> None:
+        self._objects.declare(kind)
+        member = self._executor.member
+        if member.channel.write is not None:
+            member.on_loop(member.changed)
 
     def objects(
         self,
@@ -156,7 +167,7 @@ class Shards(Generic[S]):
         declared = Definition(
             kind, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
         )
-        self._objects.declare(declared)
+        self._declare(declared)
         return Objects(self._objects, declared)
 
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:

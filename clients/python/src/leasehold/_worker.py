@@ -39,9 +39,11 @@ def connect(
     Use it in an `async with`, or in a plain `with` for blocking calls. Raises `InvalidOption`.
 
     Args:
-        managers: Each as `host:port`, in a list or separated by commas. With the option `via`, you may leave it out.
+        managers: Each as `host:port`, in a list or separated by commas. Without it and the option `via`, it uses
+            the cluster of the `shard-manager up` or `dev run` that has started the process.
         kinds: The kinds whose methods it calls.
-        **options: See [`WorkerOptions`][leasehold.WorkerOptions]. Give `store` or `secret_file`.
+        **options: See [`WorkerOptions`][leasehold.WorkerOptions]. With `managers` or `via`, give `store` or
+            `secret_file`.
     """
     return Worker(for_worker({"managers": managers, **options}), checked_kinds(kinds))
 

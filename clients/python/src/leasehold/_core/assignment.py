@@ -27,7 +27,7 @@ MAX_LOAD = 2**32 - 1
 
 
 class Service(Protocol):
-    """What the membership knows of the service: its callbacks, and the handle that they get."""
+    """What the membership knows of the service: its callbacks, the handle that they get, and its kinds."""
 
     def has(self, name: str) -> bool:
         """Whether the service implements an optional callback."""
@@ -37,6 +37,9 @@ class Service(Protocol):
 
     def lease_of(self, assignment: Assignment) -> Any:
         """Makes the handle for a new assignment."""
+
+    def kinds(self) -> list[str]:
+        """The names of the kinds of object that it has declared so far."""
 
 
 class Stage(Enum):

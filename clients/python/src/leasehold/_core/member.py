@@ -360,6 +360,8 @@ class Member:
             "resume": self.stall.asking,
         }
         claim = {"type": "claim", "seen": self._seen, "have": self._have}
+        if "unit" in self._options:
+            claim["kinds"] = self.service.kinds()
         return claim | {name: value for name, value in optional.items() if value}
 
     def _objections(self) -> tuple[dict[int, Message], dict[int, int]]:

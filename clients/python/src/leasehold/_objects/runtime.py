@@ -36,6 +36,9 @@ class Runtime:
         if store.channel.write is not None:
             store.membership.on_loop(lambda: store.alarms.subscribe(kind))
 
+    def kind_names(self) -> list[str]:
+        return sorted(self._kinds)
+
     def metrics(self) -> str:
         """The metrics that the holder cannot know, in the OpenMetrics text format."""
         if not self._kinds:
