@@ -10,7 +10,7 @@ import leasehold
 import pytest
 from leasehold import _options
 from leasehold._core import clock
-from support import PATIENCE_S, Recorder, joined, scripted, until
+from support import PATIENCE_S, Recorder, ScriptedHolder, joined, scripted, until
 
 GIVEN = {
     "managers": "10.0.0.5:7470",
@@ -131,3 +131,10 @@ async def u8_a_breakpoint_costs_neither_the_turn_nor_a_shard_with_a_task(variabl
         await turn
         assert (await counters.read("a"), shards.held(), shards.handler.events) == (1, [lease], [("assigned", 0, 7)])
         assert not shards._executor._connector._may_replace_holder()
+
+
+async def u4_join_returns_before_the_unit_has_admitted_the_process(monkeypatch):
+    say = ScriptedHolder.say
+    monkeypatch.setattr(ScriptedHolder, "say", lambda holder, **fields: say(holder, ready=False, **fields))
+    async with started_by_unit() as (_, shards):
+        assert (shards.shard_count, shards.ready) == (16, False)

@@ -208,7 +208,8 @@ class Member:
         if answer.get("shard_count") and not answer.get("left"):
             self.id = answer.get("member")
         self.ready, self.settled = bool(answer.get("ready")), self.settled or bool(answer.get("settled"))
-        self.joined |= self.ready
+        # A unit keeps the holder unready until the application listens, and most listen only once they have joined.
+        self.joined |= self.ready or "unit" in self._options and bool(self.shard_count and answer.get("valid_ms"))
         self.ledger.lose(answer.get("lost_reservations", ()))
         if answer.get("left"):
             self._lapse()
