@@ -15,7 +15,9 @@ fn uses(page: &str, program: &str) -> Vec<Vec<String>> {
     });
     let words = |rest: String| {
         let rest = rest.replace(" 2>", " >");
-        rest.split(['#', ';', '|', '&', '>', '\\']).next().unwrap().split_whitespace().map(String::from).collect()
+        let words = rest.split(['#', ';', '|', '&', '>', '\\']).next().unwrap().split_whitespace();
+        // After `--`, `--help` would go to the application, and the command would run.
+        words.take_while(|word| *word != "--").map(String::from).collect()
     };
     unquoted.map(words).collect()
 }

@@ -14,6 +14,16 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
     }
 }
 
+/// `make test-image`, `make test-kubernetes` and `make test-manual` run these files.
+#[test]
+fn the_deployment_guide_shows_the_files_of_deploy_up() {
+    let page = read("docs/run/deployment.md");
+    let samples = |language| page.split(language).skip(1).map(|rest| rest.split("```").next().unwrap());
+    let shown: Vec<_> = ["```dockerfile\n", "```yaml\n", "```ini\n"].into_iter().flat_map(samples).collect();
+    let names = ["Dockerfile", "compose.yaml", "deployment.yaml", "visits.service"];
+    assert_eq!(shown, names.map(|name| read(&format!("deploy/up/{name}"))));
+}
+
 /// `tests/objects/test_manual.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
@@ -32,13 +42,13 @@ fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
 }
 
 #[test]
-fn the_deployment_starts_etcd_with_pre_vote() {
-    assert!(read("docs/run/deployment.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));
+fn the_guide_for_separate_processes_starts_etcd_with_pre_vote() {
+    assert!(read("docs/run/separate-processes.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));
 }
 
 #[test]
-fn the_deployments_passfile_has_a_line_for_each_host_of_its_urls() {
-    let page = read("docs/run/deployment.md");
+fn the_guides_passfile_has_a_line_for_each_host_of_its_urls() {
+    let page = read("docs/run/separate-processes.md");
     let urls = page.split("postgres://leasehold@").skip(1);
     let hosts: Vec<_> = urls.flat_map(|rest| rest.split('/').next().unwrap().split(',')).collect();
     assert!(hosts.len() > 1, "{hosts:?}");

@@ -1,0 +1,22 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: visits}
+spec:
+  replicas: 3
+  strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
+  selector: {matchLabels: {app: visits}}
+  template:
+    metadata: {labels: {app: visits}}
+    spec:
+      containers:
+        - name: visits
+          image: registry.example/visits:1
+          envFrom: [{secretRef: {name: visits}}]
+          readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: visits}
+spec:
+  selector: {app: visits}
+  ports: [{port: 80, targetPort: 8080}]

@@ -1,0 +1,50 @@
+# Units with --peers, in place of deployment.yaml. See docs/run/deployment.md.
+# The Secret `visits` has DATABASE_URL and LEASEHOLD_SECRET. Pods beyond the first three run no manager.
+# A StatefulSet starts a pod only when the last one of that name has ended. Never force-delete one.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: visits}
+spec:
+  replicas: 3
+  serviceName: visits-peers
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: visits}}
+  template:
+    metadata: {labels: {app: visits}}
+    spec:
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: visits}}
+      containers:
+        - name: visits
+          image: registry.example/visits:1
+          envFrom: [{secretRef: {name: visits}}]
+          env:
+            - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
+          readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
+---
+# Gives each pod its name. A witness must be found before its unit is ready.
+apiVersion: v1
+kind: Service
+metadata: {name: visits-peers}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: visits}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: visits}
+spec:
+  selector: {app: visits}
+  ports: [{port: 80, targetPort: 8080}]
+---
+# Keeps a majority of the witnesses while nodes are drained.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: visits}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: visits}}
