@@ -2,7 +2,8 @@
  * A chat on objects. Any executor serves any room, so a plain load balancer will do, and a socket stays open when its
  * room moves. It needs fastify, @fastify/websocket and zod.
  *
- * Usage: `chat MANAGERS ADDRESS STORE`. Then open `http://ADDRESS/rooms/lobby?user=ann`.
+ * Usage: `shard-manager dev -- node chat.js`. Then open `http://127.0.0.1:7491/rooms/lobby?user=ann`.
+ * Without `up` or `dev`: `chat MANAGERS ADDRESS STORE`.
  * It believes the name in the URL. A real chat takes the user from its login.
  */
 
@@ -19,11 +20,12 @@ interface Route {
   Body: string;
 }
 
-const [managers, address, store, ...rest] = process.argv.slice(2);
-if (!managers || !address || !store || rest.length > 0) {
-  console.error("usage: chat MANAGERS ADDRESS STORE");
+const args = process.argv.slice(2);
+if (args.length !== 0 && args.length !== 3) {
+  console.error("usage: chat [MANAGERS ADDRESS STORE]");
   process.exit(1);
 }
+const [managers = null, address, store] = args;
 const shards = await join(managers, { address, store, service: "chat", kinds: [rooms, users] });
 const page = readFileSync(new URL("chat.html", import.meta.url));
 const app = Fastify();
@@ -57,6 +59,6 @@ app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { param
   }
 });
 
-const colon = address.lastIndexOf(":");
-await app.listen({ host: address.slice(0, colon).replace(/[[\]]/g, ""), port: Number(address.slice(colon + 1)) });
+const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+await app.listen({ host, port: Number(port) });
 await shards.runUntilSignal(app.server);

@@ -21,6 +21,7 @@ const hash = nativeXxh3() ?? xxh3;
 
 export interface Setup<S> {
   readonly name: string;
+  readonly hasUnit?: boolean;
   readonly handler: Handler<S> | undefined;
   readonly logger: Logger;
   readonly clock: Clock;
@@ -40,12 +41,12 @@ export interface Parts<S> {
 }
 
 export function assemble<S>(setup: Setup<S>): Parts<S> {
-  const { name, logger, clock } = setup;
+  const { name, hasUnit, logger, clock } = setup;
   const handler = setup.handler ?? { onAssigned: () => undefined as S, onLost() {} };
   const newLease = (assignment: Assignment<S, Lease>): Lease => new ShardLease(assignment, member.table, shards);
-  const member: Member<S, Lease> = new Member({ name, handler, logger, clock, newLease });
+  const member: Member<S, Lease> = new Member({ name, hasUnit, handler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
-  const objects = setup.objects && new ObjectsLayer(admission, setup.objects);
+  const objects = setup.objects && new ObjectsLayer(admission, setup.objects, (kind) => member.addKind(kind));
   for (const kind of setup.kinds) objects?.bind(kind);
   const shards: Shards<S> = new Shards(member, admission, objects);
   const secondConnection: LinkSetup["secondConnection"] =

@@ -17,13 +17,20 @@ export interface Client extends AsyncDisposable {
 }
 
 /**
+ * Lets this process call, read and follow the objects of `kinds` in the cluster of the `shard-manager up --worker` or
+ * `dev run` that has started it. That command sets the managers and the store.
+ * @throws LeaseholdError
+ */
+export function connect(options?: Partial<ConnectOptions>): Promise<Client>;
+/**
  * Lets this process call, read and follow the objects of `kinds` in the cluster of `managers` (`host:port`, separated by
  * commas; `null` with the option `via`). It does not wait for a manager; each call does, until its timeout. The process
  * stays alive until it closes the client.
  * @throws LeaseholdError
  */
-export async function connect(managers: string | readonly string[] | null, options: ConnectOptions): Promise<Client> {
-  const wire = workerOptions(managers, options);
+export function connect(managers: string | readonly string[] | null, options: ConnectOptions): Promise<Client>;
+export async function connect(first?: unknown, second?: unknown): Promise<Client> {
+  const { options, wire } = workerOptions(first, second);
   const definitions = definitionsIn(options.kinds);
   const { logger = console, kinds } = options;
   if (pretending.join) {

@@ -7,7 +7,7 @@ import { Link } from "./core/link.js";
 import { reserveAmongWorkers } from "./core/workers.js";
 import { installAdvice, packagedBinary } from "./installed.js";
 import { definitionsIn } from "./objects/kind.js";
-import { inUserTerms, type JoinOptions, wireOptions } from "./options.js";
+import { inUserTerms, type JoinOptions, joinOptions } from "./options.js";
 import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
 
@@ -16,22 +16,29 @@ const BUN_WARNING =
   "them in order, and may lose their messages or its flush";
 
 /**
+ * Joins the cluster of the `shard-manager up` or `dev` that has started this process, and returns once this executor has
+ * a lease. That command sets the managers, the address and the store. Listen on the variables `HOST` and `PORT`.
+ * @throws LeaseholdError
+ */
+export function join<State = undefined>(options?: JoinOptions<State>): Promise<Shards<State>>;
+/**
  * Joins the cluster of `managers` (`host:port`, separated by commas; `null` with the option `via`), and returns once
  * this executor has a lease. Callbacks may run before that. The process then stays alive until it leaves.
  * @throws LeaseholdError
  */
-export async function join<State = undefined>(
+export function join<State = undefined>(
   managers: string | readonly string[] | null,
   options: JoinOptions<State>,
-): Promise<Shards<State>> {
-  const wire = wireOptions(managers, options);
+): Promise<Shards<State>>;
+export async function join<State>(first?: unknown, second?: unknown): Promise<Shards<State>> {
+  const { options, wire } = joinOptions<State>(first, second);
   const kinds = definitionsIn(options.kinds);
   if (pretending.join) return pretending.join(options);
   const { handler, logger = console, address = "" } = options;
   if (process.versions.bun) logger.warn(BUN_WARNING);
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
   const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
-  const parts = assemble({ name, handler, logger, clock: bootClock, objects, kinds });
+  const parts = assemble({ name, hasUnit: Boolean(wire.unit), handler, logger, clock: bootClock, objects, kinds });
   const { member, shards, secondConnection } = parts;
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {

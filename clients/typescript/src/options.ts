@@ -5,10 +5,14 @@ import { inspect } from "node:util";
 import { LeaseholdError } from "./core/errors.js";
 import type { Logger } from "./core/service.js";
 import type { Handler } from "./handler.js";
+import { brokenVariable, inheritedOptions } from "./inherited.js";
 import type { CacheOptions } from "./objects/api.js";
 import type { AnyKind } from "./objects/kind.js";
 
-/** The options of {@link join}. Set at least `address` or `name`. Durations are in milliseconds. */
+/**
+ * The options of {@link join}. With managers or `via`, set at least `address` or `name`. Without them, `shard-manager up`
+ * or `dev` sets the defaults. Durations are in milliseconds.
+ */
 export interface JoinOptions<State = undefined> extends CacheOptions {
   /** What to do when a shard comes or goes. Objects need none. */
   handler?: Handler<State>;
@@ -42,7 +46,7 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   logger?: Logger;
   /**
    * Which service this executor belongs to. A manager whose `cluster.service` is another refuses it. Default: the name
-   * of the main script.
+   * of the main script. Under `shard-manager up`, a service without this option is known by its kinds.
    */
   service?: string;
   /** The managers' `cluster.name`. Those of another cluster refuse this executor. Default: `leasehold`. */
@@ -115,7 +119,10 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   tlsServerName?: string;
 }
 
-/** The options of {@link connect}. Set either `store` or `secretFile`. The others mean what they do for `join`. */
+/**
+ * The options of {@link connect}. With managers or `via`, set either `store` or `secretFile`. The others mean what they
+ * do for `join`.
+ */
 export interface ConnectOptions
   extends Pick<
     JoinOptions,
@@ -196,34 +203,85 @@ const LOCAL_OPTIONS = ["socket", "logger", "kinds", ...CACHE_OPTIONS];
 const wireName = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID_OPTION", message);
 
-/** @internal Checks the types, and returns the options for `hello`. The holder checks the values. */
-export function wireOptions<S>(managers: unknown, options: JoinOptions<S>): Record<string, unknown> {
-  if (typeof options !== "object" || !options) throw invalid("options: expected an object, such as { address }");
-  checkHandler(options.handler);
-  const { handler, ...others } = options;
-  const defaults = { service: programName(), max_preparing: handler?.onPrepare ? 8 : 0 };
-  const wire: Record<string, unknown> = { ...defaults, ...translate("join", KINDS, managers, others) };
+/** @internal */
+export interface Resolved<Options> {
+  /** The user's options, over those of `up` or `dev`. */
+  readonly options: Options;
+  /** The options for `hello`. */
+  readonly wire: Record<string, unknown>;
+}
+
+/** @internal Takes the arguments of `join`, and checks their types. The holder checks the values. */
+export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOptions<S>> {
+  const { managers, given } = splitArguments<JoinOptions<S>>("join", first, second, "{ address }");
+  checkHandler(given.handler);
+  const { handler, ...others } = given;
+  const own = translate(KINDS, managers, others);
+  const inherited = own.managers || own.via ? {} : inheritedOptions();
+  const options = { ...userOptionsIn(inherited, KINDS), ...withoutUndefined(given) };
+  // A unit can also know a service by its kinds, so it must be able to tell this default from the user's word.
+  const defaults = { [inherited.unit ? "program" : "service"]: programName() };
+  const wire: Record<string, unknown> = {
+    ...defaults,
+    max_preparing: handler?.onPrepare ? 8 : 0,
+    ...inherited,
+    ...own,
+  };
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');
-  return wire;
+  return { options, wire };
 }
 
 /** @internal The same for `connect`. */
-export function workerOptions(managers: unknown, options: ConnectOptions): Record<string, unknown> {
-  if (typeof options !== "object" || !options) throw invalid("options: expected an object, such as { kinds, store }");
-  const wire = translate("connect", WORKER_KINDS, managers, options);
-  if (!options.kinds) throw invalid("kinds: expected an array of Kind");
+export function workerOptions(first: unknown, second: unknown): Resolved<Partial<ConnectOptions>> {
+  const { managers, given } = splitArguments<Partial<ConnectOptions>>("connect", first, second, "{ kinds, store }");
+  const own = translate(WORKER_KINDS, managers, given);
+  const inherits = !own.managers && !own.via;
+  const inherited = inherits ? userOptionsIn(inheritedOptions(), WORKER_KINDS) : {};
+  // Both lead to the secret, so the user's choice replaces the other.
+  if (own.secret_file) delete inherited.store;
+  if (own.store) delete inherited.secretFile;
+  const wire = { ...translate(WORKER_KINDS, inherited.managers, inherited), ...own };
+  if (!inherits && !given.kinds) throw invalid("kinds: expected an array of Kind");
   if (!wire.store === !wire.secret_file) throw invalid("store: expected either this option or secretFile");
-  return wire;
+  return { options: { ...inherited, ...withoutUndefined(given) }, wire };
+}
+
+/** The managers may be left out, and then the options too. */
+function splitArguments<Options>(
+  caller: string,
+  first: unknown,
+  second: unknown,
+  example: string,
+): { managers: unknown; given: Options } {
+  const hasManagers = second !== undefined || typeof first === "string" || Array.isArray(first);
+  const given = hasManagers ? second : (first ?? {});
+  if (typeof given !== "object" || !given) throw invalid(`options: expected an object, such as ${example}`);
+  if ("managers" in given) throw invalid(`managers: pass them as the first argument of ${caller}`);
+  return { managers: hasManagers ? first : undefined, given: given as Options };
+}
+
+/** Those of the `inherited` options that are `known`, under the names that a user writes. */
+function userOptionsIn(inherited: Record<string, unknown>, known: Record<string, Kind>): Record<string, unknown> {
+  const options: Record<string, unknown> = {};
+  for (const [name, [expected, accepts]] of Object.entries(known)) {
+    const value = inherited[wireName(name)] ?? undefined;
+    if (value === undefined || LOCAL_OPTIONS.includes(name)) continue;
+    if (!accepts(value)) throw brokenVariable(`${wireName(name)}: expected ${expected}`);
+    options[name] = value;
+  }
+  return options;
+}
+
+function withoutUndefined<Options extends object>(options: Options): Options {
+  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) as Options;
 }
 
 function translate(
-  caller: string,
   known: Record<string, Kind>,
   managers: unknown,
   options: { store?: string },
 ): Record<string, unknown> {
-  if ("managers" in options) throw invalid(`managers: pass them as the first argument of ${caller}`);
   const wire: Record<string, unknown> = {};
   for (const [name, value] of Object.entries({ ...options, managers: managers ?? undefined })) {
     const kind = Object.hasOwn(known, name) && known[name];
@@ -233,7 +291,6 @@ function translate(
     if (!LOCAL_OPTIONS.includes(name)) wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
   }
   if (options.store) wire.store = withAbsolutePath(options.store);
-  if (!wire.managers && !wire.via) throw invalid("managers: expected host:port, or the option via");
   return wire;
 }
 

@@ -2,13 +2,13 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Handler, type JoinOptions, join, type Logger, type Shards } from "leasehold";
+import { type Client, type Handler, type JoinOptions, join, type Logger, type Shards } from "leasehold";
 import { TestShards } from "leasehold/testkit";
 
 /** Longer than any test. */
@@ -98,6 +98,20 @@ export class ScriptedHolder {
     const joining = join("m:1", { name: "a", socket: this.path, ...options });
     await this.answer({});
     return joining;
+  }
+
+  /** Greets the worker that `start` connects. The process that it starts as its holder only links to this socket. */
+  async worker(t: TestContext, start: () => Promise<Client>): Promise<Line> {
+    const program = `${this.path}.sh`;
+    writeFileSync(program, `#!/bin/sh\nln -sf "${this.path}" "$4" && exec sleep 600\n`, { mode: 0o700 });
+    process.env.LEASEHOLD_EXECUTOR = program;
+    t.after(() => delete process.env.LEASEHOLD_EXECUTOR);
+    const connecting = start();
+    const hello = await until(() => this.objects.lines.shift());
+    this.send(this.greeting, this.objects.socket);
+    const client = await connecting;
+    t.after(() => client.close());
+    return hello;
   }
 
   send(line: Line, socket = this.socket): void {

@@ -19,6 +19,8 @@ const AWAITED_SHARDS_PER_MS = 4000;
 
 export interface MemberSetup<S, L> extends TableSetup<S, L> {
   readonly name: string;
+  /** Whether `shard-manager up` or `dev` must admit this executor. It does so only once the service listens. */
+  readonly hasUnit?: boolean;
 }
 
 export class Member<S, L> {
@@ -27,7 +29,7 @@ export class Member<S, L> {
   readonly stall: Stall;
   readonly requests = new Requests();
   readonly reservations: Reservations;
-  /** Fulfilled when the holder is ready for the first time. */
+  /** Fulfilled when the holder is ready for the first time. In a unit, a lease is enough. */
   readonly joined = new Deferred();
   /** Fulfilled when the service asks to leave. */
   readonly leaveAsked = new Deferred();
@@ -40,6 +42,9 @@ export class Member<S, L> {
   settled = false;
   leaving = false;
   unfit: string | undefined;
+  readonly #hasUnit: boolean;
+  /** The names of the declared kinds, by which a unit knows the service. */
+  #kinds: readonly string[] | undefined;
   #holder: string | undefined;
   #seen = 0;
   #sent: { line: number; at: number }[] = [];
@@ -50,6 +55,7 @@ export class Member<S, L> {
 
   constructor(setup: MemberSetup<S, L>) {
     this.name = setup.name;
+    this.#hasUnit = setup.hasUnit ?? false;
     this.stall = new Stall(setup.clock, () => this.expire());
     this.table = new ShardTable(setup, this.stall, () => this.claimSoon());
     this.reservations = new Reservations(this.requests, () => this.table.valid);
@@ -96,6 +102,7 @@ export class Member<S, L> {
       seen: this.#seen,
       ...unscoped(() => this.table.holdings()),
       reservations: this.reservations.open(),
+      kinds: this.#kinds,
       unfit: this.unfit,
       leave: this.leaving || undefined,
       resume: this.stall.asking || undefined,
@@ -104,6 +111,11 @@ export class Member<S, L> {
     const line = this.requests.send(claim);
     if (line !== undefined && this.#sent.length < MAX_UNANSWERED) this.#sent.push({ line, at });
     return line !== undefined;
+  }
+
+  addKind(name: string): void {
+    this.#kinds = [...(this.#kinds ?? []), name];
+    if (this.requests.connected) this.claimSoon();
   }
 
   leave(): void {
@@ -158,7 +170,7 @@ export class Member<S, L> {
     this.settled ||= answer.settled ?? false;
     this.table.apply(answer, sent.at);
     this.reservations.lose(answer.lost_reservations ?? []);
-    if (this.holderReady && this.table.valid) this.joined.resolve();
+    if ((this.holderReady || this.#hasUnit) && this.table.valid) this.joined.resolve();
     this.claimSoon(AWAITED_SHARDS_PER_MS);
   }
 

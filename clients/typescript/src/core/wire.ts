@@ -77,6 +77,7 @@ export interface Claim extends Holdings {
   type: "claim";
   seen: number;
   reservations: number[];
+  kinds?: readonly string[];
   unfit?: string;
   leave?: true;
   resume?: true;

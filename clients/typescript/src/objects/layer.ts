@@ -28,13 +28,15 @@ export class ObjectsLayer implements Endpoint {
   readonly #runs: Runs;
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
+  readonly #onDeclared: (kind: string) => void;
 
-  constructor(membership: Membership, setup: ObjectsSetup) {
+  constructor(membership: Membership, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
     const runtime = new Runtime(membership, setup);
     this.store = runtime.store;
     this.cache = runtime.cache;
     this.metrics = runtime.metrics;
     this.#runtime = runtime;
+    this.#onDeclared = onDeclared;
     this.#alarms = new Alarms(runtime);
     this.#runs = new Runs(runtime);
     this.#caller = new Caller(runtime.store, runtime.pacer);
@@ -46,6 +48,7 @@ export class ObjectsLayer implements Endpoint {
       throw new LeaseholdError("INVALID_OPTION", `kind: "${kind}" is declared already; keep the first call's result`);
     }
     this.#kinds.add(kind);
+    this.#onDeclared(kind);
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
     return new LocalKind(this.#runtime, kind, options);
   }

@@ -1,0 +1,32 @@
+/** Reads the options that `shard-manager up` and `dev` give their application. */
+
+import { LeaseholdError } from "./core/errors.js";
+import { pretending } from "./pretending.js";
+
+/** The testkit needs no cluster, so an application that names none gets this one. */
+const PRETENDED = { managers: "pretended:7470", name: "test", store: "sqlite::memory:" };
+
+/** The options in `LEASEHOLD_JOIN`, under their names in the holder's protocol. */
+export function inheritedOptions(): Record<string, unknown> {
+  if (pretending.join) return PRETENDED;
+  const text = process.env.LEASEHOLD_JOIN;
+  if (!text) {
+    const advice = "start this program with `shard-manager up -- COMMAND` or `shard-manager dev -- COMMAND`";
+    throw new LeaseholdError("INVALID_OPTION", `managers: expected host:port, or the option via; or ${advice}`);
+  }
+  let options: unknown;
+  try {
+    options = JSON.parse(text);
+  } catch {
+    // The parser's message quotes the text.
+    throw brokenVariable("it is not JSON");
+  }
+  if (typeof options !== "object" || !options || Array.isArray(options)) throw brokenVariable("expected a JSON object");
+  if (!("managers" in options || "via" in options)) throw brokenVariable("it names no managers");
+  return options as Record<string, unknown>;
+}
+
+/** `why` must not quote the variable, which may hold a password. */
+export function brokenVariable(why: string): LeaseholdError {
+  return new LeaseholdError("INVALID_OPTION", `LEASEHOLD_JOIN: ${why}. Let shard-manager up or dev set this variable`);
+}
