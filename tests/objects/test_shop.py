@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -17,6 +18,8 @@ from testbed.processes import Child
 from testbed.waiting import wait_for
 
 STOCK, USERS, TAKES = 1000, ("ann", "bob", "cy", "dee"), 25
+# The seconds of silence after which the package replaces a holder.
+FROZEN_AFTER = 5
 IN_EXAMPLES = ["env", "-C", ROOT / "clients/python/examples", PYTHON, "-B"]
 # As a task queue works: it connects, forks, and calls from threads.
 BLOCKING_WORKER = """
@@ -95,7 +98,8 @@ def test_m8_a_crash_between_take_and_add_leaks_nothing_in_the_shop(fresh: Cluste
 
 
 @pytest.mark.only("python", "sqlite")
-def test_m1_a_blocking_worker_survives_a_fork_and_the_death_of_its_holder(fresh: Cluster) -> None:
+@pytest.mark.parametrize("fault", ["kill", "freeze"])
+def test_m1_a_blocking_worker_survives_a_fork_and_the_loss_of_its_holder(fresh: Cluster, fault: str) -> None:
     fresh.cluster(SHARDS)
     address = free_address()
     start(fresh, "server", address)
@@ -103,6 +107,12 @@ def test_m1_a_blocking_worker_survives_a_fork_and_the_death_of_its_holder(fresh:
     worker = Child(fresh, "blocking", [*IN_EXAMPLES, "-c", BLOCKING_WORKER, fresh.manager_grpc, fresh.store])
     wait_for("the children", lambda: worker.must_run() or "left 9" in worker.log.read_text())
     [holder] = fresh.adopt_children(worker)
-    holder.kill()
+    if fault == "freeze":
+        time.sleep(FROZEN_AFTER + 1)
+        assert "is killed" not in worker.log.read_text(), "an idle holder was taken for frozen"
+        holder.freeze()
+        wait_for("the holder to be killed", lambda: "is killed" in worker.log.read_text())
+    else:
+        holder.kill()
     os.write(worker.popen.stdin.fileno(), b"\n")
     assert (worker.exit_code(), call(address, "GET /stock/tea").value) == (0, 10)

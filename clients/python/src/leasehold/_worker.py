@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextvars import Context
 from typing import Any, NoReturn, Self, Unpack
 
-from ._core.channel import Message
+from ._core.channel import Message, encode
 from ._core.clock import now
 from ._core.errors import InvalidOption, LeaseholdError
 from ._core.link import FINAL_CODES, VERSION
@@ -29,6 +29,9 @@ log = logging.getLogger("leasehold")
 
 CONNECT_TIMEOUT_S = 30.0
 PAUSE_S = 0.02
+# A worker's holder speaks only when it is asked. It refuses this read at once, which shows that it is not frozen.
+PROBE_LINE, PROBE_S = 0, 1.0
+PROBE = encode({"type": "read", "line": PROBE_LINE})
 
 
 def connect(
@@ -60,7 +63,8 @@ class Session:
         self.requests = Requests(self, self._channel, Pacer())
         self._process = HolderProcess()
         self._greeted: asyncio.Future[None] = self.loop.create_future()
-        self._task = start_task(self._run(), context=Context())
+        watching = self._process.kill_when_frozen(lambda: self.pid == os.getpid())
+        self._tasks = [start_task(work, context=Context()) for work in (self._run(), self._probe(), watching)]
 
     async def wait_until_connected(self) -> None:
         try:
@@ -78,6 +82,8 @@ class Session:
                     unconnected.setblocking(False)
                     await Connection(self, self._process.socket, self._hello).run(unconnected)
             except (OSError, EOFError, LeaseholdError) as error:
+                if isinstance(error, LeaseholdError):
+                    self._process.heard()
                 is_final = isinstance(error, LeaseholdError) and error.code in FINAL_CODES
                 if not self._greeted.done() and (is_final or now() > give_up):
                     self._greeted.set_exception(_refusal(error))
@@ -87,19 +93,28 @@ class Session:
                     log.warning("no connection to the worker's holder; trying again: %r", error)
                 await asyncio.sleep(PAUSE_S)
 
+    async def _probe(self) -> None:
+        while not self.ended:
+            await asyncio.sleep(PROBE_S)
+            if self._channel.write is not None:
+                self._channel.write(PROBE)
+
     async def close(self) -> None:
         self.ended = True
-        self._task.cancel()
-        await asyncio.wait([self._task])
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
         await self._process.stop()
 
     def connected(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
+        self._process.heard()
         self._channel.connect(write, features)
         if not self._greeted.done():
             self._greeted.set_result(None)
 
     def receive(self, message: Message) -> None:
-        if "to" in message:
+        self._process.heard()
+        if message.get("to", PROBE_LINE) != PROBE_LINE:
             self._channel.answer(message)
 
     def disconnected(self) -> None:
