@@ -3,6 +3,7 @@
 Each `type: ignore` marks a mistake that mypy must find, since it reports an ignore that is not needed.
 """
 
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, assert_type
@@ -72,6 +73,11 @@ async def reads() -> None:
     assert_type(await lobby.read(), Room)
     assert_type(await anext(lobby.watch()), Room)
     assert_type(await anext(lobby.log("chat", Line).follow()), tuple[Cursor, Line])
+    assert_type(await anext(await lobby.log("chat", Line).follow()), tuple[Cursor, Line])
+    lines: AsyncGenerator[tuple[Cursor, Line], None] = lobby.log("chat", Line).follow()
+    await lines.aclose()
+    async for entry in lobby.log("chat", Line).follow():
+        assert_type(entry, tuple[Cursor, Line])
     assert_type(lobby.map("here").page_blocking(), list[tuple[str, Any]])
 
 

@@ -8,7 +8,6 @@ events. The TypeScript and Rust banks can join the same cluster. It checks nobod
 import json
 import socket
 import sys
-from collections.abc import AsyncIterator
 from dataclasses import asdict, dataclass
 from typing import Annotated
 
@@ -77,11 +76,9 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
 
     @app.get("/accounts/{key}/ledger")
     async def follow(key: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
-        async def events() -> AsyncIterator[str]:
-            async for cursor, entry in accounts.at(key).log("ledger", Entry).follow(after=last_event_id):
-                yield f"id: {cursor}\ndata: {json.dumps(asdict(entry))}\n\n"
-
-        return StreamingResponse(events(), media_type="text/event-stream")
+        entries = await accounts.at(key).log("ledger", Entry).follow(after=last_event_id)
+        events = (f"id: {cursor}\ndata: {json.dumps(asdict(entry))}\n\n" async for cursor, entry in entries)
+        return StreamingResponse(events, media_type="text/event-stream")
 
     return app
 

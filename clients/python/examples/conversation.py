@@ -92,7 +92,8 @@ async def post_prompt(
 
 @app.get("/conversations/{key}/events")
 async def stream(key: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
-    pieces = conversations.at(key).log("pieces", Piece).follow(after=last_event_id)
+    # Awaited, so that a bad or lost cursor is answered with its status, and not with a broken stream.
+    pieces = await conversations.at(key).log("pieces", Piece).follow(after=last_event_id)
     events = (f"id: {cursor}\nevent: {it.event}\ndata: {json.dumps(it.text)}\n\n" async for cursor, it in pieces)
     return StreamingResponse(events, media_type="text/event-stream")
 

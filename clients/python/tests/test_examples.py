@@ -87,3 +87,21 @@ async def the_bank_moves_money_once_though_the_answer_of_a_commit_is_lost():
         assert data == 'data: {"other": "a", "amount": 5, "transfer": 1}'
         _, data = await first_event(**{"Last-Event-ID": cursor})
         assert data == 'data: {"other": "a", "amount": 7, "transfer": 2}'
+
+
+async def a_stream_with_a_bad_or_lost_cursor_is_refused_before_it_begins():
+    kind = conversation.conversations
+    async with (
+        TestShards(shard_count=1, kinds=[kind]) as test,
+        calling(ShardMiddleware(conversation.app, test.shards)) as client,
+    ):
+        await test.assign(0)
+        async with kind.open("a") as turn:
+            turn.log("pieces", conversation.Piece).append(conversation.Piece("done"))
+        async with aclosing(kind.at("a").log("pieces").follow()) as pieces:
+            lost, _ = await anext(pieces)
+        async with kind.open("a") as turn:
+            turn.delete()
+        for cursor, status, code in (("nonsense", 400, "INVALID_FIELD"), (lost, 410, "OBJECT_DELETED")):
+            answer = await client.get("/conversations/a/events", headers={"Last-Event-ID": cursor})
+            assert (answer.status_code, answer.json()["reason"]) == (status, code)

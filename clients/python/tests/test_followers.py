@@ -158,3 +158,29 @@ async def m7_a_server_that_stops_ends_its_followers_so_that_their_streams_end():
         ending = await started(anext(waiting, "ended"))
         ShardMiddleware(None, shop.test.shards)._end_followers()
         assert (await ending, await anext(later, "ended")) == ("ended", "ended")
+
+
+async def m7_awaiting_a_follower_checks_its_cursor_and_fixes_its_start_without_waiting_for_an_entry():
+    async with opened() as shop:
+        log = rooms.at("a").log("chat")
+        await say("a")
+        news, whole = await log.follow(last=0), await log.follow()
+        assert (await whole is whole, shop.test.shards._objects.requests.feeds) == (True, {})
+        await say("b")
+        async with aclosing(news), aclosing(whole):
+            cursor, text = await anext(whole)
+            assert (text, await texts(await whole, 1), await texts(news, 1)) == ("a", ["b"], ["b"])
+        with raises(NotRun, "INVALID_FIELD", "after"):
+            await log.follow(after="nonsense")
+        await run(lambda room: room.delete())
+        with raises(CursorLost, "OBJECT_DELETED"):
+            await log.follow(after=cursor)
+
+
+async def m7_a_loop_that_breaks_ends_its_follower():
+    async with opened() as shop:
+        await say("a")
+        async for _ in rooms.at("a").log("chat").follow():
+            break
+        await idle()
+        assert not shop.test.shards._objects.requests.feeds

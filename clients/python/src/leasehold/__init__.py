@@ -33,7 +33,7 @@ from ._lease import Lease
 from ._objects.codec import Codec
 from ._objects.entries import Log, Map
 from ._objects.errors import CursorLost, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected
-from ._objects.feeds import Cursor
+from ._objects.feeds import Cursor, Follower
 from ._objects.handle import Objects
 from ._objects.kind import Kind
 from ._objects.method import Method
@@ -49,6 +49,7 @@ __all__ = [
     "CursorLost",
     "Entry",
     "Fenced",
+    "Follower",
     "Handler",
     "InvalidOption",
     "Kind",

@@ -6,8 +6,8 @@ import asyncio
 import logging
 from base64 import b64decode
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Protocol, Self, TypeVar
@@ -51,6 +51,7 @@ class Feed(Protocol):
 
 F = TypeVar("F", bound=Feed)
 R = TypeVar("R")
+V = TypeVar("V")
 
 
 @contextmanager
@@ -167,25 +168,76 @@ class LogFeed:
             coming.task.cancel()
 
 
-async def follow(
-    requests: Requests, line: Message, named: Named, start: tuple[str | None, int | None]
-) -> AsyncGenerator[tuple[Cursor, Any], None]:
-    name = (line["kind"], line["key"], named.name, named.values)
-    with _shared(requests, name, lambda: LogFeed(requests, line, named)) as feed:
-        coming = feed.first(*start)
-        while True:
-            await coming.wait()
-            page = coming.task.result()
-            if page.answer is ENDED:
-                return
-            cursor = checked(page.answer)["cursor"]
-            for at, entry in enumerate(page.entries):
-                if at:
-                    await requests.pacer.wait()
-                yield entry
-            if page.failure is not None:
-                raise noted(ObjectError(page.failure.code, page.failure.message))
-            coming = feed.next(cursor)
+class Following:
+    """What stands behind a `Follower`. It shares a feed only while it reads, so one that is never iterated holds none."""
+
+    def __init__(self, requests: Requests, line: Message, named: Named, start: tuple[str | None, int | None]) -> None:
+        self._requests, self._line, self._named, self._start = requests, line, named, start
+        # The first request, if `check` has had its answer and `entries` has not begun.
+        self._first: Coming | None = None
+        self._has_begun = False
+
+    def _feed(self) -> AbstractContextManager[LogFeed]:
+        requests, line, named = self._requests, self._line, self._named
+        name = (line["kind"], line["key"], named.name, named.values)
+        return _shared(requests, name, lambda: LogFeed(requests, line, named))
+
+    async def check(self) -> None:
+        if self._first is None and not self._has_begun:
+            with self._feed() as feed:
+                coming = feed.first(*self._start)
+                await coming.wait()
+            checked(coming.task.result().answer)
+            self._first = coming
+
+    async def entries(self) -> AsyncGenerator[tuple[Cursor, Any], None]:
+        with self._feed() as feed:
+            coming = self._first or feed.first(*self._start)
+            self._first, self._has_begun = None, True
+            while True:
+                await coming.wait()
+                page = coming.task.result()
+                if page.answer is ENDED:
+                    return
+                cursor = checked(page.answer)["cursor"]
+                for at, entry in enumerate(page.entries):
+                    if at:
+                        await self._requests.pacer.wait()
+                    yield entry
+                if page.failure is not None:
+                    raise noted(ObjectError(page.failure.code, page.failure.message))
+                coming = feed.next(cursor)
+
+
+class Follower(AsyncGenerator[tuple[Cursor, V], None]):
+    """What `RemoteLog.follow` returns: an asynchronous generator of cursors and entries.
+
+    You may `await` it first, which returns it. That makes its first read, and so raises for a bad or lost cursor before
+    a response has begun. It does not wait for an entry.
+    """
+
+    def __init__(self, following: Following) -> None:
+        self._following = following
+        self._entries: AsyncGenerator[tuple[Cursor, V], None] = following.entries()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        yield from self._following.check().__await__()
+        return self
+
+    def __anext__(self) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+        return self._entries.__anext__()
+
+    def asend(self, value: None, /) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+        """As of any asynchronous generator."""
+        return self._entries.asend(value)
+
+    def athrow(self, /, *error: Any) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+        """As of any asynchronous generator."""
+        return self._entries.athrow(*error)
+
+    def aclose(self) -> Coroutine[Any, Any, None]:
+        """Stops following."""
+        return self._entries.aclose()
 
 
 def state_in(answer: Message) -> Encoded | None:

@@ -9,7 +9,7 @@ from .._core.channel import Message
 from . import feeds
 from .calls import Call, check_argument, method_line
 from .definition import MAX_KEY_BYTES, Definition, Encoded, check_key, check_name
-from .feeds import Cursor
+from .feeds import Follower, Following
 from .ranges import MAX_PAGE, Named, check_number
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
 from .values import values_of
@@ -180,12 +180,12 @@ class RemoteMap(RemoteEntries[str, V]):
 class RemoteLog(RemoteEntries[int, V]):
     """A log of an object, from any process."""
 
-    def follow(self, *, after: str | None = None, last: int | None = None) -> AsyncGenerator[tuple[Cursor, V], None]:
+    def follow(self, *, after: str | None = None, last: int | None = None) -> Follower[V]:
         """Yields each appended entry once and in order, with its cursor, through moves and crashes. It gets no edits.
 
         The followers in one process share each decoded entry, so they must not change it. Raises `CursorLost` if the
         object was deleted, what it has missed was trimmed, or the database has gone back. It ends when this process
-        stops.
+        stops. To check the cursor before the loop begins, `await` the result.
 
         Args:
             after: A cursor of an earlier follower. It goes on with the next entry.
@@ -197,4 +197,4 @@ class RemoteLog(RemoteEntries[int, V]):
         if last is not None:
             check_number("last", last, 0, MAX_PAGE)
         line = self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}
-        return feeds.follow(self._object._requests(), line, self._named, (after, last))
+        return Follower(Following(self._object._requests(), line, self._named, (after, last)))
