@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from base64 import b64decode
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -43,10 +42,12 @@ class Access:
     interrupted = False
     # The task that runs the service's block or callback now.
     task: asyncio.Task[object] | None = None
+    # The name of the method that has its turn. `None` for a block.
+    method: str | None = None
     _queued = False
     _arrived = 0.0
-    # When it got the turn. Infinite before that, and once it has been logged.
-    _began = math.inf
+    # When the turn began that was last logged as long.
+    _logged: float | None = None
     # The version that its commit expects. The object may be loaded again while a block runs (K12).
     _version = 0
     _woken: asyncio.Future[None] | None = None
@@ -128,15 +129,16 @@ class Access:
         # The holder answers in order, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
-        self._began, self._version = now(), cached.version
+        self.store.long_turns.running[self], self._version = now(), cached.version
 
     def _has_waited_enough(self) -> bool:
         """K3: whether the database was away for all the time that a turn gives it."""
         return self.cached.failed_at - self._arrived >= WAITED_ENOUGH * self.store.channel.timeout
 
     def _log_if_long(self) -> None:
-        if (seconds := now() - self._began) >= LONG_TURN_S:
-            self._began = math.inf
+        began = self.store.long_turns.running.get(self)
+        if began is not None and began != self._logged and (seconds := now() - began) >= LONG_TURN_S:
+            self._logged = began
             message = "%s: a turn holds up others, and has run for %d s; give its waits a timeout"
             log.warning(message, self.cached, seconds)
 
@@ -145,6 +147,7 @@ class Access:
             turns, self._queued = self.cached.turns, False
             was_first = turns[0] is self
             turns.remove(self)
+            self.store.long_turns.running.pop(self, None)
             self.store.waiting_turns -= bool(turns)
             if was_first and turns:
                 turns[0].wake()
@@ -166,13 +169,26 @@ class Access:
         cached, failed = self.cached, answer["type"] == "error"
         cached.loading = False
         if not failed:
-            packed = answer.get("bytes")
-            self.store.cache.set_data(cached, answer.get("json") if packed is None else b64decode(packed))
-            cached.version, cached.alarm = answer["version"], answer.get("alarm")
-            cached.logs = answer.get("logs", NO_LOGS)
-            cached.loaded, cached.encoded_here = True, False
+            self._take_row(answer)
         for listener in cached.listeners:
             listener._load_failure = answer if failed else None
+            listener.wake()
+
+    def _take_row(self, row: Message) -> None:
+        cached, packed = self.cached, row.get("bytes")
+        self.store.cache.set_data(cached, row.get("json") if packed is None else b64decode(packed))
+        cached.version, cached.alarm = row["version"], row.get("alarm")
+        cached.logs = row.get("logs", NO_LOGS)
+        cached.loaded, cached.encoded_here = True, False
+
+    def replace_row(self, answer: Message) -> None:
+        """Takes the row that the holder has changed in this turn. After an error, the object is loaded again."""
+        self._note_outage(answer)
+        if answer["type"] == "error":
+            self.cached.loaded = False
+        else:
+            self._take_row(answer)
+        for listener in self.cached.listeners:
             listener.wake()
 
     async def stored_result(self, idempotency_key: str) -> str | None:

@@ -123,6 +123,8 @@ class Batch(TurnAccess):
                 self.check()
                 self._takes_more = False
                 await self._next_commit()
+                # The next commit is a new turn, which goes to the end of the list.
+                self.store.long_turns.running.pop(self, None)
         except ShardLeft:
             pass
         except ObjectError as error:
@@ -168,6 +170,7 @@ class Batch(TurnAccess):
 
     async def _run_methods(self, begun: list[Run]) -> Change:
         base = Uncommitted(self.cached)
+        self.method = next(iter(self._waiting.values())).line["method"]
         self.begin_block()
         try:
             if self._is_async:

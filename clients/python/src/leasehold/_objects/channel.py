@@ -25,7 +25,7 @@ FLUSH_AT = 16
 # Requests for the database have their own count, so that calls and long polls cannot crowd them out.
 MAX_OPEN_REQUESTS, MAX_OPEN_CALLS, MAX_OPEN_BYTES = 16_384, 32_768, 256 * 1024 * 1024
 # These may have had an effect once they are sent.
-WRITES = ("commit", "call", "serve")
+WRITES = ("commit", "operate", "call", "serve")
 
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 

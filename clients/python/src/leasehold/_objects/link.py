@@ -40,7 +40,7 @@ class StoreLink:
     async def run(self, address: HolderAddress) -> None:
         """Runs until it is cancelled, or the membership has ended."""
         pause, logged, membership = MIN_PAUSE_S, "", self._store.membership
-        hello = address.hello | {"channel": "objects", "runs": True}
+        hello = address.hello | {"channel": "objects", "runs": True, "operations": True}
         while not membership.ended and not self._forked:
             connection = Connection(self._store, address.path, hello, address.holder)
             try:

@@ -1,17 +1,21 @@
-"""Takes the holder's runs of methods into the queues of their keys, and answers each of them once."""
+"""Takes the holder's runs of methods and its operations into the queues of their keys, and answers each of them once."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any
 
 from .._core.caller import without_caller
 from .._core.channel import Message
+from .._core.interface import HeldShard
 from .._core.tasks import start_task
 from .batch import Batch, not_here
 from .block import MAX_WAITING_TURNS
+from .definition import Definition
 from .errors import ObjectError
 from .json import SURROGATE
+from .operation import Operation
 from .run import MAX_ERROR_CHARS, Run
 
 if TYPE_CHECKING:
@@ -22,7 +26,7 @@ class Runs:
     def __init__(self, store: Store) -> None:
         self._store = store
         # The runs of this connection that have no answer yet.
-        self._open: dict[int, tuple[Run, Batch]] = {}
+        self._open: dict[int, tuple[Run | Operation, Batch | Operation]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     def receive(self, line: Message) -> None:
@@ -43,22 +47,40 @@ class Runs:
                 else f"the method {kind.name}.{line['method']}"
             )
             raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks {what}")
+        assignment, cached = self._admit(line, kind), store.cache.objects.get((kind, key))
+        run, batch = Run(line, method), cached.turns[-1] if cached is not None and cached.turns else None
+        if not isinstance(batch, Batch) or not batch.take(run):
+            batch = Batch(store, assignment, kind, run)
+            batch.join_queue()
+            self._start(batch.serve())
+        self._open[line["run"]] = (run, batch)
+
+    def receive_operation(self, line: Message) -> None:
+        try:
+            assignment = self._admit(line, self._store.kinds.get(line["kind"]))
+        except ObjectError as refusal:
+            self._tell_refusal(line["run"], refusal)
+        else:
+            operation = Operation(self._store, assignment, line)
+            self._open[line["run"]] = (operation, operation)
+            self._start(operation.serve())
+
+    def _admit(self, line: Message, kind: Definition | None) -> HeldShard:
+        store, key = self._store, line["key"]
         assignment = store.membership.held(store.membership.shard_of(key))
         if assignment is None or assignment.epoch != line["epoch"] or assignment.ended:
             raise not_here()
         if not assignment.admits and not ("holds" in line and assignment.awaits_calls()):
             raise not_here()
-        cached = store.cache.objects.get((kind, key))
+        cached = None if kind is None else store.cache.objects.get((kind, key))
         if cached is not None and len(cached.turns) + cached.sharing > MAX_WAITING_TURNS:
             raise ObjectError("OVERLOADED", f"{cached}: {MAX_WAITING_TURNS} turns wait already")
-        run, batch = Run(line, method), cached.turns[-1] if cached is not None and cached.turns else None
-        if not isinstance(batch, Batch) or not batch.take(run):
-            batch = Batch(store, assignment, kind, run)
-            batch.join_queue()
-            task = start_task(batch.serve(), context=without_caller())
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-        self._open[line["run"]] = (run, batch)
+        return assignment
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = start_task(work, context=without_caller())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def withdraw(self, number: int) -> None:
         if number in self._open:
@@ -72,15 +94,18 @@ class Runs:
             batch.refuse(number, not_here())
 
     def answer(self, run: Run, failure: ObjectError | None) -> None:
-        number = run.line["run"]
         if run.trace is not None:
             run.trace.end(str(failure) if failure else "the method failed" if run.is_error else None)
+        self.finish(run, run.outcome, failure)
+
+    def finish(self, run: Run | Operation, outcome: str, failure: ObjectError | None) -> None:
+        number = run.line["run"]
         # Another holder may have given this number to another run.
         if self._open.get(number, (None,))[0] is not run:
             return
         del self._open[number]
         if failure is None:
-            self._store.channel.tell({"type": "ran", "run": number, "outcome": run.outcome})
+            self._store.channel.tell({"type": "ran", "run": number, "outcome": outcome})
         else:
             self._tell_refusal(number, failure)
 

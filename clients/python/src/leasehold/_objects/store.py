@@ -14,6 +14,7 @@ from .block import last_turn
 from .cache import Cache
 from .channel import StoreChannel
 from .definition import MAX_KEY_BYTES, Definition, check_key
+from .long_turns import LongTurns
 from .pacer import Pacer
 from .requests import Requests
 from .runs import Runs
@@ -46,6 +47,7 @@ class Store:
         )
         self.alarms = Alarms(self)
         self.runs = Runs(self)
+        self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
         self.requests = Requests(membership, self.channel, self.pacer)
         self.waiting_turns = 0
@@ -56,16 +58,21 @@ class Store:
         self.channel.connect(write, features)
         for kind in list(self.kinds.values()):
             self.alarms.subscribe(kind)
+        if "operations" in features:
+            self.long_turns.start()
 
     def disconnected(self) -> None:
         self.channel.disconnect()
         self.runs.forget_all()
+        self.long_turns.stop()
 
     def receive(self, message: Message) -> None:
         if "to" in message:
             self.channel.answer(message)
         elif message["type"] == "run":
             self.runs.receive(message)
+        elif message["type"] == "operation":
+            self.runs.receive_operation(message)
         elif message["type"] == "withdraw":
             self.runs.withdraw(message["run"])
         elif message["type"] == "alarm":

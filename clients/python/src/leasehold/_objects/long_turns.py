@@ -1,0 +1,52 @@
+"""U9: tells the holder which turns have run for long, so that an operator can find a stuck one."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING
+
+from .._core.channel import Message
+from .._core.clock import now
+from .channel import StoreChannel
+
+if TYPE_CHECKING:
+    from .access import Access
+
+REPORT_S = LONG_S = 1.0
+MAX_REPORTED = 32
+
+
+class LongTurns:
+    def __init__(self, channel: StoreChannel) -> None:
+        self._channel = channel
+        # When each running turn began, the oldest first.
+        self.running: dict[Access, float] = {}
+        self._has_reported = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Reports until `stop`."""
+        self._timer = asyncio.get_running_loop().call_later(REPORT_S, self._report)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _report(self) -> None:
+        time = now()
+        long = takewhile(lambda turn: time - turn[1] >= LONG_S, self.running.items())
+        # A block that outlives its lease holds up nobody.
+        turns = (_described(access, time - began) for access, began in long if not access.assignment.ended)
+        listed = list(islice(turns, MAX_REPORTED))
+        if listed or self._has_reported:
+            self._channel.tell({"type": "long_turns", "turns": listed})
+        self._has_reported = bool(listed)
+        self.start()
+
+
+def _described(access: Access, seconds: float) -> Message:
+    cached = access.cached
+    turn = {"kind": cached.kind.name, "key": cached.key, "epoch": access.assignment.epoch, "ms": int(seconds * 1000)}
+    turn["waiting"] = len(cached.turns) - 1 + cached.sharing
+    return turn if access.method is None else turn | {"method": access.method}

@@ -1,0 +1,71 @@
+"""U9: an operator's change of an object. The holder makes it, while this process has the key's turn."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from .._core.channel import Message
+from .._core.interface import HeldShard
+from .access import Access, ShardLeft
+from .batch import not_here
+from .errors import ObjectError
+
+if TYPE_CHECKING:
+    from .store import Store
+
+
+class Operation:
+    """It neither loads nor decodes the object, so it also works on a row that no turn can open."""
+
+    def __init__(self, store: Store, assignment: HeldShard, line: Message) -> None:
+        """Joins the key's queue. A kind that is not declared here has none."""
+        self.line, self._store, self._assignment = line, store, assignment
+        self._refusal: ObjectError | None = None
+        kind = store.kinds.get(line["kind"])
+        self._access = None if kind is None else Access(store, assignment, kind, line["key"], stays=False)
+        if self._access is not None:
+            self._access.join_queue()
+
+    def refuse(self, number: int, error: ObjectError) -> None:
+        """Ends it, unless it has begun."""
+        self._refusal = error
+        if self._access is not None:
+            self._access.wake()
+
+    async def serve(self) -> None:
+        """Answers the holder once."""
+        failure: ObjectError | None = ObjectError("OUTCOME_UNKNOWN", "the process is ending")
+        try:
+            await self._take_turn()
+            failure = self._refusal or await self._operate()
+        except ShardLeft:
+            failure = not_here()
+        finally:
+            if self._access is not None:
+                self._access.close()
+            self._store.runs.finish(self, '{"result":null}', failure)
+
+    async def _take_turn(self) -> None:
+        access = self._access
+        while access is not None and access.cached.turns[0] is not access and self._refusal is None:
+            await access.wait()
+        if not await self._assignment.confirm() or self._assignment.ending:
+            raise ShardLeft
+
+    async def _operate(self) -> ObjectError | None:
+        """As with a commit, a hand-over waits for the answer."""
+
+        def answered(answer: Message) -> None:
+            if self._access is not None:
+                self._access.replace_row(answer)
+            self._assignment.end_work()
+            if not outcome.done():
+                outcome.set_result(answer)
+
+        outcome: asyncio.Future[Message] = self._store.membership.loop.create_future()
+        line = {"type": "operate"} | {name: self.line[name] for name in ("run", "kind", "key", "epoch")}
+        self._assignment.begin_work()
+        self._store.channel.ask(line, answered, self._assignment, needs="operations")
+        answer = await outcome
+        return ObjectError(answer["code"], answer["message"]) if answer["type"] == "error" else None
