@@ -149,6 +149,8 @@ def check_followers(stored: Stored, notes: Notes) -> Iterator[str]:
         name = f"the follower of {follower.account} at {follower.executor}"
         for difference in differences(stored.ledger(follower.account), follower.entries):
             yield f"{name}: an entry is {difference}"
+        # One restart may end several streams. A stopping executor ends its followers just before its server closes the
+        # port. A follower that connects again in between gets the entries that are there, and is ended once more.
         restarts = [it for it in notes.restarts if it.executor == follower.executor]
         if not all(any(it.began <= time <= it.ended for it in restarts) for time in follower.breaks):
             yield f"{name}: its stream ended without a restart"
