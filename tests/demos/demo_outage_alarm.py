@@ -7,10 +7,11 @@ import sys
 import time
 
 from demo_outage_cluster import HERE
-from demo_outage_trial import RECOVERY_S, Finding, Trial
+from demo_outage_trial import RECOVERY_S, Trial
 from xxhash import xxh3_64_intdigest
 
 from testbed.checks import Failed
+from testbed.rows import Finding
 
 RESTART_S = 1
 MOST_CRASHES = 6

@@ -11,13 +11,14 @@ from demo_outage_gateway import restarted_gateway
 from demo_outage_read_only import demoted_primary
 from demo_outage_stall import stalled_application
 from demo_outage_timelines import former_primary_returns, lost_registration
-from demo_outage_trial import CALLERS, RECOVERY_S, Finding, Trial
+from demo_outage_trial import CALLERS, RECOVERY_S, Trial
 from demo_outage_zone import ROWS as ZONE_ROWS
 
 from testbed.checks import Failed
 from testbed.clusters.standbys import MANAGERS
 from testbed.commands import output
 from testbed.network import CONTROL
+from testbed.rows import Finding
 from testbed.stores.postgres_pair import PRIMARY, REPLICA
 from testbed.waiting import wait_for
 

@@ -5,13 +5,13 @@ import math
 import re
 import time
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 
 from demo_outage_callers import Callers
 from demo_outage_cluster import GATEWAY, HOSTS, OutageCluster
 
-from testbed.checks import Failed, say
+from testbed.checks import Failed
 from testbed.clusters.standbys import MANAGERS
+from testbed.rows import Finding, Judge
 from testbed.waiting import PATIENCE, poll, wait_for
 
 CALLERS = 16
@@ -21,24 +21,14 @@ PROGRESS_S = 20
 RECOVERY_S = 240
 
 
-class Finding(NamedTuple):
-    what: str
-    seen: str
-    bound: str
-    passed: bool
-
-
-class Trial:
+class Trial(Judge):
     def __init__(self, row: str, cluster: OutageCluster, findings: list[Finding]) -> None:
-        self.row, self.cluster, self.findings = row, cluster, findings
+        super().__init__(row, findings)
+        self.cluster = cluster
         self.ownership, self.journal = cluster.ownership, cluster.ownership.journal
         self.callers = Callers(cluster.http[GATEWAY], cluster.shards)
         self.shards = set(range(cluster.shards))  # those that must be served
-        self.began = self.said = time.monotonic()
-
-    def say(self, text: str) -> None:
-        self.said = time.monotonic()
-        say(f"{self.row}: {text}")
+        self.began = time.monotonic()
 
     def start_hosts(self, *flags: str, count: int = 4) -> tuple[str, ...]:
         """Starts hosts, and callers for some shards of each. The first shard of each host has no caller."""
@@ -93,22 +83,6 @@ class Trial:
         yield
         for server in ports:
             network.rules(server, "-F")
-
-    def note(self, finding: Finding) -> None:
-        self.findings.append(finding)
-        self.say(f"{finding.what}: {finding.seen}" + ("" if finding.passed else f"; BROKEN, must be {finding.bound}"))
-
-    def expect(self, what: str, holds: bool) -> None:
-        self.note(Finding(what, "yes" if holds else "no", "yes", holds))
-
-    def expect_none(self, what: str, found: list[object]) -> None:
-        self.note(Finding(what, str(len(found)), "0", not found))
-        if found:
-            self.say(f"the first: {found[0]}")
-
-    def expect_within(self, what: str, seconds: float, bound: float) -> None:
-        seen = f"{seconds:.1f} s" if seconds < math.inf else "never"
-        self.note(Finding(what, seen, f"at most {bound:g} s", seconds <= bound))
 
     def expect_status(self, *words: str, at: str | None = None) -> int:
         """One line of `status` must have all the words. Returns its exit code."""
