@@ -179,6 +179,17 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 	$(if $(BIN),,$(BUILD) --example bank)
 	target/python/bin/python -B tests/demos/demo_bank.py $(if $(SHORT),--short)
 
+.PHONY: test-up demo-up
+test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up))
+	target/python/bin/python -B -m pytest -q tests/up $(if $(SHORT),-m short)
+
+demo-up: $(if $(BIN),,protoc) ## the shop as three units behind HAProxy: replaced, scaled, killed and without its database (root, 10 minutes); ROWS="NAME …" for some, SHORT=1 for one
+	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(BUILD))
+	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(SHORT),short,$(ROWS))
+
 .PHONY: test-apps test-retries
 test-retries: tools ## `may_have_run: false` is never wrong, for any kind of call under random faults; part of `make test`
 	$(CARGO) nextest run --locked --workspace --lib may_have_run_false_is_never_wrong

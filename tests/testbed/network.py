@@ -1,5 +1,6 @@
 """Machines in network namespaces. Needs root, ip and iptables."""
 
+import contextlib
 import ctypes
 import os
 
@@ -10,11 +11,26 @@ CONTROL = "control"  # the host that the script itself runs on
 CLONE_NEWNET = 0x40000000
 
 
+def move_to(file):
+    if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET):
+        raise Failed(f"cannot enter the network namespace {file.name}: {os.strerror(ctypes.get_errno())}")
+
+
 def enter(namespace):
     """Moves the calling thread, and what it starts from now on, into a network namespace."""
     with open(f"/run/netns/{namespace}") as file:
-        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), CLONE_NEWNET):
-            raise Failed(f"cannot enter the network namespace {namespace}: {os.strerror(ctypes.get_errno())}")
+        move_to(file)
+
+
+@contextlib.contextmanager
+def inside(namespace):
+    """As `enter`, until the block ends."""
+    with open("/proc/thread-self/ns/net") as before:
+        enter(namespace)
+        try:
+            yield
+        finally:
+            move_to(before)
 
 
 class Network:
@@ -29,12 +45,12 @@ class Network:
         run("ip", "-n", switch, "link", "add", "name", "switch", "type", "bridge")
         run("ip", "-n", switch, "link", "set", "switch", "up")
         for number, host in enumerate(self.hosts, 1):
-            inside, port = self.add(host), f"port{number}"
-            run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", inside)
+            there, port = self.add(host), f"port{number}"
+            run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", there)
             run("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
-            run("ip", "-n", inside, "address", "add", f"{self.address(host)}/15", "dev", "net0")
-            run("ip", "-n", inside, "link", "set", "net0", "up")
-            run("ip", "-n", inside, "link", "set", "lo", "up")
+            run("ip", "-n", there, "address", "add", f"{self.address(host)}/15", "dev", "net0")
+            run("ip", "-n", there, "link", "set", "net0", "up")
+            run("ip", "-n", there, "link", "set", "lo", "up")
 
     def add(self, host):
         namespace = self.namespace(host)

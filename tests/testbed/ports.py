@@ -13,13 +13,18 @@ TRIES = 100
 _given: set[int] = set()
 
 
-def free_port() -> int:
-    """A free port that this process has not given out before. Nobody gets it by chance while its owner is down."""
-    for port in random.sample(PORTS, TRIES):
-        if port not in _given:
-            with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-                _given.add(port)
-                return port
+def free_port(count: int = 1) -> int:
+    """A free port that this process has not given out before. Nobody gets it by chance while its owner is down.
+
+    With a `count`, it is the first of so many in a row.
+    """
+    for first in random.sample(range(PORTS.start, PORTS.stop - count + 1), TRIES):
+        if _given.isdisjoint(ports := range(first, first + count)):
+            with contextlib.suppress(OSError):
+                for port in ports:
+                    socket.create_server(("127.0.0.1", port)).close()
+                _given.update(ports)
+                return first
     raise Failed(f"no free port in {PORTS}")
 
 

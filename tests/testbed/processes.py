@@ -26,6 +26,11 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def descendants(pid: int) -> list[int]:
+    """Parents come before their children."""
+    return [it for child in children(pid) for it in (child, *descendants(child))]
+
+
 def signal_each(pids: Iterable[int], number: int) -> None:
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):  # It has ended since.

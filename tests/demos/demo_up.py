@@ -1,0 +1,45 @@
+#!/usr/bin/env python3
+"""Show that a service needs only its own program and PostgreSQL. Each row does one thing to a cluster of its own.
+
+The example `shop` runs as three units of `shard-manager up` behind HAProxy. Each has a network namespace, one command
+and no file. Callers and SQL are the judges. Exit code 0: every row kept its bounds. The logs of a row that failed are
+kept. Needs root, ip, iptables, HAProxy, PostgreSQL 15, and the Python and Node.js under target.
+"""
+
+import argparse
+import sys
+from functools import partial
+
+from demo_up_cluster import Shop
+from demo_up_rows import ALL, short
+from demo_up_trial import Trial
+
+from testbed.rows import Finding, run_rows
+from testbed.script import arguments, exit_on_signals
+
+ROWS = {row.__name__.replace("_", "-"): row for row in (*ALL, short)}
+TITLES = {name: row.__doc__.splitlines()[0] for name, row in ROWS.items()}
+
+
+def play(options: argparse.Namespace, row: str, folder: str, findings: list[Finding]) -> None:
+    with Shop(folder, options.bin) as shop:
+        shop.start_database_and_balancer()
+        trial = Trial(row, shop, findings)
+        ROWS[row](trial)
+        trial.finish()
+
+
+def main() -> int:
+    parser = arguments(__doc__)
+    parser.epilog = "rows:\n" + "\n".join(f"  {row:22} {title}" for row, title in TITLES.items())
+    parser.add_argument("rows", nargs="*", help="by default all but `short`")
+    options = parser.parse_args()
+    rows = " ".join(options.rows).replace(",", " ").split() or [row for row in ROWS if row != "short"]
+    if unknown := [row for row in rows if row not in ROWS]:
+        parser.error(f"there is no row {unknown[0]}; choose from {', '.join(ROWS)}")
+    exit_on_signals()
+    return run_rows({row: TITLES[row] for row in rows}, partial(play, options), jobs=1)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,38 @@
+"""The applications that these tests run, and how to call them."""
+
+from pathlib import Path
+
+from xxhash import xxh3_64_intdigest
+
+from testbed.calls import call
+from testbed.paths import BIN, NODE, PYTHON
+
+SOURCE = Path(__file__).resolve().with_name("app.py")
+# The end of a command line of `up` or `dev`.
+APP = ("--", PYTHON, SOURCE)
+KEY = ("--key", "path:/visits/{key}")
+# By language: the command, and the path before a visitor's name.
+VISITS = {
+    "python": (APP, "/visits"),
+    "node": (("--", NODE, SOURCE.with_suffix(".mjs")), "/visits"),
+    "rust": (("--", BIN / "examples/visits-up"), ""),
+}
+
+
+def visit(address, name):
+    return call(address, f"GET /visits/{name}").value["visits"]
+
+
+def about(unit, path="/about", **headers):
+    return call(unit.public, f"GET {path}", **headers).value
+
+
+def key_in(shards, count):
+    """A key of one of these shards, of so many."""
+    keys = (f"key-{number}" for number in range(100 * count))
+    return next(key for key in keys if xxh3_64_intdigest(key.encode()) % count in shards)
+
+
+def key_of(units, unit):
+    shards = {it["shard"] for it in units.assignments() if it["address"] == unit.address("application")}
+    return key_in(shards, units.shards)

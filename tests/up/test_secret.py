@@ -1,0 +1,64 @@
+"""The secret, from which all tokens derive."""
+
+import pytest
+from programs import APP, KEY, visit
+
+from testbed.calls import call
+from testbed.waiting import wait_for
+
+SECRET = "0123456789abcdef-chosen"
+
+
+def accepts(unit, tokens):
+    """Whether its manager does, and whether its gateway does."""
+    asked = (("manager_http", "admin"), ("gateway_http", "caller"))
+    answers = (call(unit.address(part), "GET /v1/where/a", Authorization=f"Bearer {tokens[it]}") for part, it in asked)
+    return [it.status == 200 for it in answers]
+
+
+@pytest.mark.short
+def test_u2_running_units_write_a_missing_secret_back(units):
+    """A unit that starts meanwhile must not make another."""
+    first = units.up("a").await_ready()
+    tokens = units.tokens()
+    first.freeze()
+    assert tokens["secret"] in units.sql("DELETE FROM leasehold.cluster_values RETURNING *")
+    second = units.up("b")
+    second.await_output("secret")
+    first.thaw()
+    second.await_ready()
+    assert units.tokens() == tokens
+    assert accepts(first, tokens) == accepts(second, tokens) == [True, True]
+
+
+def test_u2_units_that_start_together_make_one_secret(units):
+    started = [units.up(name) for name in "abcd"]
+    assert all(accepts(it.await_ready(), units.tokens()) == [True, True] for it in started)
+
+
+def test_u2_a_replaced_secret_reaches_every_unit_and_fails_no_call(units):
+    both = [units.up(name, *KEY, *APP) for name in "ab"]
+    units.await_start(*both)
+    old, before, counts = units.tokens(), units.assignments(), []
+    units.admin("tokens", "--replace")
+    new = units.tokens()
+    assert not set(old.values()) & set(new.values())
+
+    def only_the_new_count():
+        counts.extend(visit(it.public, "ann") for it in both)
+        return all(accepts(it, new) + accepts(it, old) == [True, True, False, False] for it in both)
+
+    wait_for("the old tokens to be refused", only_the_new_count, pause=0.5, patience=120)
+    units.await_start(units.up("c", *KEY, *APP))
+    assert counts == list(range(1, len(counts) + 1))
+    kept = {it.address("application") for it in both}
+    assert all(new == old for old, new in zip(before, units.assignments(), strict=True) if new["address"] in kept)
+
+
+@pytest.mark.short
+def test_u2_a_secret_from_the_variable_is_stored_and_another_is_refused(units):
+    units.up("a", LEASEHOLD_SECRET=SECRET).await_ready()
+    assert units.tokens()["secret"] == SECRET
+    other = units.up("b", LEASEHOLD_SECRET=SECRET.upper())
+    assert "LEASEHOLD_SECRET" in other.refusal(78)
+    assert SECRET not in other.output().lower()
