@@ -35,6 +35,11 @@ pub async fn node_enter() -> Result<Measured> {
     script("target/node/bin/node", &["clients/typescript/build/bench/enter.js"])
 }
 
+/// `up_rss_mib`; the baseline is the application's holder.
+pub async fn up_resident() -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/up/memory.py"])
+}
+
 /// One of the figures of `objects/figures.py`.
 pub async fn objects(figure: &str) -> Result<Measured> {
     script(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])

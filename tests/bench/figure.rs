@@ -134,6 +134,7 @@ pub const FIGURES: &[Figure] = &[
     figure!("tunnel_p99_beside_bulk_ms", "ms", Bound::AtMost(10.0), crate::tunnels::p99_beside_bulk),
     figure!("tunnel_idle_kib", "KiB", Bound::AtMost(64.0), crate::tunnels::idle_memory),
     figure!("dev_rss_mib", "MiB", Bound::AtMost(150.0), processes::dev_resident),
+    figure!("up_rss_mib", "MiB", Bound::AtMost(100.0), crate::clients::up_resident),
     figure!("fleet_leases_lost", "leases", Bound::AtMost(0.0), fleet::leases_lost),
     figure!("first_renewal_vs_steady", "us", Bound::RatioAtMost(3.0), fleet::first_renewal),
     figure!("renewal_delay_by_status_ms", "ms", Bound::AtMost(10.0), fleet::status_delay),
