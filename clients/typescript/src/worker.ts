@@ -4,6 +4,7 @@ import { randomUUID } from "node:crypto";
 import { ChildHolder } from "./core/child.js";
 import { describe, LeaseholdError } from "./core/errors.js";
 import type { Logger } from "./core/service.js";
+import { MAX_SILENCE_MS, Silence } from "./core/silence.js";
 import { Changes, Deferred } from "./core/waiting.js";
 import type { Failure } from "./core/wire.js";
 import { installAdvice, packagedBinary } from "./installed.js";
@@ -28,6 +29,8 @@ export class WorkerLink {
   readonly #started = new Deferred<Error | undefined>();
   #running: Promise<void> | undefined;
   #channel: Channel | undefined;
+  /** Runs from a missed deadline until the next line. An idle holder says nothing, so no other silence counts. */
+  #silence: Silence | undefined;
   #hasConnected = false;
   #lastProblem: string | undefined;
   #pauseMs = FIRST_PAUSE_MS;
@@ -37,6 +40,9 @@ export class WorkerLink {
     this.#logger = logger;
     this.#hello = { application: randomUUID(), pid: process.pid, channel: "calls", options };
     this.#helloWithinMs = joinTimeoutMs + HELLO_MARGIN_MS;
+    store.onOverdue = () => {
+      this.#silence ??= new Silence(() => this.#onSilent());
+    };
   }
 
   /** Returns once a holder has answered. From then on, one that ends is replaced. */
@@ -61,6 +67,7 @@ export class WorkerLink {
     while (!this.#store.closed) {
       const error = await this.#converse().catch((error: Error) => error);
       this.#store.disconnect();
+      this.#endSilence();
       if (this.#store.closed) return;
       const isStarting = (error as NodeJS.ErrnoException)?.syscall === "connect" && this.#holder.exit === undefined;
       if (isStarting && (this.#hasConnected || performance.now() < deadline)) await this.#wakeUp.next(FIRST_PAUSE_MS);
@@ -79,10 +86,24 @@ export class WorkerLink {
         [this.#hasConnected, this.#lastProblem, this.#pauseMs] = [true, undefined, FIRST_PAUSE_MS];
         this.#started.resolve(undefined);
       },
-      receive: (line) => this.#store.receive(line as Answer | Failure),
+      receive: (line) => {
+        this.#endSilence();
+        this.#store.receive(line as Answer | Failure);
+      },
     };
     this.#channel = new Channel(this.#holder.socket, this.#hello, this.#helloWithinMs, endpoint);
     return this.#channel.closed;
+  }
+
+  #onSilent(): void {
+    this.#endSilence();
+    if (!this.#holder.kill()) return;
+    this.#logger.warn(`leasehold: replacing a holder that was silent for over ${MAX_SILENCE_MS} ms`);
+  }
+
+  #endSilence(): void {
+    this.#silence?.stop();
+    this.#silence = undefined;
   }
 
   async #pause(error: Error | undefined): Promise<void> {

@@ -45,6 +45,35 @@ test("M7: a follower begins after its cursor, with the last entries, or with new
   assert.deepEqual(numbers((await Promise.all(taking)).flat()), [2, 3, 4, 1]);
 });
 
+test("M7: startFollowing fails before the loop for a bad or lost cursor, and waits for no entry", async () => {
+  const { rooms, post } = await lobby();
+  const log = rooms.at("lobby").log("chat");
+  await post(1);
+  const [all, news] = [await log.startFollowing(), await log.startFollowing({ last: 0 })];
+  await post(2);
+  const entries = await take(all, 3);
+  assert.deepEqual(
+    [numbers(entries), numbers(await take(news, 2))],
+    [
+      [1, 2, 3],
+      [2, 3],
+    ],
+  );
+  await assert.rejects(log.startFollowing({ after: "nonsense" }), { code: "INVALID_FIELD" });
+  await rooms.open("lobby", (room) => room.delete());
+  await assert.rejects(log.startFollowing({ after: entries[0]?.cursor }), { code: "OBJECT_DELETED" });
+});
+
+test("M7: a signal ends startFollowing while the owner is away, without an error", async () => {
+  const { rooms, cluster } = await lobby();
+  await cluster.revoke(0);
+  const stop = new AbortController();
+  const starting = rooms.at("lobby").log("chat").startFollowing({ signal: stop.signal });
+  await turns();
+  stop.abort();
+  assert.equal((await (await starting).next()).done, true);
+});
+
 test("M7: followers share decoded entries, and a slow one catches up and holds up nobody", async () => {
   const { follow, post } = await lobby();
   const [slow, quick, other] = [follow(), follow(), follow()];

@@ -3,69 +3,13 @@
 import assert from "node:assert/strict";
 import { setMaxListeners } from "node:events";
 import { type TestContext, test } from "node:test";
-import { Kind, OutcomeUnknown, Rejected, ShardMiddleware } from "leasehold";
-import { z } from "zod";
+import { OutcomeUnknown, ShardMiddleware } from "leasehold";
 import { FRAMEWORKS } from "./frameworks.js";
-import { listening, read, turns } from "./serving.js";
-import { gate, LONG_MS, recorder, ScriptedHolder, until } from "./support.js";
+import { COMMITTED, failure, result, scripted } from "./scripted-runs.js";
+import { listening, read } from "./serving.js";
+import { gate, LONG_MS } from "./support.js";
 
 const PATH = "/.well-known/leasehold-call";
-const COMMITTED = { type: "committed", version: 5 };
-const failure = (code: string) => ({ type: "error", code, message: "as scripted" });
-const result = (value: unknown): string => JSON.stringify({ result: value });
-
-async function scripted(t: TestContext, features = ["entries", "calls", "messages", "follow"]) {
-  const kind = new Kind("counter", { initial: () => 0 });
-  const add = kind.method("add", { result: z.number() }, (turn, amount: number) => {
-    turn.state += amount;
-    turn.log("sums").append(turn.state);
-    if (amount < 0) throw new Rejected("too little");
-    return turn.state;
-  });
-  kind.method("peek", (turn) => turn.state);
-  kind.method("peekLater", async (turn) => turn.state);
-  const holder = await new ScriptedHolder().listen(t);
-  const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger: recorder().logger, kinds: [kind] };
-  const shards = await holder.join(options);
-  await holder.answer({ own: { 0: 7 } });
-  const send = (...lines: object[]) =>
-    holder.objects.socket?.write(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
-  const expect = async (type: string, answer?: object) => {
-    const line = await until(() => holder.objects.lines.shift());
-    assert.equal(line.type, type, JSON.stringify(line));
-    if (answer) send({ ...answer, to: line.line });
-    return line;
-  };
-  const greet = () => expect("hello", { ...holder.greeting, features });
-  assert.equal((await greet()).runs, true);
-  await Promise.all([kind.read("a"), expect("load", { type: "object", version: 4, json: "0", logs: { sums: 10 } })]);
-  const run = (run: number, method: string, args: unknown[] = [], more: object = {}) => {
-    return { type: "run", run, kind: "counter", key: "a", epoch: 7, method, args: JSON.stringify(args), ...more };
-  };
-  /** The next `ran` lines, by run. */
-  const ran = async (count: number) => {
-    const verdicts: Record<number, string> = {};
-    for (let left = count; left > 0; left--) {
-      const { run, outcome, code } = await expect("ran");
-      verdicts[run] = outcome ?? code;
-    }
-    return verdicts;
-  };
-  const silent = async () => {
-    await turns();
-    assert.deepEqual(holder.objects.lines, []);
-  };
-  // A batch ends after 10 ms, which a busy machine must not decide.
-  const now = t.mock.method(
-    performance,
-    "now",
-    (
-      (frozen) => () =>
-        frozen
-    )(performance.now()),
-  );
-  return { kind, add, holder, shards, send, expect, greet, run, ran, silent, now };
-}
 
 test("M5: plain methods share a commit, one that throws leaves nothing, and nothing leaves before it is durable", async (t) => {
   const { kind, send, expect, run, ran, silent } = await scripted(t);

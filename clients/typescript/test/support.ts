@@ -33,6 +33,30 @@ export function gate(): { opened: Promise<void>; open: () => void } {
   return { opened, open };
 }
 
+/**
+ * Replaces `setInterval`, and returns a function that lets time pass for it. The mock of Node.js 20 loses other timers
+ * when one clears itself.
+ */
+export function mockIntervals(t: TestContext): (ms: number) => void {
+  const timers = new Set<{ action: () => void; everyMs: number; leftMs: number }>();
+  const clear = clearInterval;
+  t.mock.method(globalThis, "setInterval", (action: () => void, everyMs: number) => {
+    const timer = { action, everyMs, leftMs: everyMs, unref: () => timer };
+    timers.add(timer);
+    return timer;
+  });
+  t.mock.method(globalThis, "clearInterval", (timer: never) => timers.delete(timer) || clear(timer));
+  return (ms) => {
+    for (let passed = 0; passed < ms; passed++) {
+      for (const timer of [...timers]) {
+        if (--timer.leftMs > 0 || !timers.has(timer)) continue;
+        timer.leftMs = timer.everyMs;
+        timer.action();
+      }
+    }
+  };
+}
+
 export function recorder(overrides: Partial<Handler<string>> = {}) {
   const events: string[] = [];
   const logs: string[] = [];

@@ -1,4 +1,4 @@
-/** One turn, read or alarm at work on an object. A hand-over waits for it, and cancels it when its time is over (K3). */
+/** One turn, read, alarm or operation at work on an object. A hand-over waits for it, and cancels it when its time is over (K3). */
 
 import { currentScope, unscoped } from "../core/scope.js";
 import { ObjectError } from "./errors.js";
@@ -18,12 +18,15 @@ export class Access {
   readonly run: Run | undefined;
   /** When it is cancelled. If its request holds the shard, `hand-over` means `half the grace`. */
   until: "hand-over" | "half the grace" | "the lease's end" = "hand-over";
+  /** When it got the turn. Infinite while it does not have it. */
+  began = Infinity;
+  /** Whether it has sent a write. A hand-over or a loss then does not cancel it. */
+  hasSent = false;
   #cancelled: ObjectError | undefined;
   #controller: AbortController | undefined;
   #stopWaiting: ((error: ObjectError) => void) | undefined;
   #onTurn: (() => void) | undefined;
-  /** When it got the turn. Infinite before that, and once it has been logged. */
-  #began = Infinity;
+  #isLogged = false;
   /** When it joined the queue. */
   #arrived = 0;
 
@@ -75,17 +78,14 @@ export class Access {
 
   /** Waits for the object's turn, and for its row. */
   takeTurn(): Row | Promise<Row> {
-    const { queue, shard } = this.object;
-    const [first] = queue;
-    queue.push(this);
-    this.#arrived = shard.runtime.steadyClock();
-    if (!first) return this.#begin(this.#arrived);
-    first.#logIfLong();
-    shard.runtime.metrics.waitingTurns++;
-    const turn = new Promise<void>((resolve) => {
-      this.#onTurn = resolve;
-    });
-    return this.wait(turn).then(() => this.rowAfterWaiting());
+    const waiting = this.#joinQueue();
+    return waiting?.then(() => this.rowAfterWaiting()) ?? this.#begin(this.#arrived);
+  }
+
+  /** Waits for the object's turn, and loads nothing. */
+  async takeTurnWithoutRow(): Promise<void> {
+    await this.#joinQueue();
+    this.began = this.object.shard.runtime.steadyClock();
   }
 
   /** The row for the holder of the turn, once it has waited for other turns or for a commit that was refused. */
@@ -100,6 +100,7 @@ export class Access {
     const place = queue.indexOf(this);
     if (place < 0) return;
     queue.splice(place, 1);
+    this.began = Infinity;
     const [first] = queue;
     if (!first) return;
     shard.runtime.metrics.waitingTurns--;
@@ -112,7 +113,7 @@ export class Access {
     const send = (): Promise<void> => {
       if (stall.mustWait()) return stall.decided.then(() => this.commit(change, next));
       this.check();
-      this.object.shard.accesses.delete(this);
+      this.hasSent = true;
       return this.object.commit(change, next);
     };
     return store.connected ? send() : this.wait(store.reconnection()).then(send);
@@ -126,11 +127,26 @@ export class Access {
     object.shard.held.endCall();
   }
 
+  /** Returns nothing if the turn is free. */
+  #joinQueue(): Promise<void> | undefined {
+    const { queue, shard } = this.object;
+    const [first] = queue;
+    queue.push(this);
+    this.#arrived = shard.runtime.steadyClock();
+    if (!first) return undefined;
+    first.#logIfLong();
+    shard.runtime.metrics.waitingTurns++;
+    const turn = new Promise<void>((resolve) => {
+      this.#onTurn = resolve;
+    });
+    return this.wait(turn);
+  }
+
   #logIfLong(): void {
     const { address, shard } = this.object;
-    const ms = shard.runtime.steadyClock() - this.#began;
-    if (ms < LONG_TURN_MS) return;
-    this.#began = Infinity;
+    const ms = shard.runtime.steadyClock() - this.began;
+    if (ms < LONG_TURN_MS || this.#isLogged) return;
+    this.#isLogged = true;
     const what = `a turn holds up others, and has run for ${Math.floor(ms / 1000)} s; give its waits a timeout`;
     shard.runtime.logger.warn(`leasehold: ${address.kind} ${JSON.stringify(address.key)}: ${what}`);
   }
@@ -146,7 +162,8 @@ export class Access {
 
   #begin(now: number): Row | Promise<Row> {
     const { row, loading } = this.object;
-    this.#began = now;
+    this.began = now;
+    this.#isLogged = false;
     if (row && !loading) return row;
     this.run?.trace?.step("load");
     return this.wait(this.object.load());

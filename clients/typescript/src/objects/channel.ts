@@ -8,7 +8,7 @@ import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
 
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
-const NOTICES = new Set<Outgoing["type"]>(["alarms", "alarm_done", "cache_dropped", "ran", "abandon"]);
+const NOTICES = new Set<Outgoing["type"]>(["alarms", "alarm_done", "cache_dropped", "ran", "abandon", "long_turns"]);
 
 /** This process's end of the connection. */
 export interface Endpoint {
@@ -61,6 +61,10 @@ export class Channel {
 
 /** `JSON.stringify` is faster, and does unless an integer is too long for a `number`. */
 function stringify(line: Outgoing): string {
+  if (line.type === "long_turns") {
+    const turns = line.turns.map((turn) => encode({ ...turn, epoch: BigInt(turn.epoch) }));
+    return `{"type":"long_turns","line":${line.line},"turns":[${turns.join(",")}]}`;
+  }
   if (!("epoch" in line)) return JSON.stringify(line);
   const version = line.type === "commit" ? line.version : undefined;
   if (typeof line.epoch !== "string" && typeof version !== "string") return JSON.stringify(line);

@@ -28,13 +28,29 @@ export class Feeds {
     this.#caller = caller;
   }
 
-  async *follow(start: Follow, signal: AbortSignal | undefined): AsyncGenerator<Appended<unknown>, void, undefined> {
+  /** Makes a follower's first request, and throws its error. The result is for `follow`, and needs no clean-up. */
+  async askFirst(start: Follow, signal: AbortSignal | undefined): Promise<SharedRequest | undefined> {
+    if (signal?.aborted) return undefined;
+    const request = (this.#feeds.get(idOf(start)) ?? new Feed(this.#caller, start)).first(start);
+    const follower = new Subscriber(signal, () => request.leave(follower));
+    if (!request.ending) await request.waitAs(follower);
+    if (follower.stopped) return undefined;
+    follower.stop();
+    request.page();
+    return request;
+  }
+
+  async *follow(
+    start: Follow,
+    signal: AbortSignal | undefined,
+    first?: SharedRequest,
+  ): AsyncGenerator<Appended<unknown>, void, undefined> {
     if (signal?.aborted) return;
-    const id = `${start.kind} ${start.log} ${start.key}`;
+    const id = idOf(start);
     const feed = this.#feeds.get(id) ?? new Feed(this.#caller, start);
     this.#feeds.set(id, feed);
     feed.followers++;
-    let request = feed.first(start);
+    let request = first ?? feed.first(start);
     const follower = new Subscriber(signal, () => {
       request.leave(follower);
       if (--feed.followers === 0) this.#feeds.delete(id);
@@ -119,7 +135,7 @@ class Feed {
 }
 
 /** It is abandoned when the last follower that waits for it stops. */
-class SharedRequest {
+export class SharedRequest {
   ending: { page: Page | undefined } | { error: unknown } | undefined;
   /** That of its entries' text. */
   length = 0;
@@ -157,6 +173,10 @@ class SharedRequest {
     for (const follower of this.#waiting) follower.wake();
     this.#waiting.clear();
   }
+}
+
+function idOf({ kind, log, key }: Follow): string {
+  return `${kind} ${log} ${key}`;
 }
 
 function pageOf({ cursor, entries }: Answers["follow"]): Page {

@@ -11,6 +11,7 @@ import { checkKind } from "./checks.js";
 import type { KindDefinition } from "./definition.js";
 import { hasCode, OutcomeUnknown } from "./errors.js";
 import { LocalKind } from "./local.js";
+import { LongTurns } from "./long-turns.js";
 import type { Metrics } from "./metrics.js";
 import { Runs } from "./runs.js";
 import { type ObjectsSetup, Runtime } from "./runtime.js";
@@ -26,6 +27,7 @@ export class ObjectsLayer implements Endpoint {
   readonly #runtime: Runtime;
   readonly #alarms: Alarms;
   readonly #runs: Runs;
+  readonly #longTurns: LongTurns;
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
   readonly #onDeclared: (kind: string) => void;
@@ -39,6 +41,7 @@ export class ObjectsLayer implements Endpoint {
     this.#onDeclared = onDeclared;
     this.#alarms = new Alarms(runtime);
     this.#runs = new Runs(runtime);
+    this.#longTurns = new LongTurns(runtime);
     this.#caller = new Caller(runtime.store, runtime.pacer);
   }
 
@@ -74,21 +77,25 @@ export class ObjectsLayer implements Endpoint {
   connect(write: Write, features: readonly Feature[]): void {
     this.store.connect(write, features);
     this.#alarms.onConnected();
+    if (features.includes("operations")) this.#longTurns.start();
   }
 
   disconnect(): void {
     this.store.disconnect();
+    this.#longTurns.stop();
     this.#runs.onDisconnected();
   }
 
   /** No connection will follow. */
   close(): void {
     this.store.close();
+    this.#longTurns.stop();
     this.#runs.onDisconnected();
   }
 
   receive(line: Exclude<Incoming, Greeting>): void {
     if (line.type === "run") this.#runs.onRun(line);
+    else if (line.type === "operation") this.#runs.onOperation(line);
     else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
     else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {

@@ -27,7 +27,7 @@ export class ObjectsLink implements SecondConnection {
   /** Connects unless it is connected. Each answer of a holder that has joined calls it, which repeats a failed attempt. */
   open(): void {
     if (this.#channel || this.#objects.store.closed) return;
-    const hello = { application: this.#application, channel: "objects", runs: true };
+    const hello = { application: this.#application, channel: "objects", runs: true, operations: true };
     this.#channel = new Channel(this.#path, hello, HELLO_WITHIN_MS, this.#objects);
     void this.#channel.closed.then((error) => this.#onClosed(error));
   }

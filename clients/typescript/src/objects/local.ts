@@ -189,7 +189,7 @@ export class LocalKind<T> implements Objects<T> {
   }
 }
 
-function queueFor(object: CachedObject, run?: Run): Access {
+export function queueFor(object: CachedObject, run?: Run): Access {
   if (object.queue.length <= MAX_WAITING_TURNS) return new Access(object, run);
   throw new ObjectError("OVERLOADED", `${MAX_WAITING_TURNS} turns wait for this key already`);
 }

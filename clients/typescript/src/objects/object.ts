@@ -123,14 +123,27 @@ export class CachedObject {
     }
   }
 
+  /** Lets the holder carry out the operation `run`. Only the holder of the turn may call this. */
+  async operate(run: number): Promise<void> {
+    try {
+      this.#adopt(await this.#ask({ type: "operate", run, ...this.address }));
+    } catch (error) {
+      this.#set(undefined);
+      throw error;
+    }
+  }
+
   async #fetch(): Promise<Row> {
-    const { store, cache } = this.shard.runtime;
+    const { store } = this.shard.runtime;
     if (!store.connected) await store.reconnection();
-    const answer = await this.#ask({ type: "load", ...this.address });
+    return this.#adopt(await this.#ask({ type: "load", ...this.address }));
+  }
+
+  #adopt(answer: Answers["load"]): Row {
     const logs = answer.logs && new Map(Object.entries(answer.logs));
     const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null, logs };
     this.#set(row);
-    cache.trim();
+    this.shard.runtime.cache.trim();
     return row;
   }
 

@@ -7,6 +7,7 @@ import { checkKey, checkName, checkOptionNames, checkSignal } from "./checks.js"
 import type { KindDefinition } from "./definition.js";
 import { stateIn } from "./encoding.js";
 import { noted } from "./errors.js";
+import type { SharedRequest } from "./feed.js";
 import { checkWhole, decodeEntries, oneEntry, pageRange } from "./ranges.js";
 import type { AnyEntries, EntryReader, PageOptions } from "./turn.js";
 import type { Collection, Follow, Position, Range, Target } from "./wire.js";
@@ -19,6 +20,11 @@ export interface RemoteLog<V> extends EntryReader<number, V> {
    * @throws CursorLost if it cannot go on without a gap.
    */
   follow(options?: FollowOptions): AsyncGenerator<Appended<V>, void, undefined>;
+  /**
+   * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the status
+   * of an event stream, so that a bad or lost cursor can still become the response.
+   */
+  startFollowing(options?: FollowOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
 }
 
 /** What {@link Kind.at} returns. Its reads show committed data, and may be used inside a turn. */
@@ -56,7 +62,15 @@ export class RemoteObject<T, E = AnyEntries> {
 
   /** The object's log of that name. */
   log<Name extends keyof E & string>(name: Name): RemoteLog<E[Name]> {
-    return { ...this.#entries("log", name), follow: (options = {}) => this.#follow(name, options) };
+    return {
+      ...this.#entries("log", name),
+      follow: (options = {}) => this.#follow(name, options),
+      startFollowing: (options = {}) =>
+        notingErrors(async () => {
+          const first = await this.#kind.binding.caller.feeds.askFirst(this.#start(name, options), options.signal);
+          return this.#follow(name, options, first);
+        }),
+    };
   }
 
   /** The object's map of that name. */
@@ -81,19 +95,32 @@ export class RemoteObject<T, E = AnyEntries> {
     };
   }
 
-  async *#follow<V>(log: string, options: FollowOptions): AsyncGenerator<Appended<V>, void, undefined> {
-    checkSignal(options);
-    checkOptionNames(options, ["after", "last", "signal"]);
+  async *#follow<V>(
+    log: string,
+    options: FollowOptions,
+    first?: SharedRequest,
+  ): AsyncGenerator<Appended<V>, void, undefined> {
     try {
-      const { after, last, signal } = options;
-      const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
-      if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
-      if ((after ?? "") === "") start.last = last;
-      else start.cursor = checkKey("after", after);
-      yield* this.#kind.binding.caller.feeds.follow(start, signal) as AsyncGenerator<Appended<V>, void, undefined>;
+      const start = this.#start(log, options);
+      yield* this.#kind.binding.caller.feeds.follow(start, options.signal, first) as AsyncGenerator<
+        Appended<V>,
+        void,
+        undefined
+      >;
     } catch (error) {
       throw noted(error);
     }
+  }
+
+  #start(log: string, options: FollowOptions): Follow {
+    checkSignal(options);
+    checkOptionNames(options, ["after", "last", "signal"]);
+    const { after, last } = options;
+    const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
+    if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
+    if ((after ?? "") === "") start.last = last;
+    else start.cursor = checkKey("after", after);
+    return start;
   }
 
   #target(): Target {

@@ -1,22 +1,23 @@
-/** Admits the holder's `run` lines, and queues each as a turn of its key. */
+/** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
 
 import { unscoped } from "../core/scope.js";
 import { Batch } from "./batch.js";
 import type { KindDefinition } from "./definition.js";
 import { hasCode, NotRun } from "./errors.js";
-import type { LocalKind } from "./local.js";
+import { type LocalKind, queueFor } from "./local.js";
+import { Operation } from "./operation.js";
 import { Run, refusalFor } from "./run.js";
 import type { Runtime } from "./runtime.js";
 import { traceRun } from "./traces.js";
-import type { Refusal, RunLine, Verdict } from "./wire.js";
+import type { OperationLine, Refusal, RunLine, Verdict } from "./wire.js";
 
 const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
 
 export class Runs {
   readonly #runtime: Runtime;
   readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
-  /** The unanswered runs of this connection. */
-  readonly #open = new Map<number, Run>();
+  /** The unanswered runs and operations of this connection. */
+  readonly #open = new Map<number, Run | Operation>();
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime;
@@ -43,6 +44,13 @@ export class Runs {
     }
   }
 
+  /** It needs no declared kind, because nothing is decoded. */
+  onOperation(line: OperationLine): void {
+    const operation = new Operation(line, this.#reply);
+    this.#open.set(line.run, operation);
+    void unscoped(() => this.#operate(operation));
+  }
+
   onWithdraw(run: number): void {
     this.#open.get(run)?.interrupt(WITHDRAWN);
   }
@@ -54,7 +62,7 @@ export class Runs {
     for (const run of runs.reverse()) run.interrupt(WITHDRAWN);
   }
 
-  readonly #reply = (run: Run, verdict: Verdict): void => {
+  readonly #reply = (run: Run | Operation, verdict: Verdict): void => {
     const id = run.line.run;
     if (this.#open.get(id) !== run) return;
     this.#open.delete(id);
@@ -79,16 +87,43 @@ export class Runs {
         if (isWaiting(run)) row = await access.rowAfterWaiting();
       }
     } catch (error) {
-      run.interrupt(hasCode(error, "TURN_CANCELLED") ? notMine(run, "it is leaving") : refusalFor(error));
+      run.interrupt(refusalWhileWaiting(run, error));
+    }
+  }
+
+  async #operate(operation: Operation): Promise<void> {
+    const { stall, membership } = this.#runtime;
+    const { run, kind, key, epoch } = operation.line;
+    try {
+      while (stall.mustWait()) await stall.decided;
+      if (!isWaiting(operation)) return;
+      const held = membership.admitting(membership.shardOf(key));
+      if (held?.offered !== epoch) return operation.interrupt(notMine(operation, "it is not served here"));
+      const access = queueFor(this.#runtime.objectsOf(held).object(kind, key));
+      operation.access = access;
+      await access.takeTurnWithoutRow();
+      while (stall.mustWait()) await stall.decided;
+      if (!isWaiting(operation)) return;
+      access.check();
+      operation.stage = "begun";
+      await access.object.operate(run);
+      operation.answer();
+    } catch (error) {
+      if (operation.stage === "begun") operation.answer(refusalFor(error));
+      else operation.interrupt(refusalWhileWaiting(operation, error));
     }
   }
 }
 
-function isWaiting({ stage }: Run): boolean {
+function refusalWhileWaiting(run: Run | Operation, error: unknown): Refusal {
+  return hasCode(error, "TURN_CANCELLED") ? notMine(run, "it is leaving") : refusalFor(error);
+}
+
+function isWaiting({ stage }: Run | Operation): boolean {
   return stage === "waiting";
 }
 
-function notMine({ line }: Run, why: string): Refusal {
+function notMine({ line }: Run | Operation, why: string): Refusal {
   return { code: "NOT_MINE", message: `the shard of ${line.kind} ${JSON.stringify(line.key)} has not run it: ${why}` };
 }
 

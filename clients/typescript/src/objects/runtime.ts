@@ -28,7 +28,8 @@ export class Runtime {
   readonly pacer = new Pacer();
   readonly wallClock: () => number;
   readonly steadyClock: Clock;
-  readonly #shards = new WeakMap<HeldShard, ShardObjects>();
+  /** The assignments that have had objects, until their leases are over. */
+  readonly shards = new Map<HeldShard, ShardObjects>();
 
   constructor(membership: Membership, setup: ObjectsSetup) {
     this.membership = membership;
@@ -43,10 +44,11 @@ export class Runtime {
 
   /** The shard's lease must not be over. */
   objectsOf(held: HeldShard): ShardObjects {
-    let objects = this.#shards.get(held);
+    let objects = this.shards.get(held);
     if (!objects) {
       objects = new ShardObjects(this, held);
-      this.#shards.set(held, objects);
+      this.shards.set(held, objects);
+      held.over.addEventListener("abort", () => this.shards.delete(held));
     }
     return objects;
   }

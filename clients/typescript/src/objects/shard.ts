@@ -16,7 +16,7 @@ export class ShardObjects {
     this.held = held;
     for (const signal of [held.ending, held.stopTasks, held.over]) {
       signal.addEventListener("abort", () => {
-        for (const access of this.accesses) access.cancelIfOver();
+        for (const access of this.accesses) if (!access.hasSent) access.cancelIfOver();
       });
     }
     held.over.addEventListener("abort", () => {

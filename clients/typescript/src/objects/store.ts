@@ -31,6 +31,8 @@ export class Store {
   readonly timeoutMs: number;
   /** No connection will follow. */
   closed = false;
+  /** It is told when the holder has missed the deadline of a request. */
+  onOverdue: (() => void) | undefined;
   readonly #logger: Logger;
   readonly #pending = new Map<number, Pending>();
   readonly #reconnected = new Changes();
@@ -139,6 +141,7 @@ export class Store {
       if (lastTick >= this.#ticks) continue;
       this.#pending.delete(line);
       reject(unanswered(type, `the holder did not answer within ${withinMs} ms`));
+      this.onOverdue?.();
     }
     if (this.#pending.size > 0) return;
     clearInterval(this.#timer);
@@ -150,6 +153,7 @@ export class Store {
 function featuresFor(question: Question): Feature[] {
   const { type } = question;
   if (type === "load" || type === "result") return [];
+  if (type === "operate") return ["operations"];
   if (type === "entries") return ["entries"];
   if (type === "call" || type === "serve") return ["calls"];
   if (type !== "commit") return ["follow"];
@@ -169,6 +173,6 @@ function errorIn({ code, message }: Failure, type: Question["type"]): ObjectErro
 }
 
 function unanswered(type: Question["type"], why: string): ObjectError {
-  if (type === "commit" || type === "call" || type === "serve") return new OutcomeUnknown(why);
+  if (type === "commit" || type === "operate" || type === "call" || type === "serve") return new OutcomeUnknown(why);
   return isReading(type) ? new NotRun("UNREACHABLE", why) : new ObjectError("STORE_UNAVAILABLE", why);
 }

@@ -3,7 +3,7 @@
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
 /** What a holder can do beyond rows and alarms. */
-export type Feature = "entries" | "calls" | "messages" | "follow";
+export type Feature = "entries" | "calls" | "messages" | "follow" | "operations";
 export type Greeting = Hello & { features?: Feature[] };
 
 export interface Address {
@@ -77,6 +77,7 @@ export type Commit = { type: "commit"; version: WireInteger } & Address & Change
 /** Database work for an object of this executor. */
 export type LocalQuestion =
   | Commit
+  | (Address & { type: "operate"; run: number })
   | (Address & ({ type: "load" } | { type: "result"; idempotency_key: string } | ({ type: "entries" } & EntriesQuery)));
 
 export interface Call extends Target {
@@ -106,7 +107,14 @@ export type Notice =
   | ({ type: "alarm_done" } & AlarmOutcome & Address)
   | { type: "cache_dropped"; drop: number }
   | ({ type: "ran"; run: number } & Verdict)
-  | { type: "abandon"; request: number };
+  | { type: "abandon"; request: number }
+  | { type: "long_turns"; turns: LongTurn[] };
+export interface LongTurn extends Address {
+  ms: number;
+  waiting: number;
+  /** A block has none. */
+  method?: string;
+}
 export interface AlarmOutcome {
   /** Whether the callback ran to its end. */
   finished: boolean;
@@ -117,6 +125,7 @@ export type Outgoing = (Question | Notice) & { line: number };
 
 export interface Answers {
   load: { type: "object"; to: number; version: WireInteger; alarm?: number; logs?: Record<string, number> } & WireState;
+  operate: Answers["load"];
   result: { type: "result"; to: number; result?: string };
   commit: { type: "committed"; to: number; version: WireInteger };
   entries: { type: "entries"; to: number; entries: EntryChange[] };
@@ -140,6 +149,8 @@ export interface RunLine extends Address {
 }
 
 export type Answer = Answers[keyof Answers];
+export type OperationLine = { type: "operation"; run: number } & Address;
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };
-export type Incoming = Greeting | Answer | DueAlarm | DropCache | RunLine | { type: "withdraw"; run: number } | Failure;
+export type Incoming =
+  Greeting | Answer | DueAlarm | DropCache | RunLine | OperationLine | { type: "withdraw"; run: number } | Failure;
