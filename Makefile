@@ -458,5 +458,5 @@ test-python: ## the unit tests of the Python package; part of `make test`
 wheel: $(if $(BIN),,protoc) ## build the Python wheel with both binaries in target/dist
 	CARGO="$(CARGO)" scripts/wheel.sh "$(BIN)"
 
-test-wheel: wheel ## install that wheel outside the checkout, run the manual's service twice, and kill one copy
+test-wheel: wheel ## install that wheel outside the checkout, run the manual's service by one command, and kill an executor
 	python3 -B tests/release/wheel_check.py

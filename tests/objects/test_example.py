@@ -1,48 +1,56 @@
-"""`make example`, by the commands that it prints."""
+"""`make example`, by the addresses that it prints."""
 
 import contextlib
-import json
 import re
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from testbed.calls import call
+from testbed.commands import run
 from testbed.paths import BIN, ROOT
+from testbed.ports import free_port
 from testbed.processes import Child, Group
-from testbed.waiting import PATIENCE, wait_for
+from testbed.waiting import wait_for
 
 SCRIPT = ROOT / "scripts/example.py"
+BANNER = r"(?s)manager +gRPC (\S+),.*gateway .*?HTTP http://([\d.:]+).*Ctrl-C"
 
 
 @contextlib.contextmanager
 def example(folder, name):
-    """Gives a function that runs the printed command with some words in its comment."""
+    """Gives a function that visits Alice, and one that kills her owner."""
 
-    def run(words):
-        command = re.search(f"(.*)#.*{words}", log.read_text())[1]
-        return subprocess.check_output(["sh", "-c", f"no_proxy='*' {command}"], timeout=PATIENCE)
+    def visit():
+        answer = call(gateway, "GET /alice").value
+        pids.add(answer["pid"])
+        return answer
 
+    def kill_the_owner():
+        owner = re.search(r"executor-\d", run(BIN / "shard-manager", "explain", "alice", "--manager", manager))[0]
+        run(BIN / "shard-manager", "dev", "kill", owner, "--manager", manager)
+
+    pids = set()
     with Group(folder) as group:
-        process = Child(group, name, [sys.executable, "-B", SCRIPT, BIN, folder])
-        log = process.log
+        process = Child(group, name, [sys.executable, "-B", SCRIPT, BIN, folder], {"PORT": str(free_port())})
         try:
-            wait_for("what to try", lambda: "Ctrl-C" in log.read_text() or process.has_ended())
-            yield run
+            found = wait_for("the banner", lambda: process.must_run() or re.search(BANNER, process.log.read_text()))
+            manager, gateway = found.groups()
+            yield visit, kill_the_owner
         finally:
             process.signal(signal.SIGINT)
             assert process.exit_code() == 0
-    assert not any(Path("/proc", pid).exists() for pid in re.findall(r"kill -9 (\d+)", log.read_text()))
+        assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
 @pytest.mark.short
-def test_the_readmes_service_keeps_its_count_through_a_kill_and_a_new_manager(tmp_path):
-    with example(tmp_path, "first") as run:
-        first = json.loads(run("counts a visit"))
-        run(f"port {first['port']}")
-        second = json.loads(run("counts a visit"))
-        assert (first["visits"], second["visits"]) == (1, 2) and first["port"] != second["port"]
-    with example(tmp_path, "second") as run:
-        assert json.loads(run("counts a visit"))["visits"] == 3
+def test_u8_the_readmes_service_keeps_its_count_through_a_kill_and_a_new_manager(tmp_path):
+    with example(tmp_path, "first") as (visit, kill_the_owner):
+        first = visit()
+        kill_the_owner()
+        second = visit()
+        assert (first["visits"], second["visits"]) == (1, 2) and first["pid"] != second["pid"]
+    with example(tmp_path, "second") as (visit, _):
+        assert visit()["visits"] == 3

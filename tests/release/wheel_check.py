@@ -1,6 +1,6 @@
 """Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
 
-`make test-wheel` runs it. Only the addresses differ from what is printed there. An argument names another wheel.
+`make test-wheel` runs it. Only the port differs from what is printed there. An argument names another wheel.
 """
 
 import json
@@ -59,45 +59,39 @@ def shell(command, folder, environment):
     return subprocess.check_output(["sh", "-ec", command], cwd=folder, env=environment, timeout=600)
 
 
-def answering_ports(gateway, counts):
+def answering_processes(gateway, counts):
     """Visits every key once. Any error fails the check: the gateway must wait out each move, and no count may slip."""
-    ports = set()
+    pids = set()
     for key in KEYS:
-        answer = call(gateway, f"GET /{key}", Leasehold_Key=key).value
+        answer = call(gateway, f"GET /{key}").value
         counts[key] += 1
         assert answer["visits"] == counts[key], f"visit {counts[key]} of {key} was answered with {answer}"
-        ports.add(answer["port"])
-    return ports
+        pids.add(answer["pid"])
+    return pids
 
 
 def follow(page, check, environment):
-    folder = check.folder
+    folder, port, counts = check.folder, free_port(), Counter()
     program, commands, curl = first_example(page)
-    dev, copy = (next(it for it in commands if word in it) for word in ("shard-manager", "visits.py"))
-    log = start(check, dev, environment).log
-    banner = r"(?s)manager +gRPC (\S+),.*gateway .*?HTTP http://(\S+)\n"
-    manager, gateway = wait_for("dev", lambda: re.search(banner, log.read_text())).groups()
-    (folder / "visits.py").write_text(program.replace("127.0.0.1:7470", manager))
-    copies, counts = {}, Counter()
-    for _ in range(2):
-        port = free_port()
-        command = copy.replace("127.0.0.1:7470", manager).replace("8081", str(port))
-        copies[port] = start(check, command, environment)
-        wait_for("a copy to start", lambda port=port: "Uvicorn running" in copies[port].log.read_text())
-    wait_for("both copies to answer", lambda: answering_ports(gateway, counts) == copies.keys())
+    (folder / "visits.py").write_text(program)
+    [command] = (it for it in commands if "visits.py" in it)
+    dev, gateway = start(check, command, environment | {"PORT": str(port)}), f"127.0.0.1:{port}"
+    wait_for("the banner", lambda: dev.must_run() or f"HTTP http://{gateway}" in dev.log.read_text())
+    both = answering_processes(gateway, counts)
+    assert len(both) == 2, f"the processes {both} have answered"
 
     curl = curl.replace("127.0.0.1:7491", gateway) + " --silent --show-error --noproxy '*'"
-    killed = json.loads(shell(curl, folder, environment))["port"]
+    assert json.loads(shell(curl, folder, environment))["visits"] == 1
     began = time.monotonic()
-    copies.pop(killed).signal(signal.SIGKILL)
-    [(port, survivor)] = copies.items()
-    assert json.loads(shell(curl, folder, environment)) == {"visits": 2, "port": port}
-    assert answering_ports(gateway, counts) == {port}
-    print(f"{page}: {time.monotonic() - began:.2f} s after kill -9, the other copy had all {len(KEYS)} counts")
+    shell(f"{command.split()[0]} dev kill executor-2", folder, environment)
+    [survivor] = answering_processes(gateway, counts)
+    assert survivor in both and json.loads(shell(curl, folder, environment)) == {"visits": 2, "pid": survivor}
+    print(f"{page}: {time.monotonic() - began:.2f} s after `dev kill`, the other executor had all {len(KEYS)} counts")
 
-    survivor.signal(signal.SIGTERM)
-    assert survivor.exit_code() == 0, f"the copy ended with {survivor.exit_code()} after SIGTERM"
-    print(f"{page}: after SIGTERM it ended with 0")
+    dev.signal(signal.SIGINT)
+    assert dev.exit_code() == 0, f"dev ended with {dev.exit_code()} after Ctrl-C"
+    assert not Path(f"/proc/{survivor}").exists(), "an executor has outlived dev"
+    print(f"{page}: after Ctrl-C it ended with 0")
 
 
 def check_wheel(folder, wheel=DOCUMENTED_WHEEL):

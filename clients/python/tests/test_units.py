@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+import re
 import sys
 import traceback
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import leasehold
 import pytest
 from leasehold import _options
 from leasehold._core import clock
+from leasehold.testkit import without_manager
 from support import PATIENCE_S, Recorder, ScriptedHolder, joined, scripted, until
 
 GIVEN = {
@@ -138,3 +141,13 @@ async def u4_join_returns_before_the_unit_has_admitted_the_process(monkeypatch):
     monkeypatch.setattr(ScriptedHolder, "say", lambda holder, **fields: say(holder, ready=False, **fields))
     async with started_by_unit() as (_, shards):
         assert (shards.shard_count, shards.ready) == (16, False)
+
+
+async def u1_a_test_joins_a_pretend_cluster_with_the_variable_that_the_manual_gives(monkeypatch):
+    manual = (Path(__file__).parents[3] / "docs/python.md").read_text()
+    monkeypatch.setenv("LEASEHOLD_JOIN", re.search(r"""environ\["LEASEHOLD_JOIN"\] = '(.*)'""", manual)[1])
+    shards = leasehold.join()
+    visits = shards.objects("visits", initial=int)
+    with without_manager(shards):
+        async with shards:
+            assert await visits.read("a") == 0
