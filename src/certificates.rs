@@ -147,3 +147,10 @@ pub(crate) fn write_private(file: &Path, text: &str) -> Result<(), Failure> {
     };
     write().map_err(|error| Failure::new(Exit::Failed, format!("cannot write {}: {error}", file.display())))
 }
+
+/// 256 random bits in hexadecimal.
+pub(crate) fn random_token() -> String {
+    // `rand::random` is a cryptographic generator, seeded by the operating system.
+    let [high, low]: [u128; 2] = rand::random();
+    format!("{high:032x}{low:032x}")
+}

@@ -3,7 +3,7 @@
 
 use crate::agents::AgentTypes;
 use crate::cli::{Exit, Failure, exit_for};
-use crate::dev::{Cluster, Plan};
+use crate::dev::{Cluster, Plan, Setup};
 use crate::serve::executor::ExecutorProcess;
 use crate::serve::gateway::GatewayProcess;
 use crate::serve::manager::ManagerProcess;
@@ -152,7 +152,7 @@ impl Cluster {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_secured(plan: &Plan, security: &Security) -> Result<Self, Failure> {
-        Self::launch(plan, security, &[], &[], false).await
+        Self::launch(plan, Setup { security: security.clone(), ..Setup::default() }).await
     }
 }
 

@@ -66,7 +66,25 @@ pub(crate) fn only(routes: Router, paths: &'static str) -> Router {
 
 async fn readyz(State(operations): State<Arc<Operations>>, request: Request) -> Response {
     let stopping = request.extensions().get::<exchange::Stopping>().map(|_| "stopping".to_owned());
-    match (operations.not_ready)().or(stopping) {
+    readiness((operations.not_ready)().or(stopping))
+}
+
+/// One path that answers as `/readyz` does, and a 404 for any other.
+pub(crate) fn only_health(
+    path: String,
+    not_ready: impl Fn() -> Option<String> + Clone + Send + Sync + 'static,
+) -> Router {
+    Router::new().fallback(move |uri: Uri| {
+        std::future::ready(if uri.path() == path {
+            readiness(not_ready())
+        } else {
+            StatusCode::NOT_FOUND.into_response()
+        })
+    })
+}
+
+fn readiness(not_ready: Option<String>) -> Response {
+    match not_ready {
         None => "ready\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response(),
     }

@@ -31,6 +31,8 @@ pub mod runtime;
 pub mod serve;
 #[cfg(feature = "testkit")]
 pub mod testkit;
+mod unit;
+mod up;
 
 #[doc(inline)]
 pub use leasehold_agents::{bridge, types as agents};

@@ -1,14 +1,22 @@
 //! The process's limit of open files. Each connection takes one.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
 
 /// Kept for stores, outgoing connections and the runtime.
 const RESERVE: u64 = 256;
 
+static FIRST_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
+
+/// The soft limit before it was raised. A child gets it back, since `select` fails on high descriptors.
+pub(crate) fn first_limit() -> Option<u64> {
+    *FIRST_LIMIT.get()?
+}
+
 /// Raises the soft limit, often 1,024, to the hard one.
 pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
+    FIRST_LIMIT.get_or_init(|| limit.current);
     // If this fails and it matters, `warn_if_too_few` says so once there is a log.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }

@@ -4,8 +4,8 @@
 use leasehold_model::Tick;
 use leasehold_rpc::platform::Platform;
 use rustix::time::{ClockId, clock_gettime};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Reads steady time. Ticks of two clocks are never compared.
@@ -53,6 +53,44 @@ impl Clock for GranterClock {
 
     fn slept(&self) -> Duration {
         HolderClock.now().since(self.now())
+    }
+}
+
+/// For a holder under `shard-manager dev`: it leaves out the time in which a debugger has stopped the process (U8).
+///
+/// That is safe only because `dev` keeps the lease from lapsing for as long as the process exists.
+#[derive(Debug)]
+pub struct DebuggingClock {
+    /// The last reading of [`HolderClock`], and what this clock showed then.
+    last: Mutex<(Tick, Tick)>,
+}
+
+impl DebuggingClock {
+    /// Of a longer time between two readings, only this much counts.
+    const LONGEST_STEP: Duration = Duration::from_millis(250);
+
+    /// A thread reads it often enough, until it is dropped.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn start() -> std::io::Result<Arc<Self>> {
+        let clock = Arc::new(Self { last: Mutex::new((HolderClock.now(), HolderClock.now())) });
+        let weak = Arc::downgrade(&clock);
+        std::thread::Builder::new().name("clock".to_owned()).spawn(move || {
+            while weak.upgrade().map(|clock| clock.now()).is_some() {
+                std::thread::sleep(Self::LONGEST_STEP / 5);
+            }
+        })?;
+        Ok(clock)
+    }
+}
+
+impl Clock for DebuggingClock {
+    fn now(&self) -> Tick {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let ((before, shown), real) = (*last, HolderClock.now());
+        *last = (real, shown.plus(real.since(before).min(Self::LONGEST_STEP)));
+        last.1
     }
 }
 

@@ -5,15 +5,27 @@
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use leasehold_model::problem::Problem;
+use leasehold_model::unit::{JoinOptions, VARIABLE};
 use leasehold_model::{Address, ClusterName, ShardId};
 use leasehold_rpc::channel::Dialer;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::MutexGuard;
 use std::time::Instant;
 
 /// An admitted call, without the type of the shard's state. A hand-over waits until it is dropped.
 pub type AnyEntry = Box<dyn Send + Sync>;
+
+/// The options that `shard-manager up` or `dev` has given this process.
+///
+/// # Errors
+/// There are none, or they cannot be read. The text does not quote them.
+pub fn options_from_env() -> Result<JoinOptions, String> {
+    let absent = |_| format!("{VARIABLE} is not set: start this program by `shard-manager up` or `shard-manager dev`");
+    let unreadable = |_| format!("{VARIABLE} is not as `shard-manager up` or `shard-manager dev` sets it");
+    serde_json::from_str(&std::env::var(VARIABLE).map_err(absent)?).map_err(unreadable)
+}
 
 /// How a process reaches its cluster.
 #[derive(Clone)]
@@ -68,6 +80,9 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// Waits until the process has left the cluster.
     fn left(&self) -> BoxFuture<'static, ()>;
+
+    /// The service has declared this kind of object. A unit knows the service by its kinds.
+    fn declare(&self, kind: &str);
 
     /// The metrics that the service can read.
     fn metrics(&self) -> MutexGuard<'_, Registry>;
@@ -128,6 +143,14 @@ pub trait BuilderExt {
     /// The process that listens on the address, if it is known. Default: this one.
     #[must_use]
     fn served_by(self, server: Option<u32>) -> Self;
+
+    /// The name of the program, which stands for the service unless that is named. Default: this one's.
+    #[must_use]
+    fn program(self, program: String) -> Self;
+
+    /// Takes no shard until the unit at `socket` admits it. With `debugging`, its lease outlasts any breakpoint.
+    #[must_use]
+    fn in_unit(self, socket: PathBuf, debugging: bool) -> Self;
 
     /// How a process with these options reaches the cluster, without joining it.
     ///

@@ -169,11 +169,11 @@ fn trusts_key_header(reader: &mut Reader) -> bool {
             "any caller can override route.key with the header Leasehold-Key, and so reach another key than its \
              request names; set route.trust_key_header to false, or to true if that is wanted",
         ),
-        (Some(false), false) => Some(
+        (Some(false), false) if reader.peek(&KEYLESS, |text| Some(text == "any")) != Some(true) => Some(
             "no request has a key: route.trust_key_header is false and route.key is unset; \
              set route.key, for example to header:Leasehold-Key",
         ),
-        (None | Some(true), false) | (Some(_), true) => None,
+        (None, false) | (Some(_), _) => None,
     };
     reader.warnings.extend(warning.map(str::to_owned));
     trusts.unwrap_or(true)

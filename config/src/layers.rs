@@ -6,7 +6,7 @@ use crate::key::{Default, Key};
 use crate::keys::BINARIES;
 use crate::kind::bare;
 use crate::source::{ENV_PREFIX, OF_COMMAND_LINE, Source, Sources};
-use crate::{Configuration as _, ManagerConfig, quota};
+use crate::{Configuration as _, ManagerConfig, Part, quota};
 use figment::value::{Dict, Map};
 use figment::{Figment, Metadata, Profile, Provider};
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub(crate) struct Layers {
     /// The keys of any command that were passed over; `None`: those of others are refused.
     pub passed_over: Option<Vec<String>>,
     keys: &'static [&'static Key],
+    /// The keys of the process's other parts.
+    of_other_parts: Vec<&'static Key>,
     /// Where each key stands, by the name of the layer and the key.
     places: BTreeMap<(String, String), Source>,
     pub quotas: quota::Sections,
@@ -59,6 +61,19 @@ impl Layers {
         Self { passed_over: Some(Vec::new()), ..Self::defaults(binary, keys) }.over(sources)
     }
 
+    /// Reads `sources` for one part of a process.
+    pub fn of_part(binary: &'static str, keys: &'static [&'static Key], part: &Part<'_>, sources: &Sources) -> Self {
+        let mut layers = Self { of_other_parts: part.keys.concat(), ..Self::defaults(binary, keys) };
+        let values = |values: &[(&str, String)]| {
+            let value = |(key, text): &(&str, String)| ((*key).to_owned(), text.clone(), Source::Profile(part.command));
+            values.iter().map(value).collect()
+        };
+        layers.add("command", values(part.defaults));
+        layers = layers.over(sources);
+        layers.add("fixed", values(part.fixed));
+        layers
+    }
+
     fn over(self, sources: &Sources) -> Self {
         let mut layers = self;
         if let Some(path) = &sources.file {
@@ -88,6 +103,7 @@ impl Layers {
             binary,
             passed_over: None,
             keys,
+            of_other_parts: Vec::new(),
             places: BTreeMap::new(),
             quotas: quota::Sections::default(),
             problems: Vec::new(),
@@ -117,7 +133,7 @@ impl Layers {
             match text {
                 Some(text) => values.push((key, text, place)),
                 None if quota::is_key(&key) => self.add_quota(&key, None, place),
-                None if self.keys.iter().any(|known| known.is_in(&key)) => {}
+                None if self.keys.iter().chain(&self.of_other_parts).any(|known| known.is_in(&key)) => {}
                 None if self.passed_over.is_some() && owner_of(|known| known.is_in(&key)).is_some() => {}
                 None => self.unknown(&key, place),
             }
@@ -140,6 +156,7 @@ impl Layers {
             };
             // One environment often serves several processes, so a setting of another command is no mistake here.
             if !self.knows(&key)
+                && !self.is_of_other_part(&key)
                 && let Some(owner) = owner_of(|known| known.path == key)
             {
                 match &mut self.passed_over {
@@ -183,7 +200,7 @@ impl Layers {
                 values.push((flat(&key), text));
             } else if quota::is_key(&key) {
                 self.add_quota(&key, Some(text), place);
-            } else {
+            } else if !self.is_of_other_part(&key) {
                 self.unknown(&key, place);
             }
         }
@@ -194,7 +211,7 @@ impl Layers {
     /// Only a manager reads quotas. Other commands treat them like its other keys.
     fn add_quota(&mut self, key: &str, text: Option<String>, place: Source) {
         let (owner, binary) = (ManagerConfig::BINARY, self.binary);
-        if self.passed_over.is_some() {
+        if self.passed_over.is_some() || (binary != owner && !self.of_other_parts.is_empty()) {
             return;
         }
         if binary == owner {
@@ -211,6 +228,10 @@ impl Layers {
         self.keys.iter().any(|known| known.path == key)
     }
 
+    fn is_of_other_part(&self, key: &str) -> bool {
+        self.of_other_parts.iter().any(|known| known.path == key)
+    }
+
     fn unknown(&mut self, key: &str, found_in: Source) {
         let owner = owner_of(|known| known.path == key);
         if let (Some(_), Some(passed_over)) = (owner, &mut self.passed_over) {
@@ -218,7 +239,7 @@ impl Layers {
         }
         let hint = match owner {
             Some(owner) => format!("it is a setting of {owner}, not of {}", self.binary),
-            None => hint(key, self.binary, self.keys),
+            None => hint(key, self.binary, &[self.keys, &self.of_other_parts].concat()),
         };
         self.problems.push(Problem::UnknownKey { key: key.to_owned(), found_in, hint });
     }

@@ -17,6 +17,19 @@ pub(crate) const OF_COMMAND_LINE: &[&str] = &[
     "LEASEHOLD_GATEWAY",
     "LEASEHOLD_EXECUTOR",
     "LEASEHOLD_PLATFORM",
+    "LEASEHOLD_JOIN",
+    "LEASEHOLD_NAME",
+    "LEASEHOLD_STORE",
+    "LEASEHOLD_KEY",
+    "LEASEHOLD_ADDRESS",
+    "LEASEHOLD_CLUSTER_PORT",
+    "LEASEHOLD_PEERS",
+    "LEASEHOLD_STATE_DIR",
+    "LEASEHOLD_SECRET",
+    "LEASEHOLD_STOP_WITHIN",
+    "LEASEHOLD_HEALTH_PATH",
+    "LEASEHOLD_WORKER",
+    "LEASEHOLD_ALLOW_SERVICE_CHANGE",
 ];
 
 /// The inputs, weakest first: the built-in defaults, then these.
@@ -43,7 +56,7 @@ impl Sources {
 pub enum Source {
     /// The built-in default.
     Default,
-    /// `lease.profile`.
+    /// `lease.profile`, or a command with defaults of its own.
     Profile(&'static str),
     /// A file and the line in it.
     File {

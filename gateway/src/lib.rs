@@ -16,3 +16,5 @@ pub mod router;
 #[cfg(test)]
 mod tests;
 pub mod tunnels;
+
+pub use reachability::probe_service;

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 const DEFAULT_MS: u64 = 10_000;
 const DEFAULT_JOIN_TIMEOUT_MS: u64 = 60_000;
+/// U8: how long an application under `shard-manager dev` may stand at a breakpoint.
+const DEBUGGING_STALL: Duration = Duration::from_secs(30 * 24 * 3600);
 const STALL_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 100..=3_600_000;
 
 #[derive(Deserialize)]
@@ -49,6 +51,9 @@ struct Given {
     store_timeout_ms: Option<u64>,
     calls_over_https: Option<bool>,
     secret_file: Option<PathBuf>,
+    program: Option<String>,
+    unit: Option<PathBuf>,
+    debugging: Option<bool>,
 }
 
 /// What an application has asked for. The library checks its own options when it starts.
@@ -57,6 +62,8 @@ pub(crate) struct Options {
     /// The database of its objects, if it has any.
     pub(crate) store: Option<Settings>,
     pub(crate) stall_timeout: Duration,
+    /// Whether a promise may outlast the lease, which `shard-manager dev` keeps alive.
+    pub(crate) is_debugging: bool,
     pub(crate) grace: Duration,
     pub(crate) join_timeout: Duration,
     /// The identity file, unless an identity folder has it.
@@ -84,8 +91,10 @@ impl Options {
         // A sidecar's socket is in a stable place already. Without a boot id, an identity file proves nothing.
         let needs_folder =
             given.identity_file.is_none() && listener.mode == Mode::Child && Platform::current().boot_id().is_some();
+        let is_debugging = given.unit.is_some() && given.debugging == Some(true);
         Ok(Self {
-            stall_timeout: Duration::from_millis(stall_ms),
+            stall_timeout: if is_debugging { DEBUGGING_STALL } else { Duration::from_millis(stall_ms) },
+            is_debugging,
             grace,
             join_timeout,
             identity_file,
@@ -154,7 +163,9 @@ impl Given {
             (None, None) => builder,
         };
         let ms = |ms: Option<u64>| ms.map(Duration::from_millis);
-        builder = builder.service(self.service.unwrap_or_else(|| "application".to_owned()));
+        builder = builder.program(self.program.unwrap_or_else(|| "application".to_owned()));
+        builder = self.service.into_iter().fold(builder, Builder::service);
+        builder = self.unit.into_iter().fold(builder, |it, socket| it.in_unit(socket, self.debugging == Some(true)));
         builder = builder.max_preparing(self.max_preparing.unwrap_or(0));
         builder = self.address.into_iter().fold(builder, Builder::address);
         builder = self.name.into_iter().fold(builder, Builder::name);

@@ -91,6 +91,8 @@ pub struct Claim {
     /// The application woke past its deadline, and asks which of its assignments go on.
     #[serde(default)]
     pub(crate) resume: bool,
+    #[serde(default)]
+    pub(crate) kinds: BTreeSet<String>,
 }
 
 #[derive(Debug, Deserialize)]

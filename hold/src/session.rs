@@ -97,6 +97,7 @@ struct Session<'a> {
     id: String,
     application: String,
     stall_timeout: Duration,
+    is_debugging: bool,
     grace: Duration,
     connection: Option<Connection>,
     assignments: Assignments,
@@ -125,6 +126,7 @@ impl<'a> Session<'a> {
             id: uuid::Uuid::new_v4().to_string(),
             application,
             stall_timeout: options.stall_timeout,
+            is_debugging: options.is_debugging,
             grace: options.grace,
             connection: None,
             assignments: Assignments::new(options.grace, options.stall_timeout),
@@ -274,6 +276,9 @@ impl<'a> Session<'a> {
         if claim.leave {
             self.membership.leaving.set(()).ok();
         }
+        if let Some(membership) = self.shards().filter(|_| !claim.kinds.is_empty()).map(ShardsExt::membership) {
+            claim.kinds.iter().for_each(|kind| membership.declare(kind));
+        }
         self.unfit = claim.unfit;
     }
 
@@ -356,7 +361,9 @@ impl<'a> Session<'a> {
         (self.answers, self.answered_at) = (self.answers + 1, now);
         let mut answer = Answer { answer: self.answers, to: self.claim.0, status, ..Answer::default() };
         if let Some(shards) = self.shards() {
-            self.assignments.tell(now, read, shards.valid_for(), &mut answer);
+            let left = shards.valid_for();
+            let left = if self.is_debugging && !left.is_zero() { self.stall_timeout } else { left };
+            self.assignments.tell(now, read, left, &mut answer);
         }
         let valid = Duration::from_millis(answer.valid_ms);
         answer.lost_reservations = self.reservations.lost();

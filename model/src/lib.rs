@@ -22,6 +22,7 @@
 //! | [`progress`] | what a host is loading and preparing, and the leader's advice |
 //! | [`steering`] | the operator's moves, pins and pause |
 //! | [`program`] | which service and version a process runs |
+//! | [`unit`](mod@unit) | what `up` and `dev` tell their application, and hear from it |
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`reachability`] | what gateways report of the hosts that they reach |
@@ -89,6 +90,7 @@ pub mod status;
 pub mod steering;
 pub mod time;
 pub mod timeline;
+pub mod unit;
 pub mod uses;
 pub mod witness;
 

@@ -3,7 +3,7 @@
 use crate::cache::Bounds;
 use crate::{Error, Store};
 use futures::future::BoxFuture;
-use leasehold_actors::extension::ShardsExt;
+use leasehold_actors::extension::{ShardsExt, options_from_env};
 use leasehold_objects_storage::{self as storage, Settings};
 use leasehold_shards::{Handler, Shards};
 use std::fmt;
@@ -11,7 +11,17 @@ use std::time::Duration;
 
 /// Begins to open the database at `postgres://USER@HOST/DATABASE` or `sqlite:FILE`. Await the result.
 pub fn connect(store: impl Into<String>) -> Options {
-    Options { settings: Settings::new(store.into()), cache: Bounds::default() }
+    Options { settings: Settings::new(store.into()), cache: Bounds::default(), refusal: None }
+}
+
+/// Like [`connect`], with the database of the `shard-manager up` or `dev` that has started this process.
+///
+/// In a process that was started otherwise, awaiting it fails.
+pub fn connect_from_env() -> Options {
+    match options_from_env() {
+        Ok(options) => connect(options.store),
+        Err(why) => Options { refusal: Some(why), ..connect("") },
+    }
 }
 
 /// The options of [`connect`]. Awaiting them connects, and creates the tables if there are none.
@@ -22,6 +32,8 @@ pub fn connect(store: impl Into<String>) -> Options {
 pub struct Options {
     pub(crate) settings: Settings,
     cache: Bounds,
+    /// Why the environment names no database.
+    refusal: Option<String>,
 }
 
 impl Options {
@@ -64,7 +76,10 @@ impl IntoFuture for Options {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(Database { reached: self.settings.connect().await?, cache: self.cache }) })
+        Box::pin(async move {
+            self.refusal.map_or(Ok(()), |why| Err(Error::InvalidField(why)))?;
+            Ok(Database { reached: self.settings.connect().await?, cache: self.cache })
+        })
     }
 }
 

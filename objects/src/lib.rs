@@ -16,7 +16,7 @@
 //!
 //! | To | Use |
 //! | --- | --- |
-//! | reach the database | [`connect`], [`Database::start`] |
+//! | reach the database | [`connect_from_env`], [`connect`], [`Database::start`] |
 //! | change an object | [`Objects::open`], [`Turn`] |
 //! | apply a request once | [`Objects::once`] |
 //! | read it, or follow its changes | [`Objects::read`], [`Objects::watch`] |
@@ -59,7 +59,7 @@ extern crate self as leasehold_objects;
 mod tests;
 
 pub use client::{Appended, Call, Client, Remote, RemoteLog, RemoteMap, Secret, Start};
-pub use database::{Database, Options, connect};
+pub use database::{Database, Options, connect, connect_from_env};
 pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
 #[doc(inline)]

@@ -99,6 +99,7 @@ impl Store {
     pub(crate) fn declared<T: State>(&self, kind: Kind<T>) -> Result<Arc<Declared>, Error> {
         let (name, options) = (kind.name(), (kind.options)());
         limits::check_name("kind", name)?;
+        self.shards.declare(name);
         let new = || Arc::new(Declared::new::<T>(&self.cache, name, options));
         let declared = Arc::clone(lock(&self.kinds).entry(name.to_owned()).or_insert_with(new));
         if declared.state != TypeId::of::<T>() {
@@ -121,6 +122,7 @@ impl Store {
     /// The name is invalid, or was declared already.
     pub fn objects_with<T: State>(&self, kind: &str, options: KindOptions) -> Result<Objects<T>, Error> {
         limits::check_name("kind", kind)?;
+        self.shards.declare(kind);
         let mut kinds = lock(&self.kinds);
         if kinds.contains_key(kind) {
             return Err(Error::InvalidField(format!("kind: {kind} is declared already; clone its Objects")));

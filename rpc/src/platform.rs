@@ -3,7 +3,10 @@
 use rustix::io::Errno;
 use rustix::process::{Pid, getppid, test_kill_process};
 use rustix::time::{ClockId, clock_gettime};
+use std::collections::BTreeSet;
 use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpListener;
@@ -58,6 +61,55 @@ impl Platform {
     #[must_use]
     pub fn boot_id(self) -> Option<String> {
         Some(self.read_proc("sys/kernel/random/boot_id")?.trim().to_owned())
+    }
+
+    /// The addresses of this machine's interfaces, but for loopback and link-local ones. The fallback does not know.
+    #[must_use]
+    pub fn interface_addresses(self) -> Option<BTreeSet<IpAddr>> {
+        let (routes, v6) = (self.read_proc("net/fib_trie")?, self.read_proc("net/if_inet6").unwrap_or_default());
+        // An address stands on the line before its mark.
+        let local = routes.lines().zip(routes.lines().skip(1)).filter(|(_, mark)| mark.trim() == "/32 host LOCAL");
+        let v4 = local.filter_map(|(line, _)| line.split_whitespace().last()?.parse::<Ipv4Addr>().ok());
+        let v6 = v6.lines().filter_map(|line| u128::from_str_radix(line.split(' ').next()?, 16).ok());
+        let v4 = v4.filter(|it| !it.is_link_local()).map(IpAddr::V4);
+        let v6 = v6.map(Ipv6Addr::from).filter(|it| !it.is_unicast_link_local()).map(IpAddr::V6);
+        Some(v4.chain(v6).filter(|it| !it.is_loopback()).collect())
+    }
+
+    /// A path by which this program can be started again. On Linux it works also after the file was replaced.
+    ///
+    /// # Errors
+    /// The system does not say.
+    pub fn own_program(self) -> io::Result<PathBuf> {
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Linux => Ok("/proc/self/exe".into()),
+            Self::Portable => std::env::current_exe(),
+        }
+    }
+
+    /// Makes orphaned descendants children of this process. The fallback leaves them to process 1.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn adopt_orphans(self) -> io::Result<()> {
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Linux => Ok(rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?),
+            Self::Portable => Ok(()),
+        }
+    }
+
+    /// Has this process get SIGTERM when the thread that started it ends. The fallback does nothing.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn end_with_parent(self) -> io::Result<()> {
+        match self {
+            #[cfg(target_os = "linux")]
+            Self::Linux => Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?),
+            Self::Portable => Ok(()),
+        }
     }
 
     /// What tells the PID namespace of this process from the others that exist. The fallback does not know.

@@ -6,18 +6,20 @@ use crate::identity_file::IdentityFile;
 use crate::member::Member;
 use crate::preparing::Limits;
 use crate::presence::Presence;
+use crate::unit::Unit;
 use crate::{Error, Handler, RequestBody, Shards, tunnel};
 use bytes::Bytes;
 use http::{Request, Response};
-use leasehold_actors::clock::{HolderClock, SharedClock};
+use leasehold_actors::clock::{DebuggingClock, HolderClock, SharedClock};
 use leasehold_actors::expiry;
-use leasehold_actors::extension::{BuilderExt, Reach};
+use leasehold_actors::extension::{BuilderExt, Reach, options_from_env};
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
 use leasehold_model::lease::Allowance;
 use leasehold_model::message::Weight;
 use leasehold_model::program::Program;
+use leasehold_model::unit::{self, JoinOptions};
 use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ServiceName, ShardCount};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{Security, SecuritySettings};
@@ -57,6 +59,21 @@ pub fn join(managers: impl Display) -> Builder {
         allowance_ppm: Allowance::default().as_ppm(),
         identity_file: None,
         security: SecuritySettings::default(),
+        program: None,
+        unit: None,
+        debugging: false,
+        refusal: None,
+    }
+}
+
+/// Begins to join the cluster of the `shard-manager up` or `dev` that has started this process.
+///
+/// They set every option that it needs, and the builder's methods override those. Serve HTTP at the variables `HOST` and
+/// `PORT`. In a process that was started otherwise, [`Builder::start`] fails.
+pub fn join_from_env() -> Builder {
+    match options_from_env() {
+        Ok(options) => Builder::of_unit(options),
+        Err(why) => Builder { refusal: Some(why), ..join("") },
     }
 }
 
@@ -69,13 +86,6 @@ pub fn join_via(gateways: impl Display) -> Builder {
 fn addresses(option: &str, list: &str) -> Result<Vec<Address>, InvalidValue> {
     let invalid = |text| InvalidValue::new(option, text, "host:port without a scheme, separated by commas");
     list.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
-}
-
-/// The file name by which this program was started, with `_` for each character that a service's name cannot have.
-fn program_name() -> Option<ServiceName> {
-    let path = PathBuf::from(std::env::args_os().next()?);
-    let valid = |letter: char| if letter.is_ascii_alphanumeric() || ".-".contains(letter) { letter } else { '_' };
-    ServiceName::new(path.file_name()?.to_string_lossy().chars().map(valid).take(128).collect::<String>()).ok()
 }
 
 /// The options of [`join`]. Set at least [`address`](Self::address) or [`name`](Self::name).
@@ -108,11 +118,26 @@ pub struct Builder {
     allowance_ppm: u32,
     identity_file: Option<PathBuf>,
     security: SecuritySettings,
+    /// In place of this program's name.
+    program: Option<String>,
+    /// The socket of the `up` or `dev` that has started the process.
+    unit: Option<PathBuf>,
+    debugging: bool,
+    /// Why the environment gives no options.
+    refusal: Option<String>,
 }
 
 impl BuilderExt for Builder {
     fn served_by(self, server: Option<u32>) -> Self {
         Self { server, ..self }
+    }
+
+    fn program(self, program: String) -> Self {
+        Self { program: Some(program), ..self }
+    }
+
+    fn in_unit(self, socket: PathBuf, debugging: bool) -> Self {
+        Self { unit: Some(socket), debugging, ..self }
     }
 
     fn reach(&self) -> Result<Reach, String> {
@@ -122,6 +147,21 @@ impl BuilderExt for Builder {
 }
 
 impl Builder {
+    fn of_unit(given: JoinOptions) -> Self {
+        let mut builder = join(given.managers).cluster(given.cluster).calls_over_https(given.calls_over_https);
+        let security = &mut builder.security;
+        (security.join_token_file, security.ca_file) = (given.join_token_file, given.tls_ca_file);
+        (security.cert_file, security.key_file) = (given.tls_cert_file, given.tls_key_file);
+        security.server_name = given.tls_server_name;
+        let Some(executor) = given.executor else { return builder };
+        Self { name: executor.name, ..builder }
+            .address(executor.address)
+            .identity_file(executor.identity_file)
+            .grace(Duration::from_millis(executor.grace_ms))
+            .stop_drain(Duration::from_millis(executor.stop_drain_ms))
+            .in_unit(executor.unit, executor.debugging)
+    }
+
     /// The `host:port` at which callers reach this process. The library opens no port, and managers never dial it.
     ///
     /// A process without callers may leave it out, and is then listed at `NAME.invalid:1`.
@@ -312,7 +352,10 @@ impl Builder {
     }
 
     async fn register<H: Handler>(self, handler: H, dialer: Dialer, life: CurrentLife) -> Result<Shards<H>, Error> {
-        let thread = self.prepare(handler, dialer, Arc::new(HolderClock), life).await?;
+        let no_clock = |error| Error::Failed(format!("cannot start the clock's thread: {error}"));
+        let clock: SharedClock =
+            if self.debugging { DebuggingClock::start().map_err(no_clock)? } else { Arc::new(HolderClock) };
+        let thread = self.prepare(handler, dialer, clock, life).await?;
         let host = Arc::clone(&thread.host);
         thread.spawn()?;
         Shards::joined(host).await
@@ -338,16 +381,29 @@ impl Builder {
             Some(path) => Some(Arc::new(IdentityFile::lock(path, self.join_timeout).await?)),
             None => None,
         };
+        let program = self.program_name().map(|name| name.to_string());
+        let service = unit::Service { name: self.service.clone(), program, ..unit::Service::default() };
+        let unit = self.unit.as_ref().map(|socket| Unit::connect(socket, service)).transpose()?;
         let keeper = FenceKeeper::new();
         let mut member = Member::new(identity, keeper.fence(), clock, life);
-        member.reach = Some(reach);
+        (member.reach, member.awaits_admission) = (Some(reach), unit.is_some().into());
         let host = Host::new(handler, member, self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
-        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence })
+        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence, unit })
+    }
+
+    /// The file name by which the program was started, with `_` for each character that a service's name cannot have.
+    fn program_name(&self) -> Option<ServiceName> {
+        let path = PathBuf::from(self.program.as_ref().map(Into::into).or_else(|| std::env::args_os().next())?);
+        let valid = |letter: char| if letter.is_ascii_alphanumeric() || ".-".contains(letter) { letter } else { '_' };
+        ServiceName::new(path.file_name()?.to_string_lossy().chars().map(valid).take(128).collect::<String>()).ok()
     }
 
     fn dialer(&self) -> Result<Dialer, Error> {
+        if let Some(why) = &self.refusal {
+            return Err(Error::InvalidOption(why.clone()));
+        }
         let proxy = if self.proxy_from_env { Proxy::from_env().map_err(Error::invalid)? } else { None };
         Ok(Dialer::tcp().secured(&self.load_security()?).proxy(proxy))
     }
@@ -403,7 +459,7 @@ impl Builder {
             }
         };
         let from_address = || ExecutorName::new(address.as_str().replace(['[', ']'], "").replace(':', "-"));
-        let service = self.service.as_deref().map(ServiceName::new).transpose()?.or_else(program_name);
+        let service = self.service.as_deref().map(ServiceName::new).transpose()?.or_else(|| self.program_name());
         Ok(Identity {
             cluster: ClusterName::new(&self.cluster)?,
             name: name.map_or_else(from_address, Ok)?,

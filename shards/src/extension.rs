@@ -10,6 +10,7 @@ use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
 use leasehold_model::ShardId;
 use leasehold_model::problem::Problem;
+use leasehold_model::unit::MAX_KINDS;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -107,6 +108,13 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
             member.left.wait().await;
         }
         .boxed()
+    }
+
+    fn declare(&self, kind: &str) {
+        let mut kinds = lock(&self.0.host.member.kinds);
+        if kinds.len() < MAX_KINDS && !kinds.contains(kind) {
+            kinds.insert(kind.to_owned());
+        }
     }
 
     fn metrics(&self) -> MutexGuard<'_, Registry> {

@@ -5,6 +5,7 @@ use crate::host::Host;
 use crate::identity_file::IdentityFile;
 use crate::member::Member;
 use crate::presence::Presence;
+use crate::unit::Unit;
 use crate::{Error, Handler, Lost, Refusal, isolate, lock, routing};
 use actix::Addr;
 use futures::future::OptionFuture;
@@ -50,6 +51,7 @@ pub(crate) struct LeaseThread<H: Handler> {
     pub(crate) managers: Vec<Address>,
     pub(crate) identity_file: Option<Arc<IdentityFile>>,
     pub(crate) presence: Option<Presence>,
+    pub(crate) unit: Option<Unit>,
 }
 
 impl<H: Handler> LeaseThread<H> {
@@ -69,8 +71,14 @@ impl<H: Handler> LeaseThread<H> {
         let stopped = Stopped(Arc::clone(&self.host));
         let (member, managers) = (&stopped.0.member, self.dial());
         let presence = OptionFuture::from(self.presence.take().map(|presence| presence.follow(member)));
+        let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(member)));
         let membership = async {
-            member.left.set(self.hold().await).ok();
+            // The end of its connection tells the unit that the executor has left.
+            let left = tokio::select! {
+                left = self.hold() => left,
+                Some(never) = unit => match never {},
+            };
+            member.left.set(left).ok();
             member.dropped.wait().await;
         };
         tokio::select! {
@@ -119,7 +127,8 @@ impl<H: Handler> LeaseThread<H> {
             ),
         };
         member.quotas.register_metrics(&mut lock(&member.metrics));
-        let (holder, mut exit) = LeaseHolder::new(parts, managers);
+        let (mut holder, mut exit) = LeaseHolder::new(parts, managers);
+        member.why_unfit().inspect(|why| holder.begin_unfit(why));
         let holder = holder.launch();
         let stop = async {
             tokio::select! {
@@ -185,7 +194,7 @@ async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
     loop {
         tokio::select! {
             Ok(()) = unfit.changed() => {
-                holder.do_send(FromHost(unfit.borrow_and_update().clone().map_or(HostEvent::Fit, HostEvent::Unfit)));
+                holder.do_send(FromHost(member.why_unfit().map_or(HostEvent::Fit, HostEvent::Unfit)));
             }
             answers = member.answers() => {
                 for ((shard, epoch), answer) in answers {

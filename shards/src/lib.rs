@@ -35,7 +35,7 @@
 //!
 //! | To | Use |
 //! | --- | --- |
-//! | join a cluster | [`join`], [`Builder`] |
+//! | join a cluster | [`join_from_env`], [`join`], [`Builder`] |
 //! | load, flush and drop a shard's state | [`Handler`] |
 //! | load a shard before it moves here | [`Handler::on_prepare`], [`Handler::on_promoted`] |
 //! | let a rollout wait | [`Shards::settled`] |
@@ -83,11 +83,12 @@ mod table_copy;
 mod tasks;
 pub mod testkit;
 mod tunnel;
+mod unit;
 
 #[cfg(test)]
 mod tests;
 
-pub use builder::{Builder, join, join_via};
+pub use builder::{Builder, join, join_from_env, join_via};
 pub use delegation::Delegation;
 pub use error::Error;
 pub use handler::{Handler, Lost, OrRefuse, Refusal};

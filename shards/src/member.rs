@@ -15,11 +15,12 @@ use leasehold_model::holder::Identity;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Condition;
 use leasehold_model::routing::Difference;
+use leasehold_model::unit::NOT_ADMITTED;
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -45,6 +46,10 @@ pub(crate) struct Member {
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
+    /// Whether it waits for its unit, and is unfit for that reason.
+    pub(crate) awaits_admission: AtomicBool,
+    /// The kinds of object that the service has declared.
+    pub(crate) kinds: Mutex<BTreeSet<String>>,
     /// Set while it is unfit because the process that does its work has failed.
     pub(crate) failed: Mutex<Option<Failed>>,
     pub(crate) problems: Mutex<OpenProblems>,
@@ -114,6 +119,8 @@ impl Member {
             tunnel: OnceLock::new(),
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
+            awaits_admission: AtomicBool::new(false),
+            kinds: Mutex::default(),
             failed: Mutex::default(),
             problems: Mutex::default(),
             has_leader: AtomicBool::new(false),
@@ -137,6 +144,26 @@ impl Member {
 
     pub(crate) fn lease_left(&self) -> Duration {
         self.fence.deadline().since(self.clock.now())
+    }
+
+    /// Why it takes no shard, if it takes none.
+    pub(crate) fn why_unfit(&self) -> Option<String> {
+        let waits = || self.awaits_admission.load(Ordering::Acquire).then(|| NOT_ADMITTED.to_owned());
+        self.unfit.borrow().clone().or_else(waits)
+    }
+
+    /// Its unit lets it take shards.
+    pub(crate) fn admit(&self) {
+        self.awaits_admission.store(false, Ordering::Release);
+        self.unfit.send_modify(|_| ());
+    }
+
+    /// See [`Shards::ready`](crate::Shards::ready).
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.lease_left().is_zero()
+            && self.why_unfit().is_none()
+            && !self.leaving.initialized()
+            && self.tunnel.get().is_none_or(|status| status.borrow().gateway.is_some())
     }
 
     pub(crate) fn routing(&self) -> Option<Routing> {

@@ -195,11 +195,7 @@ impl<H: Handler> Shards<H> {
     /// For a readiness probe: the lease is live, the process is neither unfit nor leaving, and its tunnel, if any, is open.
     #[must_use]
     pub fn ready(&self) -> bool {
-        let member = &self.host.member;
-        !member.lease_left().is_zero()
-            && member.unfit.borrow().is_none()
-            && !member.leaving.initialized()
-            && member.tunnel.get().is_none_or(|status| status.borrow().gateway.is_some())
+        self.host.member.is_ready()
     }
 
     /// For a rollout to wait on: the manager has planned with this process, and nothing is loading, failed or due to move to it.

@@ -2,13 +2,12 @@
 
 use super::{Exit, Failure, say, show, table};
 use crate::serve::load_security;
-use clap::Args;
 use leasehold_config::{
     Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default,
 };
 use leasehold_model::Address;
 use leasehold_rpc::channel::Dialer;
-use leasehold_rpc::security::Security;
+use leasehold_rpc::security::{Security, SecuritySettings};
 use serde::Serialize;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -34,12 +33,6 @@ impl ConfigOptions {
         !self.set.is_empty() || self.config.is_some()
     }
 
-    /// The same options for a command that refuses them: its help does not offer them.
-    pub(super) fn hidden() -> Vec<clap::Arg> {
-        let options = Self::augment_args(clap::Command::new("hidden"));
-        options.get_arguments().map(|option| option.clone().hide(true)).collect()
-    }
-
     /// The managers that the configuration names, which may be that of any process of the cluster. `binary` asks.
     ///
     /// # Errors
@@ -53,7 +46,12 @@ impl ConfigOptions {
     /// # Errors
     /// Exit code 78, naming the key.
     pub(super) fn dialer(&self, binary: &'static str) -> Result<Dialer, Failure> {
-        Ok(Dialer::tcp().secured(&load_security(&find_security(binary, &self.sources(Vec::new()))?)?))
+        Ok(Dialer::tcp().secured(&load_security(&self.security(binary)?)?))
+    }
+
+    /// Those settings alone.
+    pub(super) fn security(&self, binary: &'static str) -> Result<SecuritySettings, Failure> {
+        Ok(find_security(binary, &self.sources(Vec::new()))?)
     }
 
     /// For a command that knows whom to ask: nothing wrong in what the command line gives is passed over for that.
@@ -72,7 +70,7 @@ impl ConfigOptions {
         Ok(load_with_security::<T>(&self.sources(also))?)
     }
 
-    fn sources(&self, also: Vec<String>) -> Sources {
+    pub(super) fn sources(&self, also: Vec<String>) -> Sources {
         let of_environment = || std::env::var_os(FILE_VARIABLE).filter(|file| !file.is_empty()).map(PathBuf::from);
         let overrides = self.set.iter().cloned().chain(also).collect();
         Sources::of_process(self.config.clone().or_else(of_environment), overrides)
@@ -139,23 +137,30 @@ pub fn run<T: Configuration>(options: &ConfigOptions, command: &ConfigCommand) -
         }
         ConfigCommand::Show { json } => {
             let loaded = options.load::<T>(Vec::new())?;
-            for warning in &loaded.warnings {
-                // Not on standard output, which may be JSON.
-                drop(writeln!(io::stderr(), "warning: {warning}"));
-            }
-            let shown = loaded.render_show();
-            let row = |value: &ShownValue| {
-                (value.key.clone(), value.value.clone(), value.source.clone(), value.derived, value.note.clone())
-            };
-            let rows: Vec<_> = shown.iter().map(row).collect();
-            let for_programs: Vec<Row<'_>> = rows
-                .iter()
-                .map(|(key, value, source, derived, note)| Row { key, value, source, derived: *derived, note })
-                .collect();
-            show(&for_programs, *json, || render(&shown))?;
+            show_values(&loaded.render_show(), &loaded.warnings, *json)?;
         }
     }
     Ok(Exit::Fine)
+}
+
+/// Prints settings with their sources.
+pub(super) fn show_values<'a>(
+    shown: &[ShownValue],
+    warnings: impl IntoIterator<Item = &'a String>,
+    json: bool,
+) -> Result<(), Failure> {
+    for warning in warnings {
+        // Not on standard output, which may be JSON.
+        drop(writeln!(io::stderr(), "warning: {warning}"));
+    }
+    let rows = shown.iter().map(|it| Row {
+        key: &it.key,
+        value: &it.value,
+        source: &it.source,
+        derived: it.derived,
+        note: &it.note,
+    });
+    show(&Vec::from_iter(rows), json, || render(shown))
 }
 
 fn render(shown: &[ShownValue]) -> String {

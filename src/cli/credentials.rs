@@ -1,7 +1,7 @@
 //! `shard-manager tls` and `shard-manager token`: the first certificates and tokens.
 
 use super::{Exit, Failure, number, say};
-use crate::certificates::{Authority, CA, files, valid_for, write_private};
+use crate::certificates::{Authority, CA, files, random_token, valid_for, write_private};
 use std::path::PathBuf;
 
 /// What `tls` makes.
@@ -85,7 +85,5 @@ pub(super) fn tls(command: TlsCommand) -> Result<Exit, Failure> {
 }
 
 pub(super) fn token(TokenArgs { file, existing }: &TokenArgs) -> Result<Exit, Failure> {
-    // `rand::random` is a cryptographic generator, seeded by the operating system.
-    let [high, low]: [u128; 2] = rand::random();
-    existing.write(std::slice::from_ref(file), || write_private(file, &format!("{high:032x}{low:032x}\n")))
+    existing.write(std::slice::from_ref(file), || write_private(file, &(random_token() + "\n")))
 }

@@ -2,33 +2,44 @@
 
 use super::config::ConfigOptions;
 use super::dev_tls::Transport;
-use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, number, say, show};
+use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, key_source, number, say, show};
 use crate::agents::QuotaUse;
-use crate::dev::{Cluster, Control, Killed, Plan, Reply, Request, ask};
+use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup, ask, worker_options};
+use crate::unit::{Inherited, find_program, worker_variables};
+use clap::ArgGroup;
 use leasehold_config::{ManagerConfig, Sources, load_with_security};
-use leasehold_model::forwarding::KeySource;
-use leasehold_model::quota::QuotaChange;
+use leasehold_model::quota::{Definitions, QuotaChange};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::manager::Manager;
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Mutex;
 
 /// What to run.
 #[derive(Debug, Clone, clap::Args)]
-#[command(args_conflicts_with_subcommands = true, args = ConfigOptions::hidden())]
+#[command(args_conflicts_with_subcommands = true, group = ArgGroup::new("service").args(["bare", "command"]))]
 pub struct DevOptions {
-    /// How many executors
-    #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16))]
+    /// How many processes of the application
+    #[arg(long, default_value_t = 2, value_parser = number::<u8>(1, 16), requires = "command")]
+    copies: u8,
+    /// Where a request has its key, such as path:/rooms/{key} (may be repeated) [with an application: LEASEHOLD_KEY]
+    #[arg(long, value_name = "SOURCE", value_delimiter = ',', value_parser = key_source, requires = "service")]
+    key: Vec<String>,
+    /// The gateway's HTTP port [default: PORT with an application, else 7491 if it is free]
+    #[arg(long, value_parser = number::<u16>(0, u16::MAX))]
+    port: Option<u16>,
+    /// The database of the application's objects [default: SQLite in the data folder]
+    #[arg(long, value_name = "URL", requires = "command")]
+    store: Option<String>,
+    /// Without an application: how many agent executors
+    #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16), conflicts_with = "service")]
     executors: u8,
-    /// Start no executors: your own service holds the shards (docs/library.md, python.md, typescript.md)
-    #[arg(long, conflicts_with = "executors")]
+    /// Start no executors: you start your service yourself, with the manager's address
+    #[arg(long)]
     bare: bool,
-    /// Where the gateway finds the key of a request without Leasehold-Key, such as path:/rooms/{key} (may be repeated)
-    #[arg(long, value_name = "SOURCE", value_delimiter = ',', requires = "bare")]
-    key: Vec<KeySource>,
-    /// Send requests without a key to any executor of your service. The gateway's own routes get another port
+    /// With --bare: send requests without a key to any executor of your service. The gateway's own routes get another port
     #[arg(long, requires = "bare")]
     keyless: bool,
     /// How many shards
@@ -41,11 +52,14 @@ pub struct DevOptions {
     #[arg(long, value_name = "FOLDER")]
     keep: Option<PathBuf>,
     /// Use mutual TLS everywhere, with new certificates in the data folder
-    #[arg(long, conflicts_with = "bare")]
+    #[arg(long, conflicts_with = "service")]
     tls: bool,
     /// Make a method reserve a quota, as agents.uses does; define the quota with `quota set` (may be repeated)
-    #[arg(long, value_name = "TYPE.METHOD=QUOTA:AMOUNT", conflicts_with = "bare")]
+    #[arg(long, value_name = "TYPE.METHOD=QUOTA:AMOUNT", conflicts_with = "service")]
     uses: Vec<QuotaUse>,
+    /// Your application, as for `up`
+    #[arg(last = true)]
+    command: Vec<OsString>,
     #[command(subcommand)]
     ask: Option<Ask>,
 }
@@ -72,6 +86,15 @@ enum Ask {
         #[arg(long, value_name = "HOST:PORT")]
         manager: Option<Address>,
     },
+    /// Run a worker of the running dev's application: dev run -- COMMAND
+    Run {
+        /// Of the dev whose manager is there; needed when several of yours run
+        #[arg(long, value_name = "HOST:PORT")]
+        manager: Option<Address>,
+        /// The worker
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
 }
 
 /// Runs `dev`, or asks the one that runs.
@@ -79,14 +102,14 @@ enum Ask {
 /// # Errors
 /// What could not start, or what the running `dev` refused.
 pub(super) async fn run(options: DevOptions, config: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failure> {
-    if config.is_given() {
-        let why = "dev takes no --config and no --set: its leases, ports and stores are its own; \
-                   for yours there are `shard-manager serve` and `shard-executor serve`";
-        return Err(Failure::new(Exit::Usage, why));
-    }
     init_logging(log, QUIET)?;
     match options.ask {
-        None => serve(options).await,
+        None => serve(options, config).await,
+        Some(_) if config.is_given() => Err(Failure::new(Exit::Usage, "--config and --set are for the dev that runs")),
+        Some(Ask::Run { manager, command }) => {
+            find_program(&command[0])?;
+            Err(Inherited::by(command).exec(worker_variables(&worker_options(manager.as_ref())?)?))
+        }
         Some(Ask::Kill { executor, manager, json }) => {
             match ask(&Request::Kill(executor.clone()), manager.as_ref()).await? {
                 Reply::Killed(killed) => {
@@ -122,7 +145,38 @@ fn render(executor: &ExecutorName, killed: &Killed) -> String {
     format!("{executor} killed; its {shards} shards were served elsewhere after {seconds} (the lease is 3 s){example}")
 }
 
-async fn serve(options: DevOptions) -> Result<Exit, Failure> {
+impl DevOptions {
+    /// The user's environment and `LEASEHOLD_CONFIG` are for real processes. An application has two variables of `up`.
+    fn setup(self, config: &ConfigOptions, folder: &Path, transport: &Transport) -> Result<Setup, Failure> {
+        let Self { copies, key, port, store, keyless, uses, command, .. } = self;
+        let variable = |name| std::env::var(name).ok().filter(|value| !command.is_empty() && !value.is_empty());
+        let key = if key.is_empty() { variable("LEASEHOLD_KEY") } else { Some(key.join(",")) };
+        let overrides = config.set.iter().cloned().chain(key.map(|key| format!("route.key={key}"))).collect();
+        let wrong_port = |why| Failure::new(Exit::Usage, format!("PORT: {why}"));
+        let of_variable = || variable("PORT").map(|text| number(0, u16::MAX)(&text).map_err(wrong_port));
+        let port = port.map(Ok).or_else(of_variable).transpose()?;
+        command.first().map(|program| find_program(program)).transpose()?;
+        let store = store.unwrap_or_else(|| format!("sqlite:{}", folder.join("objects.db").display()));
+        Ok(Setup {
+            security: transport.security.clone(),
+            uses,
+            sources: Sources { file: config.config.clone(), overrides, ..Sources::default() },
+            keyless,
+            port,
+            program: (!command.is_empty()).then(|| Program { command, copies: copies.into(), store }),
+        })
+    }
+}
+
+async fn finish_start(cluster: &Cluster, quotas: Definitions) -> Result<(), Failure> {
+    for (name, definition) in quotas {
+        let set = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await;
+        set.map_err(|error| Failure::from(error).about("--quota"))?;
+    }
+    cluster.application_ready().await
+}
+
+async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Failure> {
     let began = Instant::now();
     let overrides = options.quota.iter().map(|setting| format!("quota.{setting}")).collect();
     let quotas = load_with_security::<ManagerConfig>(&Sources { overrides, ..Sources::default() })?.quotas;
@@ -130,26 +184,30 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
         .prefix("leasehold-dev-")
         .tempdir()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}")))?;
-    let folder = options.keep.unwrap_or_else(|| temporary.path().to_path_buf());
-    std::fs::create_dir_all(&folder)
-        .map_err(|error| Failure::new(Exit::Failed, format!("--keep {}: {error}", folder.display())))?;
-    let executors = if options.bare { 0 } else { options.executors.into() };
+    let folder = options.keep.clone().unwrap_or_else(|| temporary.path().to_path_buf());
+    let whole_path = std::fs::create_dir_all(&folder).and_then(|()| std::path::absolute(&folder));
+    let whole_path =
+        whole_path.map_err(|error| Failure::new(Exit::Failed, format!("--keep {}: {error}", folder.display())))?;
+    let copies = if options.command.is_empty() { 0 } else { options.copies.into() };
+    let executors = if options.bare || copies > 0 { 0 } else { options.executors.into() };
     let plan = Plan { executors, shards: options.shards, folder };
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
+    let interrupted = |signal| Err(Failure::new(Exit::Failed, format!("{signal} while starting")));
     let cluster = tokio::select! {
-        cluster = Cluster::launch(&plan, &transport.security, &options.uses, &options.key, options.keyless) => cluster?,
-        signal = signals.recv() => return Err(Failure::new(Exit::Failed, format!("{signal} while starting"))),
+        cluster = Cluster::launch(&plan, options.setup(config, &whole_path, &transport)?) => cluster?,
+        signal = signals.recv() => return interrupted(signal),
     };
-    for (name, definition) in quotas {
-        if let Err(error) = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await {
-            cluster.stop().await;
-            return Err(Failure::from(error).about("--quota"));
-        }
+    let started = tokio::select! {
+        started = finish_start(&cluster, quotas) => started.map(|()| Exit::Fine),
+        signal = signals.recv() => interrupted(signal),
+    };
+    if started.is_err() {
+        return signals.unless_forced(cluster.stop()).await.and(started);
     }
-    let (banner, manager) = (banner(&plan, &cluster, &transport, began), cluster.manager.grpc);
+    let (banner, manager) = (banner(&plan, copies, &cluster, &transport, began), cluster.manager.grpc);
     let cluster = Arc::new(Mutex::new(Some(cluster)));
-    let control = Control::listen(Arc::clone(&cluster), manager, plan.executors).await;
+    let control = Control::listen(Arc::clone(&cluster), manager, plan.executors + copies).await;
     // The control port may have failed, or the terminal be gone. The cluster still stops in order.
     let served = async {
         let control = control?;
@@ -166,17 +224,24 @@ async fn serve(options: DevOptions) -> Result<Exit, Failure> {
     served.map(|_| Exit::Fine)
 }
 
-fn banner(plan: &Plan, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
+fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
     let Transport { scheme, curl, config, .. } = transport;
-    let Plan { executors, shards, folder } = plan;
     let (manager, gateway) = (&cluster.manager, &cluster.gateway);
+    let (Plan { executors, folder, .. }, shards) = (plan, manager.handle.published().table().routes.len());
     let me = invoked_as();
     // Each names its cluster: others may run beside it, or be started later.
     let at = format!("--manager {}", manager.grpc);
     let url = format!("{scheme}://{}", gateway.http);
     let api =
         if gateway.api == gateway.http { String::new() } else { format!(", own routes {scheme}://{}", gateway.api) };
-    let (running, to_try) = if *executors == 0 {
+    let (running, to_try) = if copies > 0 {
+        let kill = if copies > 1 { format!("\n  {me} dev kill executor-1 {at}") } else { String::new() };
+        let processes = if copies > 1 { format!("{copies} processes") } else { "one process".to_owned() };
+        (
+            format!("a manager, a gateway and {processes} of your application serve {shards} shards"),
+            format!("curl {url}/alice{kill}\n  {me} objects list {at}"),
+        )
+    } else if *executors == 0 {
         // The manager is asked for the owner, because `--key` may forward every path of the gateway.
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),

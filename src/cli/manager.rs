@@ -1,5 +1,6 @@
 //! The command line of `shard-manager`.
 
+mod cluster;
 mod drain;
 mod objects;
 mod placement;
@@ -14,10 +15,12 @@ use super::target::{ManagerArgs, named};
 use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::page::MOVES_OF_A_SHARD;
-use crate::serve::certificate;
 use crate::serve::election_store::ElectionStore;
 use crate::serve::manager::{self, ManagerProcess};
 use crate::serve::replica::ReplicaProcess;
+use crate::serve::{certificate, load_security};
+use crate::unit::Inherited;
+use crate::up::secret::{token_file, write_tokens};
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
@@ -28,13 +31,14 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, AgentId, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
+use leasehold_model::{Address, AgentId, ClusterName, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
 use serde::Serialize;
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 /// Decides which executor owns which shard.
 #[derive(Debug, Parser)]
@@ -52,7 +56,9 @@ pub struct Cli {
 enum Command {
     /// Run a manager until it is told to stop
     Serve,
-    /// Run a whole cluster in this terminal, and kill parts of it
+    /// Run your application in production, with its manager and its gateway: up --name shop --store URL -- COMMAND
+    Up(super::up::UpArgs),
+    /// Run a whole cluster in this terminal, with your application or with agents, and kill parts of it
     Dev(super::dev::DevOptions),
     /// The cluster at a glance; exit code 1 if something is wrong with it
     Status {
@@ -123,6 +129,11 @@ enum Command {
     Tls(TlsCommand),
     /// Write a new random token to a file
     Token(TokenArgs),
+    /// Print the secret and the tokens of a cluster that `up` runs, or replace them
+    Tokens(cluster::TokensArgs),
+    /// How `up` and `dev` start their application
+    #[command(hide = true)]
+    ExecChild(Inherited),
     /// The configuration
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -133,6 +144,8 @@ enum Command {
 struct Ask {
     #[command(flatten)]
     managers: ManagerArgs,
+    #[command(flatten)]
+    cluster: cluster::ClusterArgs,
     /// How long to wait for an answer, whoever is asked
     #[arg(long, value_parser = humantime::parse_duration, default_value = "5s")]
     timeout: Duration,
@@ -152,11 +165,11 @@ struct Change {
 }
 
 impl Change {
-    fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
+    async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
         if self.reason.as_ref().is_some_and(|reason| reason.chars().count() > 256) {
             return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
         }
-        let (asked, user) = (self.ask.find(options)?, std::env::var("USER").ok());
+        let (asked, user) = (self.ask.find(options).await?, std::env::var("USER").ok());
         Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
     }
 }
@@ -167,16 +180,45 @@ struct Asked {
     managers: Vec<Address>,
     timeout: Duration,
     json: bool,
+    store: Option<String>,
+    cluster: Option<ClusterName>,
+    /// The files of the tokens that the database has given.
+    _tokens: Option<TempDir>,
 }
 
 impl Ask {
-    fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
-        let managers = self.managers.find(ManagerConfig::BINARY, options)?;
-        Ok(Asked { dialer: options.dialer(ManagerConfig::BINARY)?, managers, timeout: self.timeout, json: self.json })
+    async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
+        let cluster::Cluster { store, name, managers, secret } = self.cluster.clone().find().await?;
+        let is_found = self.managers.told()?.is_empty() && !managers.is_empty();
+        let managers = if is_found { managers } else { self.managers.find(ManagerConfig::BINARY, options)? };
+        let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
+        if let Some((secret, name)) = secret.zip(name.as_ref()) {
+            let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
+            let folder = _tokens.insert(TempDir::new().map_err(failed)?).path();
+            write_tokens(folder, name, &[&secret])?;
+            security.join_token_file.get_or_insert_with(|| token_file(folder, "join"));
+            security.admin_token_file.get_or_insert_with(|| token_file(folder, "admin"));
+        }
+        let (dialer, Self { timeout, json, .. }) = (Dialer::tcp().secured(&load_security(&security)?), self);
+        let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
+        Ok(Asked { dialer, managers, timeout, json, store, cluster: name, _tokens })
     }
 }
 
 impl Asked {
+    /// The database of the objects: as given, or that of the `dev` whose manager is asked.
+    #[allow(dead_code)]
+    fn store(&self) -> Result<&str, Failure> {
+        let absent = || Failure::new(Exit::Usage, "--store: give the database of the objects, or set LEASEHOLD_STORE");
+        self.store.as_deref().ok_or_else(absent)
+    }
+
+    /// The cluster's name, if it was given or the database has only one.
+    #[allow(dead_code)]
+    const fn cluster(&self) -> Option<&ClusterName> {
+        self.cluster.as_ref()
+    }
+
     fn manager(&self) -> Managers {
         Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
     }
@@ -204,38 +246,38 @@ impl Asked {
 /// # Errors
 /// What to say and the exit code to end with.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
-    if let Command::Serve = cli.command {
-        return serve(&cli.config, &cli.log).await;
+    if !matches!(cli.command, Command::Serve | Command::Up(_) | Command::Dev(_) | Command::ExecChild(_)) {
+        init_logging(&cli.log, QUIET)?;
     }
-    if let Command::Dev(options) = cli.command {
-        return super::dev::run(options, &cli.config, &cli.log).await;
-    }
-    init_logging(&cli.log, QUIET)?;
     match cli.command {
-        Command::Serve | Command::Dev(_) => unreachable!("handled above"),
-        Command::Status { gateways, ask } => status(&ask.find(&cli.config)?, &gateways, &cli.config).await,
-        Command::Shards(ask) => shards(&ask.find(&cli.config)?).await,
-        Command::Executors(ask) => executors(&ask.find(&cli.config)?).await,
-        Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config)?).await,
+        Command::Serve => serve(&cli.config, &cli.log).await,
+        Command::Up(args) => super::up::run(args, &cli.config, &cli.log).await,
+        Command::Dev(options) => super::dev::run(options, &cli.config, &cli.log).await,
+        Command::ExecChild(inherited) => Err(inherited.become_child()),
+        Command::Status { gateways, ask } => status(&ask.find(&cli.config).await?, &gateways, &cli.config).await,
+        Command::Shards(ask) => shards(&ask.find(&cli.config).await?).await,
+        Command::Executors(ask) => executors(&ask.find(&cli.config).await?).await,
+        Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config).await?).await,
         Command::History { filter, ask } => {
-            let ask = ask.find(&cli.config)?;
+            let ask = ask.find(&cli.config).await?;
             let entries = ask.answer(history::read(&ask.manager(), filter.into())).await?;
             show(&entries, ask.json, || history::render(&entries)).map(|()| Exit::Fine)
         }
         Command::Watch(ask) => {
-            let ask = ask.find(&cli.config)?;
+            let ask = ask.find(&cli.config).await?;
             let manager = ask.manager();
             history::watch(&manager, ask.answer(manager.status(Detail::Full)).await?, ask.json).await
         }
-        Command::Drain { drain, ask } => drain::start(drain, &ask.find(&cli.config)?).await,
-        Command::Undrain { executor, ask } => drain::end(&executor, &ask.find(&cli.config)?).await,
-        Command::Forget { executor, ask } => forget(executor, &ask.find(&cli.config)?).await,
-        Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config)?).await,
+        Command::Drain { drain, ask } => drain::start(drain, &ask.find(&cli.config).await?).await,
+        Command::Undrain { executor, ask } => drain::end(&executor, &ask.find(&cli.config).await?).await,
+        Command::Forget { executor, ask } => forget(executor, &ask.find(&cli.config).await?).await,
+        Command::SetOplogStore { mark, ask } => set_oplog_store(mark, &ask.find(&cli.config).await?).await,
         Command::Placement(command) => placement::run(command, &cli.config).await,
         Command::Quota(command) => quota::run(command, &cli.config).await,
         Command::Objects(command) => objects::run(command, &cli.config).await,
         Command::Tls(command) => credentials::tls(command),
         Command::Token(args) => credentials::token(&args),
+        Command::Tokens(args) => cluster::tokens(args).await,
         Command::Config(command) => {
             if let ConfigCommand::Check = command {
                 check(&cli.config)?;

@@ -24,6 +24,7 @@ mod signals;
 pub(crate) mod status;
 pub mod summary;
 pub mod target;
+mod up;
 pub mod words;
 mod wrong_port;
 
@@ -31,12 +32,14 @@ pub use crate::compat::exit_of;
 
 use output::patiently;
 pub use output::{say, show, table};
+pub(crate) use process::first_umask;
 pub use process::{LogFormat, LogOptions, QUIET, abort_on_panic, init_logging, keep_private};
 pub use signals::{Signal, Signals};
 
 use crate::log_queue;
 use leasehold_model::InvalidValue;
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::forwarding::KeySource;
 use leasehold_model::refusal::Class;
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -170,7 +173,7 @@ pub(crate) fn exit_for(refusal: &Refusal) -> Exit {
 }
 
 /// Reads a number from `least` to `most` of the command line. Clap's own ranges are told as Rust writes them.
-fn number<T>(least: T, most: T) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+pub(crate) fn number<T>(least: T, most: T) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
 where
     T: FromStr + PartialOrd + Display + Copy + Send + Sync + 'static,
 {
@@ -178,6 +181,11 @@ where
         let number = text.parse().ok().filter(|number| (least..=most).contains(number));
         number.ok_or_else(|| format!("expected a number from {least} to {most}"))
     }
+}
+
+/// Checks a `--key`, and keeps its text for `route.key`.
+pub(crate) fn key_source(text: &str) -> Result<String, InvalidValue> {
+    text.parse::<KeySource>().map(|_| text.to_owned())
 }
 
 /// Parses the command line. Help and version are printed and end with 0; anything wrong is explained and ends with 64.

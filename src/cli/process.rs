@@ -3,9 +3,10 @@
 use super::{Exit, Failure};
 use crate::log_queue;
 use leasehold_config::{Log, LogLevel};
-use rustix::fs::Mode;
+use rustix::fs::{Mode, RawMode};
 use std::fmt;
 use std::io::{self, IsTerminal};
+use std::sync::OnceLock;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -83,5 +84,13 @@ pub fn abort_on_panic(binary: &'static str) {
 /// From now on what this process makes is for its user alone, folders (0700) and files (0600): stores hold what executors prove themselves with,
 /// and what agents were told. Call it before there is another thread. What exists keeps its mode.
 pub fn keep_private() {
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    FIRST_UMASK.get_or_init(|| before);
+}
+
+static FIRST_UMASK: OnceLock<Mode> = OnceLock::new();
+
+/// The mask before [`keep_private`], for a child.
+pub(crate) fn first_umask() -> Option<RawMode> {
+    FIRST_UMASK.get().map(Mode::bits)
 }

@@ -9,6 +9,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
+use leasehold_model::unit::JoinOptions;
 use leasehold_model::{Address, ExecutorName};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -64,7 +65,10 @@ impl Control {
         let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("dev's control port: {error}"));
         let listener = crate::http::bind("dev's control port", ([127, 0, 0, 1], 0).into()).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let running = Running { pid: std::process::id(), manager, executors, address, secret: Uuid::new_v4() };
+        let worker =
+            cluster.lock().await.as_ref().and_then(|cluster| cluster.worker.as_ref().map(serde_json::to_string));
+        let worker = worker.transpose().map_err(|error| failed(error.into()))?;
+        let running = Running { pid: std::process::id(), manager, executors, address, secret: Uuid::new_v4(), worker };
         let registered = Registered::new(&folder(), &running).map_err(failed)?;
         let routes = Router::new().route("/", post(answer)).with_state((running.secret, cluster));
         tokio::spawn(async move {
@@ -96,6 +100,14 @@ async fn answer(
         Request::Start(name) => cluster.start_executor(&name).map(|()| Reply::Started),
     };
     Json(done.unwrap_or_else(|failure| Reply::Failed(failure.exit.code(), failure.message)))
+}
+
+/// The options of a worker for the `dev` that runs an application; where several do, the one whose manager is at `manager`.
+pub(crate) fn worker_options(manager: Option<&Address>) -> Result<JoinOptions, Failure> {
+    let dev = choose(&list(&folder()), manager)?;
+    let absent =
+        || Failure::new(Exit::Usage, format!("the `shard-manager dev` at {} runs no application", dev.manager));
+    dev.worker.as_ref().and_then(|options| serde_json::from_str(options).ok()).ok_or_else(absent)
 }
 
 /// Asks the `dev` that runs; where several do, the one whose manager is at `manager`.

@@ -3,7 +3,7 @@
 use crate::agents::AgentTypes;
 use crate::cli::{Exit, Failure};
 use crate::serve::executor::ExecutorProcess;
-use leasehold_config::ExecutorConfig;
+use leasehold_config::{ExecutorConfig, Loaded};
 use leasehold_rpc::security::Security;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
@@ -31,7 +31,11 @@ pub(super) struct ExecutorThread {
 
 impl ExecutorThread {
     /// Starts an executor; returns once it serves.
-    pub(super) fn start(config: &ExecutorConfig, types: AgentTypes, security: &Security) -> Result<Self, Failure> {
+    pub(super) fn start(
+        config: &Loaded<ExecutorConfig>,
+        types: AgentTypes,
+        security: &Security,
+    ) -> Result<Self, Failure> {
         let failed = |what: &str, error: std::io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed("cannot start a runtime", error))?;
@@ -40,7 +44,7 @@ impl ExecutorThread {
         let (config, security) = (config.clone(), security.clone());
         let body = move || {
             LocalSet::new().block_on(&runtime, async move {
-                match ExecutorProcess::launch(&config.clone().into(), types, &security).await {
+                match ExecutorProcess::launch(&config, types, &security).await {
                     Ok(executor) => {
                         // The receiver waits, unless it has given up: then the end has been asked for by dropping.
                         drop(started.send(Ok(())));

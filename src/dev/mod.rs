@@ -1,28 +1,37 @@
 //! A whole cluster in one process, for the first minute with Leasehold: a manager, executors and a gateway.
 //!
-//! Each executor runs on a thread of its own, so that one can be killed: its runtime is dropped, its lease is not given back.
+//! The executors are the user's application, in child processes, or agent executors. Each of those runs on a thread of its
+//! own, so that one can be killed: its runtime is dropped, its lease is not given back.
 
 mod control;
+mod copies;
 mod executor;
 mod running;
+mod setup;
 
+pub(crate) use control::worker_options;
 pub use control::{Control, Reply, Request, ask};
+pub(crate) use copies::Program;
+pub(crate) use setup::Setup;
 
-use crate::agents::{AgentTypes, QuotaUse, shipped};
+use crate::agents::{AgentTypes, shipped};
 use crate::cli::{Exit, Failure};
-use crate::serve::gateway::GatewayProcess;
+use crate::serve::gateway::{GatewayProcess, service_dialer};
 use crate::serve::manager::ManagerProcess;
+use crate::unit::join_options;
 use executor::ExecutorThread;
+use futures::future::{join_all, try_join_all};
 use leasehold_agents::agent_type::resolve_uses;
-use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, Loaded, ManagerConfig, Sources, load};
+use leasehold_config::{ExecutorConfig, Loaded};
 use leasehold_model::ExecutorName;
-use leasehold_model::forwarding::{KeySource, Keyless, Scheme};
 use leasehold_model::status::Detail;
+use leasehold_model::unit::JoinOptions;
+use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::security::Security;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -48,12 +57,38 @@ pub struct Cluster {
     pub gateway: GatewayProcess,
     executors: BTreeMap<ExecutorName, Slot>,
     types: AgentTypes,
+    security: Security,
+    /// What a worker of the application connects with.
+    worker: Option<JoinOptions>,
 }
 
-struct Slot {
-    config: ExecutorConfig,
-    security: Security,
-    running: Option<ExecutorThread>,
+enum Slot {
+    Agents { config: Box<Loaded<ExecutorConfig>>, running: Option<ExecutorThread> },
+    Application(copies::Copy),
+}
+
+impl Slot {
+    fn is_running(&self) -> bool {
+        match self {
+            Self::Agents { running, .. } => running.is_some(),
+            Self::Application(copy) => !copy.application.is_killed(),
+        }
+    }
+
+    fn kill(&mut self) {
+        match self {
+            Self::Agents { running, .. } => running.take().into_iter().for_each(ExecutorThread::kill),
+            Self::Application(copy) => copy.application.kill(),
+        }
+    }
+
+    async fn stop(self) {
+        match self {
+            Self::Agents { running: Some(thread), .. } => thread.stop().await,
+            Self::Agents { running: None, .. } => {}
+            Self::Application(copy) => copy.application.stop().await,
+        }
+    }
 }
 
 /// What a shard went through when its executor was killed.
@@ -67,21 +102,10 @@ pub struct Killed {
     pub example: Option<(u32, u64, String, u64)>,
 }
 
-/// Loads a configuration made of settings only: files and environment of the user are for real processes.
-fn configure<T: Configuration>(overrides: &[String]) -> Result<T, Failure> {
-    Ok(load::<T>(&Sources { overrides: overrides.to_vec(), ..Sources::default() })?.config)
-}
-
-/// The well-known port if it is free, otherwise any.
-fn port(wanted: u16) -> SocketAddr {
-    let wanted = SocketAddr::from((Ipv4Addr::LOCALHOST, wanted));
-    if TcpListener::bind(wanted).is_ok() { wanted } else { ANY_PORT }
-}
-
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-fn path(folder: &Path, name: &str) -> String {
-    format!("sqlite:{}", folder.join(name).display())
+fn executor_name(number: usize) -> ExecutorName {
+    ExecutorName::new(format!("executor-{number}")).expect("a word and a number")
 }
 
 impl Cluster {
@@ -90,88 +114,41 @@ impl Cluster {
     /// # Errors
     /// Whatever part could not start, by name.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
-        Self::launch(plan, &Security::default(), &[], &[], false).await
+        Self::launch(plan, Setup::default()).await
     }
 
-    /// `uses` are the methods that reserve quotas, and `keys` and `keyless` are the gateway's `route.key` and `route.keyless`.
-    pub(crate) async fn launch(
-        plan: &Plan,
-        security: &Security,
-        uses: &[QuotaUse],
-        keys: &[KeySource],
-        keyless: bool,
-    ) -> Result<Self, Failure> {
-        let types = resolve_uses(&AgentTypes::new(shipped()).with_uses(uses));
+    /// An application is started, but not waited for: see [`Self::application_ready`].
+    pub(crate) async fn launch(plan: &Plan, setup: Setup) -> Result<Self, Failure> {
+        let types = resolve_uses(&AgentTypes::new(shipped()).with_uses(&setup.uses));
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
-        // A port that was free a moment ago may be another dev's by now: then any will do.
-        let manager = match Self::manager(plan, security, port(7470), port(7471)).await {
-            Err(_) => Self::manager(plan, security, ANY_PORT, ANY_PORT).await?,
-            Ok(manager) => manager,
-        };
-        let gateway = match Self::gateway(&manager, security, keys, keyless, [7490, 7491, 7493].map(port)).await {
-            Err(_) => Self::gateway(&manager, security, keys, keyless, [ANY_PORT; 3]).await?,
-            Ok(gateway) => gateway,
-        };
-        let mut cluster = Self { manager, gateway, executors: BTreeMap::new(), types };
-        for number in 1..=plan.executors {
-            cluster.add(number, plan, security)?;
+        let (manager, name) = setup.manager(plan).await?;
+        let (gateway, loaded) = setup.gateway(plan, manager.grpc).await?;
+        let worker = setup.program.as_ref().map(|program| join_options(&loaded, name.as_str(), &program.store));
+        let (executors, security) = (BTreeMap::new(), setup.security.clone());
+        let mut cluster = Self { manager, gateway, executors, types, security, worker };
+        for name in (1..=plan.executors).map(executor_name) {
+            let config = Box::new(setup.executor(plan, &name, cluster.manager.grpc)?);
+            cluster.executors.insert(name.clone(), Slot::Agents { config, running: None });
+            cluster.start_executor(&name)?;
         }
         if plan.executors > 0 {
             cluster.wait_until_served(plan.executors).await?;
         }
+        if let Some(options) = &cluster.worker {
+            let dialer = service_dialer(&loaded, &setup.security)?.unwrap_or_else(Dialer::tcp);
+            let copies = copies::start(&setup, options, &cluster.manager.handle, &dialer).await?;
+            cluster.executors.extend(copies.into_iter().map(|(name, copy)| (name, Slot::Application(copy))));
+        }
         Ok(cluster)
     }
 
-    async fn manager(
-        plan: &Plan,
-        security: &Security,
-        grpc: SocketAddr,
-        http: SocketAddr,
-    ) -> Result<ManagerProcess, Failure> {
-        let config = configure::<ManagerConfig>(&[
-            "lease.profile=fast".to_owned(),
-            "rebalance.settle=300ms".to_owned(),
-            format!("cluster.shard_count={}", plan.shards),
-            format!("store.url={}", path(&plan.folder, "manager.db")),
-            format!("listen.grpc={grpc}"),
-            format!("listen.http={http}"),
-        ])?;
-        ManagerProcess::launch(&config.into(), security).await
-    }
-
-    async fn gateway(
-        manager: &ManagerProcess,
-        security: &Security,
-        keys: &[KeySource],
-        keyless: bool,
-        [grpc, http, api]: [SocketAddr; 3],
-    ) -> Result<GatewayProcess, Failure> {
-        let config = configure::<GatewayConfig>(&[
-            format!("route.managers={}", manager.grpc),
-            format!("listen.grpc={grpc}"),
-            format!("listen.http={http}"),
-        ])?;
-        let mut loaded = Loaded::from(config);
-        (loaded.forwarding.scheme, loaded.forwarding.keys) = (Some(Scheme::Http), keys.to_vec());
-        loaded.forwarding.check_hosts = true;
-        loaded.forwarding.keyless = if keyless { Keyless::Any { api } } else { Keyless::Gateway };
-        GatewayProcess::launch(&loaded, security).await
-    }
-
-    fn add(&mut self, number: usize, plan: &Plan, security: &Security) -> Result<(), Failure> {
-        let name = format!("executor-{number}");
-        let config = configure::<ExecutorConfig>(&[
-            "lease.profile=fast".to_owned(),
-            format!("executor.name={name}"),
-            format!("executor.managers={}", self.manager.grpc),
-            format!("oplog.url={}", path(&plan.folder, "oplogs")),
-            "listen.grpc=127.0.0.1:0".to_owned(),
-            "listen.http=127.0.0.1:0".to_owned(),
-        ])?;
-        let running = Some(ExecutorThread::start(&config, self.types.clone(), security)?);
-        let name = ExecutorName::new(name).expect("a word and a number");
-        self.executors.insert(name, Slot { config, security: security.clone(), running });
-        Ok(())
+    /// Waits until each copy of the application has settled. It fails if one ends before that.
+    pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
+        let copies = self.executors.iter().filter_map(|(name, slot)| match slot {
+            Slot::Application(copy) => Some(copy.ready(name)),
+            Slot::Agents { .. } => None,
+        });
+        try_join_all(copies).await.map(drop)
     }
 
     async fn wait_until_served(&self, executors: usize) -> Result<(), Failure> {
@@ -210,14 +187,15 @@ impl Cluster {
     /// An unknown name, one that does not run, or no other executor to take over (the name is in the message).
     pub async fn kill(&mut self, name: &ExecutorName) -> Result<Killed, Failure> {
         self.slot(name)?;
-        if self.executors.values().filter(|slot| slot.running.is_some()).count() < 2 {
+        if self.executors.values().filter(|slot| slot.is_running()).count() < 2 {
             return Err(Failure::new(Exit::Failed, format!("{name} is the last executor; nobody could take over")));
         }
-        let thread = self.slot(name)?.running.take();
-        let thread = thread.ok_or_else(|| Failure::new(Exit::Failed, format!("{name} does not run")))?;
+        if !self.slot(name)?.is_running() {
+            return Err(Failure::new(Exit::Failed, format!("{name} does not run")));
+        }
         let before = self.manager.handle.published().table();
         let began = Instant::now();
-        thread.kill();
+        self.slot(name)?.kill();
         let lost: Vec<_> = (0..)
             .zip(&before.routes)
             .filter_map(|(shard, _)| {
@@ -251,20 +229,19 @@ impl Cluster {
     /// # Errors
     /// An unknown name, one that runs, or what kept it from starting.
     pub fn start_executor(&mut self, name: &ExecutorName) -> Result<(), Failure> {
-        let types = self.types.clone();
-        let slot = self.slot(name)?;
-        if slot.running.is_some() {
-            return Err(Failure::new(Exit::Failed, format!("{name} runs already")));
+        let (types, security) = (self.types.clone(), self.security.clone());
+        match self.slot(name)? {
+            slot if slot.is_running() => return Err(Failure::new(Exit::Failed, format!("{name} runs already"))),
+            Slot::Agents { config, running } => *running = Some(ExecutorThread::start(config, types, &security)?),
+            Slot::Application(copy) => copy.application.start_again(),
         }
-        slot.running = Some(ExecutorThread::start(&slot.config, types, &slot.security)?);
         Ok(())
     }
 
     /// Ends everything in order: callers first, then executors, then the manager.
     pub async fn stop(self) {
         self.gateway.stop().await;
-        let running = self.executors.into_values().filter_map(|slot| slot.running);
-        futures::future::join_all(running.map(ExecutorThread::stop)).await;
+        join_all(self.executors.into_values().map(Slot::stop)).await;
         self.manager.stop().await;
     }
 }

@@ -25,6 +25,9 @@ pub(super) struct Running {
     pub(super) address: SocketAddr,
     /// What a request must show.
     pub(super) secret: Uuid,
+    /// If it runs an application: the options of a worker, as JSON.
+    #[serde(default)]
+    pub(super) worker: Option<String>,
 }
 
 /// The file of this process. It goes with it.
@@ -40,7 +43,7 @@ const TRIES: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The greatest file that is read.
-const BYTES_MOST: u64 = 4096;
+const BYTES_MOST: u64 = 65_536;
 
 /// Where the files are.
 pub(super) fn folder() -> PathBuf {
@@ -176,7 +179,14 @@ mod tests {
 
     fn dev(port: u16) -> Running {
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        Running { pid: 7, manager: at(port), executors: 3, address: at(port + 1), secret: Uuid::from_u128(9) }
+        Running {
+            pid: 7,
+            manager: at(port),
+            executors: 3,
+            address: at(port + 1),
+            secret: Uuid::from_u128(9),
+            worker: None,
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use leasehold_config::GatewayConfig;
 use leasehold_config::Loaded;
 use leasehold_gateway::cores::Cores;
@@ -17,8 +18,10 @@ use leasehold_gateway::reservations::ReservationClient;
 use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_model::forwarding::{Keyless, Scheme};
+use leasehold_model::message::Owner;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::security::{Security, SecuritySettings};
 use leasehold_rpc::server::{Access, AgentServer, Limits};
 use leasehold_rpc::tunnel::Carrier;
@@ -29,6 +32,29 @@ use std::time::Duration;
 
 /// How long a join or a heartbeat may take.
 const BEAT_DEADLINE: Duration = Duration::from_secs(3);
+
+/// What the gateway of `up` or `dev` does at its HTTP port, which serves the application and one health path.
+pub(crate) struct Public {
+    /// What callers must show there, in place of the gateway's own security.
+    pub security: Security,
+    pub health_path: String,
+    /// Why the application is not ready, if it is not.
+    pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    /// As [`forward::Unit::executor`].
+    pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
+}
+
+impl Public {
+    fn unit(&self) -> forward::Unit {
+        forward::Unit { health_path: self.health_path.clone(), executor: Arc::clone(&self.executor) }
+    }
+
+    fn routes(self, router: Router) -> axum::Router {
+        crate::http::only_health(self.health_path, move || {
+            (self.not_ready)().or_else(|| router.not_ready().map(str::to_owned))
+        })
+    }
+}
 
 /// A gateway that serves.
 pub struct GatewayProcess {
@@ -54,6 +80,15 @@ impl GatewayProcess {
     }
 
     pub(crate) async fn launch(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Self, Failure> {
+        Self::launch_for(None, loaded, security).await
+    }
+
+    /// The same beside an application.
+    pub(crate) async fn launch_for(
+        public: Option<Public>,
+        loaded: &Loaded<GatewayConfig>,
+        security: &Security,
+    ) -> Result<Self, Failure> {
         let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
@@ -62,14 +97,12 @@ impl GatewayProcess {
             Cores::shared().map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let api_listener = if let Keyless::Any { api } = loaded.forwarding.keyless {
-            Some(bind("listen.api", api).await?)
-        } else {
-            None
-        };
+        let api = if let Keyless::Any { api } = loaded.forwarding.keyless { Some(api) } else { None };
+        let api_listener = OptionFuture::from(api.map(|api| bind("listen.api", api))).await.transpose()?;
         let api = api_listener.as_ref().map_or(http, |(_, api)| *api);
-        let exposed = if http.ip().is_loopback() { api } else { http };
+        let exposed = if http.ip().is_loopback() || public.is_some() { api } else { http };
         let access = Access::for_gateway(security, grpc, exposed, tunnels.map(|tunnels| tunnels.listen));
+        let of_callers = public.as_ref().map_or_else(|| access.clone(), |it| Access::new(Role::Gateway, &it.security));
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
@@ -87,23 +120,20 @@ impl GatewayProcess {
             router: router.clone(),
             dialer: dialer.clone(),
             services,
-            access: access.clone(),
+            access: of_callers.clone(),
             settings: loaded.forwarding.clone(),
             deadline,
             limit: config.limits.calls,
             stop: servers.shutdown().then(move |()| tokio::time::sleep(closing.websockets_after())).boxed(),
+            unit: public.as_ref().map(Public::unit),
         });
         if let Some(tunnels) = &tunnels {
             tunnels.set_forwarder(Arc::clone(&forwarder));
         }
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
         let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
-        let routes = http::routes(
-            router.clone(),
-            reservations,
-            deadline,
-            operations(&router, &forwarder, tunnels.as_ref(), security),
-        );
+        let operations = operations(&router, &forwarder, tunnels.as_ref(), security);
+        let routes = http::routes(router.clone(), reservations, deadline, operations);
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
@@ -112,7 +142,8 @@ impl GatewayProcess {
             let routes = Guarded::new(routes.clone(), &access);
             servers.serve("listen.api", crate::http::serve(listener, routes, connections, servers.shutdown(), closing));
         }
-        let routes = Guarded::forwarding(routes, &access, forwarder, cores);
+        let routes = public.map_or(routes, |public| public.routes(router.clone()));
+        let routes = Guarded::forwarding(routes, &of_callers, forwarder, cores);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
     }

@@ -85,6 +85,15 @@ impl ReplicaProcess {
     }
 
     pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
+        Self::launch_with_notes(loaded, security, &[]).await
+    }
+
+    /// `status` shows `notes` while this manager leads.
+    pub(crate) async fn launch_with_notes(
+        loaded: &Loaded<ManagerConfig>,
+        security: &Security,
+        notes: &[String],
+    ) -> Result<Self, Failure> {
         let (config, mut manager) = (&loaded.config, settings(loaded));
         let leadership = leadership(config)?;
         let store = ElectionStore::new(config, leadership)?;
@@ -132,6 +141,7 @@ impl ReplicaProcess {
         let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
+        let front = front.with_notes(notes);
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);

@@ -94,7 +94,7 @@ def test_m11_case_94_an_old_executor_serves_beside_a_new_one_and_what_it_does_no
         ours, note("a"), tell(theirs, ["add", 10], note(1)), tell(theirs, note(2)), timer(theirs, ["add", 100], at=0)
     )
     assert new.call(theirs, "add", 1000).error == new.ask(theirs).error == (501, "UNKNOWN_METHOD")
-    assert "upgrade" in new.last_error()
+    assert "0.1.3 or later" in new.last_error()
     fresh.fails(ours, 2)
     assert (old.change(theirs, add=1), fresh.waiting(ours)) == (2, 3)
     fresh.move()

@@ -176,6 +176,11 @@ impl LeaseHolder {
             self
         })
     }
+
+    /// See [`Holder::begin_unfit`].
+    pub fn begin_unfit(&mut self, reason: &str) {
+        self.core.begin_unfit(reason);
+    }
 }
 
 impl Actor for LeaseHolder {

@@ -79,19 +79,27 @@ pub struct ManagerFront {
     older: Arc<OlderManagers>,
     witness: Option<Arc<Witness>>,
     table: KeptTable,
+    notes: Arc<[String]>,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        Self { standing, roster: None, older: Arc::default(), witness: None, table: KeptTable::default() }
+        let (roster, older, witness, table, notes) = Default::default();
+        Self { standing, roster, older, witness, table, notes }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
     #[must_use]
     pub fn with_roster(self, roster: Arc<dyn Roster>) -> Self {
         Self { roster: Some(roster), ..self }
+    }
+
+    /// Adds `notes` to each full status.
+    #[must_use]
+    pub fn with_notes(self, notes: &[String]) -> Self {
+        Self { notes: notes.into(), ..self }
     }
 
     /// Makes this process answer as a witness.

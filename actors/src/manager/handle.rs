@@ -7,6 +7,7 @@ use super::leader::objects::RetryObject;
 use super::leader::placement::{AskPreviewer, SteerPlacement};
 use super::leader::polling::AwaitYield;
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
+use super::leader::vouching::Vouch;
 use super::leader::{
     Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
     Snapshot, Stop,
@@ -132,6 +133,12 @@ impl ManagerHandle {
     pub(super) async fn yields(&self) -> bool {
         let (election, told) = oneshot::channel();
         self.leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
+    }
+
+    /// Lets the lease of `executor` run on as if it had renewed, for a process that stands at a breakpoint.
+    pub async fn vouch_for(&self, executor: ExecutorId) {
+        // An error means that the leader has stopped, and then no lease lapses.
+        let _ = self.leader.send(Vouch(executor)).await;
     }
 
     /// Ends the leadership once no write is in flight.

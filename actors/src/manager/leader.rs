@@ -13,6 +13,7 @@ pub(super) mod placement;
 pub(super) mod polling;
 pub(super) mod quotas;
 mod sessions;
+pub(super) mod vouching;
 
 use super::Settings;
 use super::executor_session::PushAnswered;

@@ -50,9 +50,13 @@ impl<'a> Forwarded<'a> {
 
     fn destination(&mut self, owners: &Owners) -> Result<Destination, CallError> {
         let tried = self.owner.take();
-        let owner = match self.shard {
-            Some(shard) => owners.of(shard)?,
-            None => owners.any(&self.forwarder.retrier.places, tried)?,
+        // U1: only at the first attempt, since the unit may not know yet that its executor has failed.
+        let is_first_without_key = self.shard.is_none() && tried.is_none();
+        let own = self.forwarder.unit.as_ref().filter(|_| is_first_without_key).and_then(|unit| (unit.executor)());
+        let owner = match (self.shard, &own) {
+            (Some(shard), _) => owners.of(shard)?,
+            (None, Some(own)) => own,
+            (None, None) => owners.any(&self.forwarder.retrier.places, tried)?,
         };
         self.owner = Some(owner.executor);
         owners.destination(&self.forwarder.router, owner, self.failed)

@@ -33,7 +33,7 @@ use crate::reachability::{self, Prober};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
 use crate::router::{Router, RouterSettings};
 use access_log::Visit;
-use axum::http::{HeaderMap, Request, Response, StatusCode, header};
+use axum::http::{HeaderMap, Request, Response, StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use call::Forwarded;
 use download::Download;
@@ -47,9 +47,10 @@ use key::{KEY, Sources};
 use leasehold_model::ExecutorId;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::forwarding::{Keyless, Settings};
+use leasehold_model::message::Owner;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
-use leasehold_rpc::middleware::{CALL_PATH, MEMBER};
+use leasehold_rpc::middleware::{CALL_PATH, MEMBER, PROBE_PATH};
 use leasehold_rpc::security::HeldTokens;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
@@ -88,6 +89,17 @@ pub struct Parts {
     pub limit: u32,
     /// When WebSockets are closed, so that their clients go to another gateway.
     pub stop: BoxFuture<'static, ()>,
+    /// Set if the gateway runs beside its application.
+    pub unit: Option<Unit>,
+}
+
+/// What `shard-manager up` and `dev` add to their gateway.
+#[derive(Clone)]
+pub struct Unit {
+    /// The one path of the forwarding port that is not the application's.
+    pub health_path: String,
+    /// Its own executor, while that is ready. It gets the requests without a key.
+    pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
 }
 
 /// Forwards the requests of one gateway.
@@ -101,6 +113,7 @@ pub struct Forwarder {
     deadline: Duration,
     retrier: Retrier,
     stop: Stop,
+    unit: Option<Unit>,
     outcomes: Family<[(&'static str, &'static str); 1], Counter>,
     /// The usual outcome's counter.
     answered: OnceLock<Counter>,
@@ -126,17 +139,20 @@ struct Answer {
     patience: Option<Duration>,
 }
 
-/// Also under a root path, and however it is escaped.
+/// Whether `uri` has the path `reserved`, also under a root path, and however it is escaped.
+fn ends_with(uri: &Uri, reserved: &str) -> bool {
+    std::borrow::Cow::from(percent_encoding::percent_decode_str(uri.path())).ends_with(reserved.as_bytes())
+}
+
 fn is_method_call(head: &axum::http::request::Parts) -> bool {
-    let path = std::borrow::Cow::from(percent_encoding::percent_decode_str(head.uri.path()));
-    path.ends_with(CALL_PATH.as_bytes())
+    ends_with(&head.uri, CALL_PATH)
 }
 
 impl Forwarder {
     /// # Panics
     /// Outside a tokio runtime.
     #[must_use]
-    pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop }: Parts) -> Arc<Self> {
+    pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop, unit }: Parts) -> Arc<Self> {
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
         let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober));
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
@@ -153,21 +169,25 @@ impl Forwarder {
             deadline,
             retrier,
             stop,
+            unit,
             outcomes,
             answered,
             _reporting,
         })
     }
 
-    /// Whether the gateway's own routes are on the port that forwards.
+    /// Whether probes use the port that forwards.
     #[must_use]
     pub fn shares_port(&self) -> bool {
-        self.settings.keyless == Keyless::Gateway
+        self.unit.is_some() || self.settings.keyless == Keyless::Gateway
     }
 
     /// Whether a request is for the gateway's own health or metrics, whatever `route.key` says.
     #[must_use]
     pub fn is_probe<B>(&self, request: &Request<B>) -> bool {
+        if let Some(unit) = &self.unit {
+            return request.uri().path() == unit.health_path;
+        }
         let has_path = matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics");
         has_path && self.shares_port() && !Sources::of(&self.settings).is_in_header(request.headers())
     }
@@ -176,7 +196,8 @@ impl Forwarder {
     #[must_use]
     pub fn wants<B>(&self, request: &Request<B>) -> bool {
         let has_key = || Sources::of(&self.settings).is_present(request.uri(), request.headers());
-        !self.shares_port() || (has_key() && !self.is_probe(request))
+        let is_for_middleware = self.unit.is_some() && ends_with(request.uri(), PROBE_PATH);
+        (self.settings.keyless != Keyless::Gateway || has_key()) && !self.is_probe(request) && !is_for_middleware
     }
 
     /// The same at the tunnel port, whose own requests `route.key` must not catch.

@@ -60,11 +60,16 @@ impl Verdict {
             Self::Withheld => Outcome::Unknown(format!("{name} lost the shard while the request ran")),
             Self::RefusedAnotherShard => {
                 let refused = String::from_utf8_lossy(response.headers()[SHARD].as_bytes());
-                let own = shard.map_or("has no key".to_owned(), |shard| format!("has a key on shard {shard}"));
-                Outcome::Unknown(format!(
-                    "{name} refused shard {refused}, but the request {own}: its handler enters another key. \
-                     Check route.key, and reach other keys through the gateway"
-                ))
+                Outcome::Unknown(match shard {
+                    Some(shard) => format!(
+                        "{name} refused shard {refused}, but the request has a key on shard {shard}: its handler enters \
+                         another key. Check route.key, and reach other keys through the gateway"
+                    ),
+                    None => format!(
+                        "{name} refused shard {refused}, but the request has no key, so it did not go to that shard's \
+                         owner. Say where the key is with --key or route.key, such as path:/rooms/{{key}}"
+                    ),
+                })
             }
         }
     }

@@ -9,6 +9,7 @@ mod schedule;
 mod tests;
 
 pub(crate) use calls::FailedCalls;
+pub use probes::probe_service;
 pub(crate) use probes::{PROBE_TIMEOUT, Prober, identify, stranger};
 
 use crate::router::Router;

@@ -95,6 +95,17 @@ impl Prober {
     }
 }
 
+/// Probes the executor of a service once, at its address.
+///
+/// # Errors
+/// Why it is not reached there.
+pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallError> {
+    let ask =
+        async { identify(&mut open_http1(dialer, &owner.address).await?, owner, &Host::new(owner.executor)).await };
+    let silent = |_| CallError::Unknown(format!("no answer to a probe within {PROBE_TIMEOUT:?}"));
+    timeout(PROBE_TIMEOUT, ask).await.map_err(silent)?.map(drop)
+}
+
 /// F7: asks who is at the other end. A host that has once answered with its id must always do so.
 ///
 /// # Errors

@@ -48,6 +48,12 @@ impl Holder {
         &self.report
     }
 
+    /// Before the start: the first registration says that the host is unfit, so it gets no shard until [`HostEvent::Fit`].
+    pub fn begin_unfit(&mut self, reason: &str) {
+        self.report.unfit = Some(valid_reason(reason));
+        self.report.number += 1;
+    }
+
     pub(super) fn on_host_event(&mut self, now: Tick, event: HostEvent, out: &mut Vec<Effect>) {
         let changed = match event {
             HostEvent::Accepted { shard, epoch } | HostEvent::Refused { shard, epoch, .. }

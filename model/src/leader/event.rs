@@ -173,6 +173,8 @@ pub enum Event {
         /// What it holds.
         claim: Option<Claim>,
     },
+    /// The process of this executor is known to exist, so its lease runs on as if it had renewed (U8).
+    Vouch(ExecutorId),
     /// The time armed with [`Effect::Arm`] has come.
     Timer,
 }

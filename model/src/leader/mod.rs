@@ -284,6 +284,7 @@ impl Leader {
             Event::Reachability(request, report) => self.on_reachability(now, request, report, out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
+            Event::Vouch(id) => self.leases.vouch(now, id),
             Event::Timer => self.on_timer(now, out),
         }
         if !self.over {
@@ -321,6 +322,7 @@ impl Leader {
             | Event::ConfigureQuotas(_)
             | Event::Stopping
             | Event::Utc(_)
+            | Event::Vouch(_)
             | Event::Timer => {}
         }
     }

@@ -15,7 +15,7 @@ mod postgres;
 pub use etcd::{EtcdElections, EtcdRoster};
 pub use memory::MemoryElections;
 #[cfg(feature = "postgres")]
-pub use postgres::{PostgresElections, PostgresOptions, PostgresRoster};
+pub use postgres::{ClusterValues, FoundCluster, PostgresElections, PostgresOptions, PostgresRoster};
 
 use crate::cluster::{Error, StateStore};
 use async_trait::async_trait;

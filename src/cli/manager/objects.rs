@@ -44,7 +44,7 @@ pub(super) enum ObjectsCommand {
 
 pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Result<Exit, Failure> {
     match command {
-        ObjectsCommand::Retry { kind, key, ask } => retry(&ObjectName { kind, key }, &ask.find(options)?).await?,
+        ObjectsCommand::Retry { kind, key, ask } => retry(&ObjectName { kind, key }, &ask.find(options).await?).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret { store, namespace, replace } => {
             let secret = stored_secret(Settings::new(store), &namespace, replace).await.map_err(|error| {

@@ -106,10 +106,10 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
         PlacementCommand::Rebalance(Rebalance::Pause(ask)) => (Steer::Pause, ask),
         PlacementCommand::Rebalance(Rebalance::Resume(ask)) => (Steer::Resume, ask),
         PlacementCommand::Rebalance(Rebalance::Plan { by, without, ask }) => {
-            return plan(Question { by, draining: without.map(|name| (name, true)) }, &ask.find(options)?).await;
+            return plan(Question { by, draining: without.map(|name| (name, true)) }, &ask.find(options).await?).await;
         }
     };
-    let ask = change.find(options)?;
+    let ask = change.find(options).await?;
     ask.answer(ask.manager().steer(steer.clone(), None)).await?;
     let done = serde_json::json!({ "action": steer.action(), "shard": steer.shard(), "done": steer.to_string() });
     show(&done, ask.json, || match steer {

@@ -123,22 +123,22 @@ impl Fields {
 pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Result<Exit, Failure> {
     match command {
         QuotaCommand::List(ask) => {
-            let ask = ask.find(options)?;
+            let ask = ask.find(options).await?;
             let all = answer(&ask, ask.manager().quotas(None)).await?;
             show(&all, ask.json, || render::list(&all))?;
         }
         QuotaCommand::Explain { name, ask } => {
-            let ask = ask.find(options)?;
+            let ask = ask.find(options).await?;
             let status = explain(&name, &ask).await?;
             show(&status, ask.json, || render::explain(&status))?;
         }
-        QuotaCommand::Set { name, fields, ask } => set(name, fields, &ask.find(options)?).await?,
+        QuotaCommand::Set { name, fields, ask } => set(name, fields, &ask.find(options).await?).await?,
         QuotaCommand::Credit { name, amount, id, ask } => {
-            credit(name, amount, id.unwrap_or_else(CreditId::new_v4), &ask.find(options)?).await?;
+            credit(name, amount, id.unwrap_or_else(CreditId::new_v4), &ask.find(options).await?).await?;
         }
-        QuotaCommand::Free { name, executor, ask } => free(name, executor, &ask.find(options)?).await?,
+        QuotaCommand::Free { name, executor, ask } => free(name, executor, &ask.find(options).await?).await?,
         QuotaCommand::Remove { name, ask } => {
-            let ask = ask.find(options)?;
+            let ask = ask.find(options).await?;
             answer(&ask, ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
             show(&json!({ "name": name, "removed": true }), ask.json, || {
                 format!("{name} is removed: its reservations are refused")

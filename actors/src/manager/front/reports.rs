@@ -87,7 +87,7 @@ impl ManagerFront {
         }
         status.add_store_members(members);
         findings.problems.into_iter().for_each(|problem| status.add_trouble(problem));
-        status.notes.extend(findings.notes);
+        status.notes.extend(findings.notes.into_iter().chain(self.notes.iter().cloned()));
         Ok(status)
     }
 

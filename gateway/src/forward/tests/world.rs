@@ -174,6 +174,7 @@ impl World {
             deadline: 30 * SECOND,
             limit: LIMIT as u32,
             stop: future::pending().boxed(),
+            unit: None,
         });
         Self { forwarder, manager, hosts }
     }

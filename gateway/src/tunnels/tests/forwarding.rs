@@ -36,6 +36,7 @@ fn forwarder(world: &World, host: &str, router: Router) -> Arc<Forwarder> {
         deadline,
         limit: 64,
         stop: std::future::pending().boxed(),
+        unit: None,
     })
 }
 

@@ -266,6 +266,14 @@ impl Leases {
         self.unable_until(pause.end);
     }
 
+    /// Lets an executor's lease run in full from `now`. A later deadline is always safe (S1).
+    pub fn vouch(&mut self, now: Tick, id: ExecutorId) {
+        let Some(lease) = self.executors.get_mut(id) else { return };
+        lease.unheard = lease.unheard.map(|(seq, _)| (seq, now));
+        let deadline = granter_deadline(lease.deadline(), now, lease.length);
+        self.executors.set_deadline(id, deadline);
+    }
+
     /// The leadership is over. Returns every request that still waits.
     pub fn abandon(&mut self) -> Vec<RequestId> {
         let (confirmations, reaping) = (std::mem::take(&mut self.confirmations), std::mem::take(&mut self.reaping));

@@ -9,8 +9,10 @@ mod observation;
 mod probe;
 mod reserve;
 mod roster;
+mod values;
 
 pub use roster::PostgresRoster;
+pub use values::{ClusterValues, FoundCluster};
 
 use super::Elections;
 use crate::cluster::postgres::lock::{self, Heartbeat};

@@ -1,0 +1,42 @@
+//! The README's service in Rust. Run it with `shard-manager dev --key 'path:/{key}' -- visits-up`, or with `up`.
+//!
+//! `GET /alice?sleep_ms=500` waits within its turn, as a slow call would.
+
+use axum::extract::{Path, Query, State};
+use axum::{Json, Router, routing::get};
+use leasehold_objects::{Error, Objects};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+#[derive(Deserialize)]
+struct Options {
+    #[serde(default)]
+    sleep_ms: u64,
+}
+
+async fn visit(
+    State(visits): State<Objects<u64>>,
+    Path(name): Path<String>,
+    Query(options): Query<Options>,
+) -> Result<Json<Value>, Error> {
+    let count = visits.open(&name, async |count| {
+        count.state += 1;
+        tokio::time::sleep(Duration::from_millis(options.sleep_ms)).await;
+        Ok::<_, Error>(count.state)
+    });
+    Ok(Json(json!({ "visits": count.await?, "pid": std::process::id() })))
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let database = leasehold_objects::connect_from_env().await?;
+    let shards = leasehold_shards::join_from_env().start(()).await?;
+    let store = database.start(&shards).await?;
+    let routes = Router::new().route("/{name}", get(visit)).with_state(store.objects("visits")?);
+    let listener = tokio::net::TcpListener::bind((std::env::var("HOST")?, std::env::var("PORT")?.parse()?)).await?;
+    tokio::spawn(axum::serve(listener, routes.layer(store.layer()).layer(shards.layer())).into_future());
+    Ok(shards.run_until(terminate.recv()).await?)
+}

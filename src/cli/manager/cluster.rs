@@ -1,0 +1,117 @@
+//! U2: finds the managers and the tokens of a cluster of units from its database and its name. Also `shard-manager tokens`.
+
+use crate::certificates::random_token;
+use crate::cli::{Exit, Failure, show};
+use crate::up::secret::{self, Local, Secret};
+use crate::up::{Options, address};
+use leasehold_model::{Address, ClusterName};
+use leasehold_persistence::election::FoundCluster;
+use std::collections::BTreeMap;
+
+/// Which cluster, as `up` was told.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct ClusterArgs {
+    /// The database that `up` was given, which has the managers and the tokens [default with --name: DATABASE_URL]
+    #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
+    store: Option<String>,
+    /// The name that `up` was given [default: that of the database's only cluster]
+    #[arg(id = "cluster_name", long = "name", value_name = "NAME", env = "LEASEHOLD_NAME")]
+    name: Option<ClusterName>,
+}
+
+/// What is known of a cluster. By default, nothing.
+#[derive(Default)]
+pub(super) struct Cluster {
+    pub store: Option<String>,
+    pub name: Option<ClusterName>,
+    pub managers: Vec<Address>,
+    pub secret: Option<Secret>,
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn default_name() -> ClusterName {
+    ClusterName::new("leasehold").expect("it is a valid name")
+}
+
+impl ClusterArgs {
+    fn store(&self) -> Option<String> {
+        // Without a name, `DATABASE_URL` may be that of any program.
+        self.store.clone().filter(|url| !url.is_empty()).or_else(|| self.name.as_ref().and(variable("DATABASE_URL")))
+    }
+
+    /// Asks the database, unless that is SQLite. While it is away, the variables of a unit with `--peers` will do.
+    pub(super) async fn find(self) -> Result<Cluster, Failure> {
+        let known = Cluster { store: self.store(), name: self.name.clone(), ..Cluster::default() };
+        let Some(store) = known.store.as_ref().filter(|url| !url.starts_with("sqlite:")) else { return Ok(known) };
+        let name = self.name.clone().unwrap_or_else(default_name);
+        let clusters = match secret::values(store, &name)?.find_clusters(secret::VALUE).await {
+            Ok(clusters) => clusters,
+            Err(error) => return of_unit(&name, known)?.ok_or_else(|| secret::store_failure(error)),
+        };
+        let Some(FoundCluster { name, value, managers }) = self.choose(clusters)? else { return Ok(known) };
+        Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), ..known })
+    }
+
+    /// `None` if no unit uses the database, which then has only objects.
+    fn choose(&self, mut clusters: Vec<FoundCluster>) -> Result<Option<FoundCluster>, Failure> {
+        let is_meant =
+            |it: &FoundCluster| self.name.as_ref().map_or(clusters.len() == 1, |name| name.as_str() == it.name);
+        if let Some(at) = clusters.iter().position(is_meant) {
+            return Ok(Some(clusters.swap_remove(at)));
+        }
+        if clusters.iter().all(|it| it.value.is_none()) {
+            return Ok(None);
+        }
+        let names = Vec::from_iter(clusters.iter().map(|it| it.name.as_str())).join(", ");
+        Err(Failure::new(Exit::Usage, format!("--name: expected one of the clusters in this database: {names}")))
+    }
+}
+
+/// The managers and the secret as a unit with `--peers` has them, if this process has its variables.
+fn of_unit(name: &ClusterName, known: Cluster) -> Result<Option<Cluster>, Failure> {
+    let port = variable("LEASEHOLD_CLUSTER_PORT").and_then(|port| port.parse().ok()).unwrap_or(Options::CLUSTER_PORT);
+    let peers = Vec::from_iter(variable("LEASEHOLD_PEERS").unwrap_or_default().split(',').map(str::to_owned));
+    let managers = address::peers(&peers, port)?;
+    let folder = variable("LEASEHOLD_STATE_DIR").map(Into::into);
+    let secret = Local::find(!managers.is_empty() || folder.is_some(), folder, name)?.read()?;
+    Ok(secret.map(|secret| Cluster { name: Some(name.clone()), managers, secret: Some(secret), ..known }))
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TokensArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Make a new secret. Running units change to its tokens within 30 seconds
+    #[arg(long)]
+    replace: bool,
+    /// For programs
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) async fn tokens(TokensArgs { cluster, replace, json }: TokensArgs) -> Result<Exit, Failure> {
+    let (store, name, mut secret) = match cluster.find().await? {
+        Cluster { store: Some(store), name: Some(name), secret: Some(secret), .. } => (store, name, secret),
+        Cluster { store: None, .. } => {
+            return Err(Failure::new(Exit::Usage, "give the --store and the --name of `up`"));
+        }
+        Cluster { .. } => {
+            return Err(Failure::new(Exit::Failed, "--store: no `shard-manager up` has used this database"));
+        }
+    };
+    if replace {
+        let (values, new) = (secret::values(&store, &name)?, random_token());
+        let unknown = |error| secret::store_failure(error).about("the secret may have been replaced; print it to see");
+        if !values.swap(secret::VALUE, Some(&secret.0), &new).await.map_err(unknown)? {
+            return Err(Failure::new(Exit::TryAgain, "somebody else has just replaced the secret"));
+        }
+        secret = Secret(new);
+    }
+    let mut all = BTreeMap::from(secret::TOKENS.map(|(_, token)| (token, secret.token(&name, token))));
+    all.insert("secret", secret.0);
+    let lines = || Vec::from_iter(all.iter().map(|(name, value)| format!("{name:<7}{value}"))).join("\n");
+    show(&all, json, lines).map(|()| Exit::Fine)
+}

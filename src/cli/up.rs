@@ -1,0 +1,79 @@
+//! `shard-manager up`: runs a unit until it is told to stop.
+
+use super::config::{ConfigOptions, show_values};
+use super::{Exit, Failure, LogOptions, Signals, init_logging};
+use crate::unit::StopTimes;
+use crate::up::{Options, Plan, Unit};
+use leasehold_config::{ShownValue, show_duration};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct UpArgs {
+    #[command(flatten)]
+    options: Options,
+    /// Print the effective settings, and start nothing
+    #[arg(long)]
+    show: bool,
+    /// With --show: for programs
+    #[arg(long, requires = "show")]
+    json: bool,
+}
+
+pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failure> {
+    // Process 1 gets no signal that it does not listen for.
+    let mut signals = Signals::for_server()?;
+    let folder = tempfile::Builder::new().prefix("leasehold-up-").tempdir().map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}; set TMPDIR to a writable one"))
+    })?;
+    let plan = Plan::make(args.options, config.sources(Vec::new()), folder.path()).await?;
+    let warnings = BTreeSet::from_iter(plan.manager.warnings.iter().chain(&plan.gateway.warnings));
+    if args.show {
+        return show_values(&shown(&plan), warnings, args.json).map(|()| Exit::Fine);
+    }
+    init_logging(log, plan.manager.config.log)?;
+    warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
+    let within = plan.times.end;
+    let unit = tokio::select! {
+        unit = Unit::start(plan, folder) => unit?,
+        signal = signals.recv() => {
+            tracing::info!(%signal, "stopped before it had started");
+            return Ok(Exit::Fine);
+        }
+    };
+    tokio::select! {
+        signal = signals.recv() => tracing::info!(%signal, ?within, "stopping; a later Ctrl-C stops at once"),
+        failure = unit.ended() => {
+            signals.unless_forced(unit.stop(false)).await?;
+            return Err(failure);
+        }
+    }
+    signals.unless_forced(unit.stop(true)).await.map(|()| Exit::Fine)
+}
+
+/// The manager's keys, the gateway's others, and what only a unit has.
+fn shown(plan: &Plan) -> Vec<ShownValue> {
+    let mut shown = plan.manager.render_show();
+    let known = BTreeSet::from_iter(shown.iter().map(|it| it.key.clone()));
+    shown.extend(plan.gateway.render_show().into_iter().filter(|it| !known.contains(&it.key)));
+    let StopTimes { drain, grace, notice, kill, cut, .. } = plan.times;
+    let time = |key, time, note| (key, show_duration(time), "a share of --stop-within", note);
+    let own = [
+        ("up.public", plan.gateway.config.listen.http.to_string(), "--port", "the port for the load balancer"),
+        ("up.address", plan.place.host.clone(), "--address, or found", "where other units reach this one"),
+        ("up.application", plan.application_port().0.to_string(), "--cluster-port + 2", "its HOST and PORT"),
+        ("up.manager", plan.place.runs_manager().to_string(), "--peers", "whether this unit runs a manager"),
+        time("up.stop_drain", drain, "how long the application serves on while its shards move"),
+        time("up.grace", grace, "how long a hand-over waits for calls and flushes"),
+        time("up.notice", notice, "how long the load balancer has to notice a stop"),
+        time("up.kill", kill, "when the application gets SIGKILL"),
+        time("up.cut", cut, "when requests are cut, and the manager resigns at the latest"),
+    ];
+    shown.extend(own.map(|(key, value, source, note)| ShownValue {
+        key: key.to_owned(),
+        value,
+        source: source.to_owned(),
+        derived: true,
+        note: note.to_owned(),
+    }));
+    shown
+}

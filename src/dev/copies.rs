@@ -1,0 +1,87 @@
+//! U8: the user's application under `dev`.
+
+use super::Setup;
+use crate::cli::{Exit, Failure};
+use crate::serve::bind;
+use crate::unit::{Application, Children, Launch, Status, StopTimes};
+use leasehold_actors::manager::ManagerHandle;
+use leasehold_model::unit::JoinOptions;
+use leasehold_model::{Address, ExecutorName};
+use leasehold_rpc::channel::Dialer;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// Well within the shortest lease.
+const VOUCH_EVERY: Duration = Duration::from_millis(250);
+
+/// The application to run.
+pub(crate) struct Program {
+    pub command: Vec<OsString>,
+    pub copies: usize,
+    /// The database of its objects.
+    pub store: String,
+}
+
+/// One of its processes.
+pub(super) struct Copy {
+    pub application: Application,
+    _folder: TempDir,
+}
+
+/// Starts each copy on a free port.
+pub(super) async fn start(
+    setup: &Setup,
+    options: &JoinOptions,
+    manager: &ManagerHandle,
+    dialer: &Dialer,
+) -> Result<BTreeMap<ExecutorName, Copy>, Failure> {
+    let Some(Program { command, copies, .. }) = &setup.program else { return Ok(BTreeMap::new()) };
+    let (children, mut started) = (Children::watch()?, BTreeMap::new());
+    let ports = futures::future::try_join_all((0..*copies).map(|_| bind("the application", super::ANY_PORT))).await?;
+    for (number, listen) in (1..).zip(Vec::from_iter(ports.into_iter().map(|(_, port)| port))) {
+        let name = super::executor_name(number);
+        let launch = Launch {
+            command: command.clone(),
+            options: options.clone(),
+            port: Some((listen, Address::new(listen.to_string())?)),
+            debugged_as: Some(name.clone()),
+            times: StopTimes::within(StopTimes::DEFAULT),
+            dialer: dialer.clone(),
+            service: None,
+        };
+        let folder = tempfile::Builder::new().prefix("leasehold-copy-").tempdir();
+        let folder =
+            folder.map_err(|error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}")))?;
+        let application = Application::start(launch, folder.path(), &children)?;
+        tokio::spawn(vouch(application.status(), manager.clone()));
+        started.insert(name, Copy { application, _folder: folder });
+    }
+    Ok(started)
+}
+
+/// Keeps an executor's lease alive for as long as it is connected, so also while a debugger has stopped it.
+async fn vouch(status: watch::Receiver<Status>, manager: ManagerHandle) {
+    while status.has_changed().is_ok() {
+        let executor = status.borrow().report.as_ref().map(|report| report.member.executor);
+        futures::future::OptionFuture::from(executor.map(|executor| manager.vouch_for(executor))).await;
+        sleep(VOUCH_EVERY).await;
+    }
+}
+
+impl Copy {
+    /// Waits until it is ready. There is no deadline, since it may stand at a breakpoint, and the log says what is missing.
+    pub async fn ready(&self, name: &ExecutorName) -> Result<(), Failure> {
+        let mut status = self.application.status();
+        let ready =
+            status.wait_for(|it| it.last_exit.is_some() || it.not_ready().is_none()).await.map(|it| it.last_exit);
+        match ready {
+            Ok(None) => Ok(()),
+            Ok(Some(exit)) => Err(Failure::new(Exit::Failed, format!("{name} ended before it was ready, with {exit}"))),
+            Err(_) => self.application.ended().await,
+        }
+    }
+}

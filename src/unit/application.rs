@@ -1,0 +1,279 @@
+//! Keeps one application running (U4).
+
+use super::child::{Child, Children};
+use super::link::Link;
+use super::{ServiceCheck, StopTimes};
+use crate::cli::{Exit, Failure};
+use leasehold_model::backoff::doubled;
+use leasehold_model::message::Owner;
+use leasehold_model::unit::{self, ExecutorOptions, JoinOptions, Report};
+use leasehold_model::{Address, ExecutorName};
+use leasehold_rpc::channel::Dialer;
+use rustix::process::Signal;
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{SetOnce, watch};
+use tokio::time::{Instant, timeout};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// An application that has run this long is started again after the first pause.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
+const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
+const REPEAT_EVERY: Duration = Duration::from_secs(30);
+/// The variable by which the packages find their holder.
+const HOLDER_VARIABLE: &str = "LEASEHOLD_EXECUTOR";
+
+/// What to run, and what to tell it.
+pub(crate) struct Launch {
+    pub command: Vec<OsString>,
+    /// Without those of an executor.
+    pub options: JoinOptions,
+    /// Where it listens, and where others dial it. `None` for a worker.
+    pub port: Option<(SocketAddr, Address)>,
+    /// Under `dev`: its executor's name. Its lease then outlasts a breakpoint.
+    pub debugged_as: Option<ExecutorName>,
+    pub times: StopTimes,
+    /// Reaches its port.
+    pub dialer: Dialer,
+    pub service: Option<ServiceCheck>,
+}
+
+/// How an application is doing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    /// Whether a child runs that was not told to end.
+    pub is_running: bool,
+    /// How the last one ended by itself.
+    pub last_exit: Option<ExitStatus>,
+    /// Whether an executor is connected. One is from before it joins until it has left.
+    pub is_connected: bool,
+    /// What that executor has said last.
+    pub report: Option<Report>,
+    /// Why it is not admitted.
+    pub obstacle: Option<String>,
+}
+
+impl Status {
+    /// U4: it depends neither on the database nor on the leader, once the executor has settled.
+    pub(crate) fn not_ready(&self) -> Option<String> {
+        let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
+        Some(match (&self.report, &self.obstacle) {
+            _ if !self.is_running => format!("the application is not running{last_exit}"),
+            (None, _) if self.is_connected => {
+                "the application waits for a leader; check the database, and that units reach each other at --address"
+                    .to_owned()
+            }
+            (None, _) => format!(
+                "the application has not joined{last_exit}; it must reach the database, and call join() without managers"
+            ),
+            (Some(_), Some(obstacle)) => obstacle.clone(),
+            (Some(report), None) if report.settled => return None,
+            (Some(_), None) => {
+                "the application is taking its shards; if this lasts, see `shard-manager status`, and check that other \
+                 units reach this one at --address"
+                    .to_owned()
+            }
+        })
+    }
+
+    /// Its executor, while that can take a request without a key.
+    pub(crate) fn serving(&self) -> Option<Owner> {
+        let report = self.report.as_ref().filter(|report| self.is_running && report.ready && report.settled)?;
+        Some(report.member.clone())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    Run,
+    /// SIGKILL, and no restart until the next `Run`.
+    Kill,
+    Stop,
+}
+
+/// An application that is kept running. Dropping it begins its stop.
+pub(crate) struct Application {
+    status: watch::Receiver<Status>,
+    orders: watch::Sender<Order>,
+    ended: Arc<SetOnce<Result<(), Failure>>>,
+}
+
+impl Application {
+    /// Starts it, on the main thread. `folder` must be private and its own.
+    pub(crate) fn start(launch: Launch, folder: &Path, children: &Children) -> Result<Self, Failure> {
+        let (socket, (status, watched)) = (folder.join("unit.sock"), watch::channel(Status::default()));
+        let variables = variables(&launch, folder, &socket)?;
+        let Launch { command, times, dialer, service, port, .. } = launch;
+        let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
+        let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
+        let supervisor = Supervisor { command, variables, times, children: children.clone(), status, orders: ordered };
+        let (own, own_orders) = (Arc::clone(&ended), orders.clone());
+        tokio::task::spawn_local(async move { own.set(supervisor.run_beside(link, own_orders).await).ok() });
+        Ok(Self { status: watched, orders, ended })
+    }
+
+    pub(crate) fn status(&self) -> watch::Receiver<Status> {
+        self.status.clone()
+    }
+
+    /// Ends it as a crash would, and leaves it so.
+    pub(crate) fn kill(&self) {
+        self.orders.send_replace(Order::Kill);
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        *self.orders.borrow() == Order::Kill
+    }
+
+    /// Takes back [`Self::kill`].
+    pub(crate) fn start_again(&self) {
+        self.orders.send_replace(Order::Run);
+    }
+
+    /// Resolves when it has stopped for good, with the cause unless that was [`Self::stop`].
+    pub(crate) async fn ended(&self) -> Result<(), Failure> {
+        self.ended.wait().await.clone()
+    }
+
+    /// Sends SIGTERM, and waits until its processes have ended and its executor has left, or they have been killed.
+    pub(crate) async fn stop(&self) {
+        self.orders.send_replace(Order::Stop);
+        self.ended.wait().await;
+    }
+}
+
+impl Drop for Application {
+    fn drop(&mut self) {
+        self.orders.send_replace(Order::Stop);
+    }
+}
+
+/// U1: all that `join()` and a server need.
+fn variables(launch: &Launch, folder: &Path, socket: &Path) -> Result<Vec<(&'static str, OsString)>, Failure> {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let executor = launch.port.as_ref().map(|(_, address)| ExecutorOptions {
+        address: address.to_string(),
+        name: launch.debugged_as.as_ref().map(ToString::to_string),
+        identity_file: folder.join("identity"),
+        grace_ms: millis(launch.times.grace),
+        stop_drain_ms: millis(launch.times.drain),
+        unit: socket.to_owned(),
+        debugging: launch.debugged_as.is_some(),
+    });
+    let mut variables = worker_variables(&JoinOptions { executor, ..launch.options.clone() })?;
+    if let Some((listen, _)) = launch.port {
+        variables.extend([("HOST", listen.ip().to_string().into()), ("PORT", listen.port().to_string().into())]);
+    }
+    Ok(variables)
+}
+
+/// The variables of any process that reaches the cluster with `options`. Its holder is of this release.
+pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static str, OsString)>, Failure> {
+    let options = serde_json::to_string(options)
+        .map_err(|error| Failure::new(Exit::BadConfiguration, format!("{}: {error}", unit::VARIABLE)))?;
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("shard-executor"));
+    let holder = beside.filter(|holder| holder.is_file() && std::env::var_os(HOLDER_VARIABLE).is_none());
+    Ok([(unit::VARIABLE, options.into())].into_iter().chain(holder.map(|it| (HOLDER_VARIABLE, it.into()))).collect())
+}
+
+struct Supervisor {
+    command: Vec<OsString>,
+    variables: Vec<(&'static str, OsString)>,
+    times: StopTimes,
+    children: Children,
+    status: watch::Sender<Status>,
+    orders: watch::Receiver<Order>,
+}
+
+impl Supervisor {
+    /// A worker has no `link`.
+    async fn run_beside(self, link: Option<Link>, orders: watch::Sender<Order>) -> Result<(), Failure> {
+        let Some(link) = link else { return self.run().await };
+        let (refusal, status) = (SetOnce::new(), self.status.subscribe());
+        let refuse = |failure| {
+            refusal.set(failure).ok();
+            orders.send_replace(Order::Stop);
+        };
+        tokio::select! {
+            end = self.run() => end.and(refusal.get().cloned().map_or(Ok(()), Err)),
+            never = link.serve(refuse) => match never {},
+            never = explain_waits(status) => match never {},
+        }
+    }
+
+    async fn run(mut self) -> Result<(), Failure> {
+        let mut failures = 0;
+        while self.order(|order| order != Order::Kill).await == Order::Run {
+            let began = Instant::now();
+            if self.run_once().await? {
+                failures = if began.elapsed() >= STABLE_AFTER { 0 } else { failures };
+                let pause = doubled(FIRST_PAUSE, failures, LONGEST_PAUSE);
+                failures = failures.saturating_add(1);
+                tracing::info!(?pause, "the application is started again");
+                timeout(pause, self.order(|order| order != Order::Run)).await.ok();
+            }
+        }
+        Ok(())
+    }
+
+    async fn order(&mut self, wanted: impl Fn(Order) -> bool) -> Order {
+        self.orders.wait_for(|order| wanted(*order)).await.map_or(Order::Stop, |order| *order)
+    }
+
+    /// Returns whether the child has ended by itself.
+    async fn run_once(&mut self) -> Result<bool, Failure> {
+        let child = self.children.spawn(&self.command, &self.variables);
+        let child =
+            child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
+        let pid = child.pid.as_raw_pid();
+        tracing::info!(pid, "the application is started");
+        self.status.send_modify(|status| status.is_running = true);
+        let (signal, exit) = tokio::select! {
+            exit = child.exited() => (Signal::TERM, Some(exit)),
+            order = self.order(|order| order != Order::Run) => {
+                (if order == Order::Kill { Signal::KILL } else { Signal::TERM }, None)
+            }
+        };
+        self.status.send_modify(|status| (status.is_running, status.last_exit) = (false, exit));
+        exit.inspect(|exit| tracing::error!(pid, %exit, "the application has ended"));
+        self.end(&child, signal).await;
+        Ok(exit.is_some())
+    }
+
+    /// The holder of a Python or Node.js application is in no group of ours, and hands the shards over after a crash.
+    async fn end(&self, child: &Child, signal: Signal) {
+        child.signal_group(signal);
+        let mut status = self.status.subscribe();
+        let left = async {
+            child.gone().await;
+            status.wait_for(|status| !status.is_connected).await.ok();
+        };
+        if timeout(self.times.kill, left).await.is_err() {
+            tracing::warn!(
+                waited = ?self.times.kill,
+                "the application has not ended, and is killed; shorten its drain and grace, or raise --stop-within"
+            );
+            child.signal_group(Signal::KILL);
+        }
+    }
+}
+
+/// Logs when the application turns ready, and why it is not if that lasts.
+async fn explain_waits(mut status: watch::Receiver<Status>) -> Infallible {
+    loop {
+        let mut patience = EXPLAIN_AFTER;
+        while timeout(patience, status.wait_for(|status| status.not_ready().is_none())).await.is_err() {
+            status.borrow().not_ready().inspect(|why| tracing::warn!("not ready: {why}"));
+            patience = REPEAT_EVERY;
+        }
+        tracing::info!("the application is ready");
+        status.wait_for(|status| status.is_running && status.not_ready().is_some()).await.ok();
+    }
+}

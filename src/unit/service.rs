@@ -1,0 +1,144 @@
+//! U7: keeps another service out of a cluster, since any executor can get any shard.
+
+use leasehold_model::ClusterName;
+use leasehold_model::unit::Service;
+use leasehold_persistence::cluster::Error;
+use leasehold_persistence::election::ClusterValues;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The name of [`Known`] among the cluster's values.
+const VALUE: &str = "service";
+/// How many kinds a message lists.
+const MAX_SHOWN: usize = 8;
+
+/// What the applications of a cluster have said of themselves, all together.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Known {
+    names: BTreeSet<String>,
+    programs: BTreeSet<String>,
+    kinds: BTreeSet<String>,
+}
+
+/// Whether an application belongs to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Same,
+    /// Only its program's name says so, and it may yet declare kinds that say otherwise.
+    SameProgram,
+    Other(String),
+}
+
+impl Known {
+    fn with(mut self, service: &Service) -> Self {
+        self.names.extend(service.name.clone());
+        self.programs.extend(service.program.clone());
+        self.kinds.extend(service.kinds.iter().cloned());
+        self
+    }
+
+    fn judge(&self, service: &Service, cluster: &ClusterName) -> Verdict {
+        let is_same = match &service.name {
+            Some(name) if !self.names.is_empty() => self.names.contains(name),
+            _ if !service.kinds.is_empty() => !self.kinds.is_disjoint(&service.kinds),
+            _ => self.names.is_empty() && service.program.as_ref().is_some_and(|it| self.programs.contains(it)),
+        };
+        let is_named = service.name.is_some() && !self.names.is_empty();
+        match is_same {
+            true if is_named || !service.kinds.is_empty() || self.kinds.is_empty() => Verdict::Same,
+            true => Verdict::SameProgram,
+            false => Verdict::Other(format!(
+                "--name {cluster} is in use by another service ({}), and this application is ({}). Give it a --name of its \
+                 own. If it is meant to replace that service, start it with --allow-service-change",
+                self.describe(),
+                Self::default().with(service).describe(),
+            )),
+        }
+    }
+
+    fn describe(&self) -> String {
+        let part = |(label, all): (&str, &BTreeSet<String>)| {
+            let shown = Vec::from_iter(all.iter().take(MAX_SHOWN).map(String::as_str)).join(", ");
+            let more = if all.len() > MAX_SHOWN { " and more" } else { "" };
+            (!all.is_empty()).then(|| format!("{label}: {shown}{more}"))
+        };
+        let parts = [("service", &self.names), ("kinds", &self.kinds), ("program", &self.programs)];
+        Vec::from_iter(parts.into_iter().filter_map(part)).join("; ")
+    }
+}
+
+/// Compares an application with what the database knows under its cluster's name.
+pub(crate) struct ServiceCheck {
+    pub values: Arc<ClusterValues>,
+    pub cluster: ClusterName,
+    /// `--allow-service-change`.
+    pub allows_change: bool,
+}
+
+impl ServiceCheck {
+    async fn read(&self) -> Result<Option<(Known, String)>, Error> {
+        let Some(text) = self.values.read(VALUE).await? else { return Ok(None) };
+        let place = || format!("table cluster_values, cluster {}, name {VALUE}", self.cluster);
+        let known = serde_json::from_str(&text).map_err(|why| Error::Corrupt { place: place(), what: why.to_string() });
+        Ok(Some((known?, text)))
+    }
+
+    /// Stores `known` in place of `stored`. Returns whether nobody else was first.
+    async fn swap(&self, stored: Option<&str>, known: &Known) -> Result<bool, Error> {
+        self.values.swap(VALUE, stored, &serde_json::to_string(known).expect("it has only strings")).await
+    }
+
+    /// The first application of a cluster says what its service is.
+    pub(super) async fn judge(&self, service: &Service) -> Result<Verdict, Error> {
+        if self.allows_change || self.swap(None, &Known::default().with(service)).await? {
+            return Ok(Verdict::Same);
+        }
+        let vanished = || Error::Unavailable("the record of the cluster's service has just been removed".to_owned());
+        Ok(self.read().await?.ok_or_else(vanished)?.0.judge(service, &self.cluster))
+    }
+
+    /// Adds what an admitted application says of itself.
+    pub(super) async fn record(&self, service: &Service) -> Result<(), Error> {
+        let (before, stored) = self.read().await?.unzip();
+        let after = before.clone().unwrap_or_default().with(service);
+        let is_recorded = before.as_ref() == Some(&after) || self.swap(stored.as_deref(), &after).await?;
+        is_recorded.then_some(()).ok_or_else(|| Error::Unavailable("another unit has changed the record".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(name: Option<&str>, program: &str, kinds: &[&str]) -> Service {
+        let kinds = kinds.iter().map(ToString::to_string).collect();
+        Service { name: name.map(str::to_owned), program: Some(program.to_owned()), kinds }
+    }
+
+    #[test]
+    fn u7_a_service_is_known_by_its_name_or_else_by_a_shared_kind_or_else_by_its_program() {
+        let (named, shop) = (service(Some("shop"), "main.py", &["cart"]), service(None, "main.py", &["cart", "order"]));
+        let plain = service(None, "visits", &[]);
+        for (first, next, expected) in [
+            (&named, service(Some("shop"), "other.py", &["room"]), "same"),
+            (&named, service(Some("chat"), "main.py", &["cart"]), "other"),
+            (&named, service(None, "app.mjs", &["cart"]), "same"),
+            (&named, service(None, "main.py", &[]), "other"),
+            (&shop, service(Some("shop"), "app.py", &["order", "coupon"]), "same"),
+            (&shop, service(None, "main.py", &["room"]), "other"),
+            (&shop, service(None, "main.py", &[]), "same program"),
+            (&shop, service(None, "chat.py", &[]), "other"),
+            (&plain, service(None, "visits", &[]), "same"),
+            (&plain, service(None, "visits", &["room"]), "other"),
+        ] {
+            let found = match Known::default().with(first).judge(&next, &ClusterName::new("a").unwrap()) {
+                Verdict::Same => "same",
+                Verdict::SameProgram => "same program",
+                Verdict::Other(_) => "other",
+            };
+            assert_eq!(found, expected, "{first:?}, then {next:?}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The configuration of a manager and a gateway that run in one process, and what their application is told of it.
+
+use crate::cli::Failure;
+use leasehold_config::{Configuration, GatewayConfig, Key, Loaded, ManagerConfig, Part, Sources};
+use leasehold_model::Address;
+use leasehold_model::forwarding::Scheme;
+use leasehold_model::unit::JoinOptions;
+
+/// U2: the gateway of an application forwards everything, and only the operator says where a key is.
+pub(crate) const GATEWAY_DEFAULTS: [(&str, &str); 3] =
+    [("route.forward", "http"), ("route.trust_key_header", "false"), ("route.keyless", "any")];
+
+/// What one command has decided, and the user's sources, which override that.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    /// `up` or `dev`.
+    pub command: &'static str,
+    pub defaults: Vec<(&'static str, String)>,
+    /// The keys of all its parts.
+    pub keys: Vec<&'static [&'static Key]>,
+    pub sources: Sources,
+}
+
+impl Settings {
+    pub(crate) fn new(command: &'static str, sources: Sources) -> Self {
+        Self { command, defaults: Vec::new(), keys: vec![ManagerConfig::keys(), GatewayConfig::keys()], sources }
+    }
+
+    pub(crate) fn set_defaults<T: ToString>(&mut self, defaults: impl IntoIterator<Item = (&'static str, T)>) {
+        self.defaults.extend(defaults.into_iter().map(|(key, value)| (key, value.to_string())));
+    }
+
+    /// Loads one part. The user's values for the keys in `fixed` are meant for another.
+    pub(crate) fn load<T: Configuration>(&self, fixed: &[(&'static str, String)]) -> Result<Loaded<T>, Failure> {
+        Ok(Part { command: self.command, defaults: &self.defaults, fixed, keys: &self.keys }.load(&self.sources)?)
+    }
+}
+
+/// The options of a worker that reaches the cluster as `gateway` does.
+pub(crate) fn join_options(gateway: &Loaded<GatewayConfig>, cluster: &str, store: &str) -> JoinOptions {
+    let security = gateway.security.clone();
+    // The application may change its folder.
+    let absolute = |file: Option<_>| file.map(|file| std::path::absolute(&file).unwrap_or(file));
+    JoinOptions {
+        managers: Vec::from_iter(gateway.config.route.managers.iter().map(Address::as_str)).join(","),
+        cluster: cluster.to_owned(),
+        store: store.to_owned(),
+        join_token_file: absolute(security.join_token_file),
+        tls_ca_file: absolute(security.ca_file),
+        tls_cert_file: absolute(security.cert_file),
+        tls_key_file: absolute(security.key_file),
+        tls_server_name: security.server_name,
+        calls_over_https: gateway.forwarding.scheme == Some(Scheme::Https),
+        executor: None,
+    }
+}

@@ -1,0 +1,202 @@
+//! `shard-manager up`: one unit of a service, which is a manager, a gateway, and the application as their child.
+//!
+//! Each unit dials only its own manager, which redirects it to the leader. With `--peers` it dials those.
+
+pub(crate) mod address;
+pub(crate) mod secret;
+mod settings;
+
+pub(crate) use settings::{Options, Plan};
+
+use crate::cli::{Exit, Failure};
+use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
+use crate::serve::replica::ReplicaProcess;
+use crate::serve::{bind, load_security};
+use crate::unit::{Application, Children, Launch, ServiceCheck, StopTimes, join_options};
+use futures::future::OptionFuture;
+use leasehold_model::security::SecuritySettings;
+use leasehold_model::status::{Detail, ExecutorStatus};
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::managers::Managers;
+use secret::Keeper;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// U6: what `status` says of a cluster without `--peers`.
+const NO_PEERS: &str = "every unit is a manager, since --peers is not set: shards go out of service within a lease when \
+    the database is away, each unit's manager keeps database sessions, and an asynchronous failover of the database can \
+    give a shard two owners; see docs/run/deployment.md";
+/// How often a stopping manager asks whether an executor still needs it.
+const LEAVING_POLL: Duration = Duration::from_millis(250);
+/// How long it stays for that while no leader answers.
+const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A unit that runs.
+pub(crate) struct Unit {
+    plan: Plan,
+    manager: Option<ReplicaProcess>,
+    gateway: Option<GatewayProcess>,
+    application: Option<Application>,
+    managers: Managers,
+    is_stopping: Arc<AtomicBool>,
+    _keeping: JoinSet<()>,
+    _folder: TempDir,
+}
+
+impl Unit {
+    /// Starts every part, on the main thread. `folder` is that of the plan.
+    pub(crate) async fn start(plan: Plan, folder: TempDir) -> Result<Self, Failure> {
+        let children = Children::watch()?;
+        if let Some(listed) = &plan.place.listed {
+            address::wait_until_free(listed).await;
+        }
+        plan.check_ports().await?;
+        let keeper =
+            Keeper::start(Arc::clone(&plan.values), &plan.manager.config.cluster, plan.secret.clone(), folder.path());
+        let mut keeping = JoinSet::new();
+        keeping.spawn(keeper.await?.keep());
+        let (security, gateway_security) =
+            (load_security(&plan.manager.security)?, load_security(&plan.gateway.security)?);
+        let managers = Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
+        let (manager, gateway, application, is_stopping) = Default::default();
+        let managers = managers.deadline(LEADER_PATIENCE);
+        let mut unit =
+            Self { plan, manager, gateway, application, managers, is_stopping, _keeping: keeping, _folder: folder };
+        let started = async {
+            let plan = &unit.plan;
+            if plan.place.runs_manager() {
+                let notes = Vec::from_iter(plan.manager.witnesses.is_none().then(|| NO_PEERS.to_owned()));
+                unit.manager = Some(ReplicaProcess::launch_with_notes(&plan.manager, &security, &notes).await?);
+            }
+            let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
+            let launch = plan.launch(dialer).map(|launch| Application::start(launch, unit._folder.path(), &children));
+            unit.application = launch.transpose()?;
+            if !plan.options.worker {
+                let public = Some(unit.public()?);
+                unit.gateway = Some(GatewayProcess::launch_for(public, &unit.plan.gateway, &gateway_security).await?);
+            }
+            Ok(())
+        };
+        if let Err(failure) = started.await {
+            unit.stop(false).await;
+            return Err(failure);
+        }
+        let (public, address) = (unit.gateway.as_ref().map(|it| it.http.to_string()), &unit.plan.place.host);
+        tracing::info!(name = %unit.plan.manager.config.cluster, public, address, manager = unit.manager.is_some(), "the unit runs");
+        Ok(unit)
+    }
+
+    /// U2: the public port asks for none of our tokens, and speaks plain HTTP to the load balancer.
+    fn public(&self) -> Result<Public, Failure> {
+        let mut security = SecuritySettings::default();
+        let caller_tokens = self.plan.gateway.security.caller_token_file.clone();
+        security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
+        let (is_stopping, status) = (Arc::clone(&self.is_stopping), self.application.as_ref().map(Application::status));
+        let own = status.clone();
+        Ok(Public {
+            security: load_security(&security)?,
+            health_path: self.plan.options.health_path.clone(),
+            not_ready: Arc::new(move || {
+                let stopping = is_stopping.load(Ordering::Acquire).then(|| "stopping".to_owned());
+                stopping.or_else(|| status.as_ref()?.borrow().not_ready())
+            }),
+            executor: Arc::new(move || own.as_ref()?.borrow().serving()),
+        })
+    }
+
+    /// Why the unit cannot go on, once that is so.
+    pub(crate) async fn ended(&self) -> Failure {
+        let manager = self.manager.as_ref().map(|manager| manager.ended(&self.plan.manager.config));
+        let gateway = self.gateway.as_ref().map(async |gateway| {
+            tokio::select! {
+                why = gateway.ended() => Failure::new(Exit::Failed, why),
+                failure = gateway.rejected() => failure,
+            }
+        });
+        tokio::select! {
+            Some(end) = OptionFuture::from(manager) => {
+                end.err().unwrap_or_else(|| Failure::new(Exit::Failed, "the manager has stopped"))
+            }
+            Some(failure) = OptionFuture::from(gateway) => failure,
+            Some(Err(failure)) = OptionFuture::from(self.application.as_ref().map(Application::ended)) => failure,
+            else => std::future::pending().await,
+        }
+    }
+
+    /// U5: readiness goes first, then the application, the gateway and the manager. `gives_notice` keeps the gateway open
+    /// until a load balancer has noticed.
+    pub(crate) async fn stop(self, gives_notice: bool) {
+        let (began, StopTimes { notice, cut, end, .. }) = (Instant::now(), self.plan.times);
+        self.is_stopping.store(true, Ordering::Release);
+        OptionFuture::from(self.application.as_ref().map(Application::stop)).await;
+        if gives_notice {
+            sleep_until(began + notice).await;
+        }
+        if timeout_at(began + cut, OptionFuture::from(self.gateway.map(GatewayProcess::stop))).await.is_err() {
+            tracing::warn!("requests have outlasted --stop-within; their connections are cut");
+        }
+        let Some(manager) = self.manager else { return };
+        if gives_notice && timeout_at(began + cut, others_have_left(&self.managers)).await.is_err() {
+            tracing::warn!("other executors are still handing shards over, but --stop-within is nearly over");
+        }
+        if timeout_at(began + end - (end - cut) / 5, manager.stop()).await.is_err() {
+            tracing::warn!("the manager has not resigned within --stop-within; a standby takes over after its lease");
+        }
+    }
+}
+
+/// Waits while an executor hands shards over, for which it needs a leader, and with witnesses most of them.
+async fn others_have_left(managers: &Managers) {
+    let is_leaving = |it: &ExecutorStatus| it.draining && it.lease_remaining_ms > 0 && it.owned + it.releasing > 0;
+    // The second look in a row gives the last executor the time to deregister.
+    let (mut calm_looks, mut answered) = (0, Instant::now());
+    while calm_looks < 2 && answered.elapsed() < LEADER_PATIENCE {
+        sleep(LEAVING_POLL).await;
+        match managers.status(Detail::Brief).await {
+            Ok(status) => {
+                calm_looks = if status.executors.iter().any(is_leaving) { 0 } else { calm_looks + 1 };
+                answered = Instant::now();
+            }
+            Err(error) => tracing::debug!(%error, "no leader says whether executors are leaving"),
+        }
+    }
+}
+
+impl Plan {
+    fn launch(&self, dialer: Dialer) -> Option<Launch> {
+        let (options, cluster) = (&self.options, &self.manager.config.cluster);
+        let (values, allows_change) = (Arc::clone(&self.values), options.allow_service_change);
+        (!options.command.is_empty()).then(|| Launch {
+            command: options.command.clone(),
+            options: join_options(&self.gateway, cluster.as_str(), &self.store),
+            port: (!options.worker).then(|| self.application_port()),
+            debugged_as: None,
+            times: self.times,
+            dialer,
+            service: Some(ServiceCheck { values, cluster: cluster.clone(), allows_change }),
+        })
+    }
+
+    /// Names the flag to change, before anything has started.
+    async fn check_ports(&self) -> Result<(), Failure> {
+        let (manager, has_application) = (&self.manager.config.listen, !self.options.command.is_empty());
+        let mut ports = Vec::new();
+        if !self.options.worker {
+            ports.push(("set --port or PORT", self.gateway.config.listen.http));
+            ports.extend(has_application.then(|| ("set --cluster-port", self.application_port().0)));
+        }
+        if self.place.runs_manager() {
+            ports.extend([("set --cluster-port", manager.grpc), ("set --cluster-port", manager.http)]);
+        }
+        let mut bound = Vec::new();
+        for (advice, port) in ports {
+            bound.push(bind(advice, port).await?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! The options of `up`, and the configuration that they come to (U1, U2).
+
+use super::address::{self, Place};
+use super::secret::{self, Local};
+use crate::cli::{Exit, Failure, key_source, number};
+use crate::unit::{GATEWAY_DEFAULTS, Settings, StopTimes, find_program};
+use clap::builder::BoolishValueParser;
+use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration};
+use leasehold_model::Address;
+use leasehold_persistence::election::ClusterValues;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// U2: what the manual recommends, beyond [`GATEWAY_DEFAULTS`].
+const RECOMMENDED: [(&str, &str); 6] = [
+    ("lease.profile", "lan"),
+    ("store.request_timeout", "2s"),
+    ("leadership.standbys", "true"),
+    ("leadership.leader_lease_ttl", "5s"),
+    ("leadership.standby_grpc", "redirect"),
+    ("route.check_hosts", "true"),
+];
+/// With witnesses: the default `ttl` of Patroni.
+const DEMOTION_TIME: &str = "30s";
+
+/// The private ports, as offsets from `--cluster-port`.
+const MANAGER_GRPC: u16 = 0;
+const MANAGER_HTTP: u16 = 1;
+const APPLICATION: u16 = 2;
+const GATEWAY_API: u16 = 3;
+
+/// What to run, and where.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Options {
+    /// The service's name. Each service on one database needs its own [default: leasehold]
+    #[arg(long, env = "LEASEHOLD_NAME")]
+    name: Option<String>,
+    /// PostgreSQL, as postgres://USER@HOST/DATABASE [default: DATABASE_URL]
+    #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
+    store: Option<String>,
+    /// The public port, for the load balancer
+    #[arg(long, env = "PORT", default_value_t = 8080, value_parser = number::<u16>(0, u16::MAX))]
+    port: u16,
+    /// Where a request has its key, such as path:/rooms/{key} (may be repeated)
+    #[arg(long, value_name = "SOURCE", env = "LEASEHOLD_KEY", value_delimiter = ',', value_parser = key_source)]
+    key: Vec<String>,
+    /// The name or IP address at which other units reach this one [default: the interface that leads to the database]
+    #[arg(long, value_name = "HOST", env = "LEASEHOLD_ADDRESS")]
+    address: Option<String>,
+    /// The first of four private ports
+    #[arg(long, value_name = "PORT", env = "LEASEHOLD_CLUSTER_PORT", default_value_t = Self::CLUSTER_PORT)]
+    #[arg(value_parser = number::<u16>(1, u16::MAX - GATEWAY_API))]
+    cluster_port: u16,
+    /// The 1, 3 or 5 units that are the managers and witnesses, by stable names [default: every unit is a manager]
+    #[arg(long, value_name = "HOST,...", env = "LEASEHOLD_PEERS", value_delimiter = ',')]
+    peers: Vec<String>,
+    /// With --peers: where the cluster's secret is kept, unless LEASEHOLD_SECRET has it [default: ~/.local/state/leasehold]
+    #[arg(long, value_name = "FOLDER", env = "LEASEHOLD_STATE_DIR")]
+    state_dir: Option<PathBuf>,
+    /// How long a stop may take. Let the platform wait longer before SIGKILL [default: 25s]
+    #[arg(long, value_name = "TIME", env = "LEASEHOLD_STOP_WITHIN", value_parser = stop_time)]
+    stop_within: Option<Duration>,
+    /// The path of the public port that says whether this unit is ready
+    #[arg(long, value_name = "PATH", env = "LEASEHOLD_HEALTH_PATH", default_value = "/readyz", value_parser = path)]
+    pub(super) health_path: String,
+    /// The command is a worker: it calls objects, holds no shards and has no port
+    #[arg(long, env = "LEASEHOLD_WORKER", value_parser = BoolishValueParser::new())]
+    pub(super) worker: bool,
+    /// Admit the application even if the name belongs to another service
+    #[arg(long, env = "LEASEHOLD_ALLOW_SERVICE_CHANGE", value_parser = BoolishValueParser::new())]
+    pub(super) allow_service_change: bool,
+    /// The application. Without one, the unit is only a manager and a gateway
+    #[arg(last = true)]
+    pub(super) command: Vec<OsString>,
+}
+
+fn stop_time(text: &str) -> Result<Duration, &'static str> {
+    let accepted = Duration::from_secs(5)..=Duration::from_secs(3600);
+    humantime::parse_duration(text).ok().filter(|time| accepted.contains(time)).ok_or("expected 5s to 1h")
+}
+
+fn path(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
+    is_plain.then(|| text.to_owned()).ok_or("expected a path such as /readyz")
+}
+
+impl Options {
+    /// The default of `--cluster-port`.
+    pub(crate) const CLUSTER_PORT: u16 = 7470;
+
+    fn store(&self) -> Result<String, Failure> {
+        let given = self.store.clone().filter(|url| !url.is_empty()).or_else(|| std::env::var("DATABASE_URL").ok());
+        let is_postgres = |url: &String| url.starts_with("postgres://") || url.starts_with("postgresql://");
+        given.map(|url| url.trim().to_owned()).filter(is_postgres).ok_or_else(|| {
+            let why = "--store (or LEASEHOLD_STORE, or DATABASE_URL): expected postgres://USER@HOST/DATABASE; \
+                       without PostgreSQL, there is `shard-manager dev -- COMMAND`";
+            Failure::new(Exit::Usage, why)
+        })
+    }
+
+    fn check_command(&self) -> Result<(), Failure> {
+        match self.command.first() {
+            Some(program) => find_program(program),
+            None if self.worker => Err(Failure::new(Exit::Usage, "--worker needs a command after --")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// All that is decided before a unit starts.
+pub(crate) struct Plan {
+    pub(super) options: Options,
+    pub(super) store: String,
+    pub(super) values: Arc<ClusterValues>,
+    pub(super) secret: Local,
+    pub place: Place,
+    pub times: StopTimes,
+    pub manager: Loaded<ManagerConfig>,
+    pub gateway: Loaded<GatewayConfig>,
+}
+
+impl Plan {
+    /// Opens no port and no session. `folder` is where the token files will be.
+    pub(crate) async fn make(options: Options, mut sources: Sources, folder: &Path) -> Result<Self, Failure> {
+        let (store, times) = (options.store()?, StopTimes::within(options.stop_within.unwrap_or(StopTimes::DEFAULT)));
+        options.check_command()?;
+        sources.overrides.extend(options.name.iter().map(|name| format!("cluster.name={name}")));
+        sources.overrides.extend((!options.key.is_empty()).then(|| format!("route.key={}", options.key.join(","))));
+        let mut settings = Settings::new("up", sources);
+        settings.set_defaults(RECOMMENDED.into_iter().chain(GATEWAY_DEFAULTS).chain([("store.url", &*store)]));
+        settings.set_defaults(
+            secret::TOKENS.map(|(key, name)| (key, secret::token_file(folder, name).display().to_string())),
+        );
+        settings.set_defaults([("route.stop_grace", show_duration(times.cut - times.notice))]);
+        // The address depends on the database, and only it on the name.
+        let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&[])?.config;
+        let (values, peers) =
+            (secret::values(&store, &cluster)?, address::peers(&options.peers, options.cluster_port)?);
+        let place =
+            Place::find(options.address.as_deref(), options.cluster_port, peers, &values.endpoints().await).await?;
+        if options.command.is_empty() && !place.runs_manager() {
+            let why = "this unit has no application, and is not in --peers; set --address to its entry there";
+            return Err(Failure::new(Exit::BadConfiguration, why));
+        }
+        settings.set_defaults(placed(&place, matches!(managers_store, StorageUrl::Postgres(_))));
+        let mut manager = settings.load::<ManagerConfig>(&[])?;
+        manager.warnings.retain(|_| place.runs_manager());
+        let (leadership, listen) = (manager.config.leadership.as_ref(), manager.config.listen.grpc);
+        let own = leadership.map(|it| it.reached_at(listen)).transpose()?.filter(|_| place.peers.is_empty());
+        settings.set_defaults([("route.managers", list(own.as_ref().map_or(&place.peers, std::slice::from_ref)))]);
+        let public = SocketAddr::new(address::everywhere(), options.port).to_string();
+        // Only agents are called by gRPC.
+        let fixed =
+            [("listen.http", public), ("listen.grpc", "127.0.0.1:0".to_owned()), ("cluster.name", cluster.to_string())];
+        let secret = Local::find(!place.peers.is_empty(), options.state_dir.clone(), &cluster)?;
+        Ok(Self {
+            gateway: settings.load(&fixed)?,
+            options,
+            store,
+            values: Arc::new(values),
+            secret,
+            place,
+            times,
+            manager,
+        })
+    }
+
+    /// Where the application listens, and where others dial it.
+    pub(crate) fn application_port(&self) -> (SocketAddr, Address) {
+        self.place.port(APPLICATION)
+    }
+}
+
+fn list(addresses: &[Address]) -> String {
+    Vec::from_iter(addresses.iter().map(Address::as_str)).join(",")
+}
+
+/// The settings that follow from where a unit is.
+fn placed(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, String)> {
+    let (grpc, address) = place.port(MANAGER_GRPC);
+    let mut settings = vec![
+        ("listen.grpc", grpc.to_string()),
+        ("listen.http", place.port(MANAGER_HTTP).0.to_string()),
+        ("listen.api", place.port(GATEWAY_API).0.to_string()),
+        ("leadership.address", place.listed.as_ref().unwrap_or(&address).to_string()),
+    ];
+    if !place.peers.is_empty() {
+        settings.push(("witness.managers", list(&place.peers)));
+        settings.extend(is_on_postgres.then(|| ("leadership.demotion_time", DEMOTION_TIME.to_owned())));
+    }
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn u2_the_settings_of_up_are_those_that_the_manual_recommends() {
+        let page = |path| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap();
+        let reference = page("docs/reference/up.md");
+        let section = reference.split_once("# Settings of `up`").unwrap().1;
+        let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
+        let cells = rows.skip(2).map(|row| Vec::from_iter(row.split('|').map(|cell| cell.trim().trim_matches('`'))));
+        let listed = BTreeMap::from_iter(cells.map(|cells| (cells[1], cells[2])));
+        assert_eq!(listed, BTreeMap::from_iter(RECOMMENDED.into_iter().chain(GATEWAY_DEFAULTS)));
+        assert!(reference.contains(&format!("| `leadership.demotion_time` | `{DEMOTION_TIME}` |")));
+        let guide = page("docs/run/separate-processes.md").replace('"', "");
+        for (key, value) in listed.into_iter().filter(|(key, _)| *key != "route.keyless") {
+            assert!(
+                guide.contains(&format!("\n{key} = {value}\n")),
+                "the guide for separate processes lacks {key} = {value}"
+            );
+        }
+    }
+}
