@@ -81,17 +81,12 @@ fn a_word_that_is_no_level_is_refused_and_not_taken_for_a_target() {
 }
 
 #[test]
-fn dev_refuses_settings_and_does_not_offer_them() {
+fn u8_dev_checks_its_settings_and_refuses_those_that_it_would_not_apply() {
     let place = Place::new();
-    for settings in
-        [["dev", "--set", "lease.profile=lan"], ["--set", "nonsense.key=1", "dev"], ["dev", "--config", "x"]]
-    {
-        refused(&place.manager(&settings), 64, &["dev", "--config", "--set", "shard-manager serve"]);
-    }
-    for (command, offered) in [("serve", true), ("dev", false)] {
-        let help = text(&place.manager(&[command, "--help"]).stdout);
-        assert_eq!((help.contains("--set"), help.contains("--config")), (offered, offered), "{help}");
-    }
+    refused(&place.manager(&["--set", "route.acess_log=true", "dev"]), 78, &["did you mean route.access_log?"]);
+    refused(&place.manager(&["dev", "--set", "admin.token_file=./x"]), 64, &["TLS or tokens", "dev --tls"]);
+    refused(&place.manager(&["dev", "kill", "executor-1", "--set", "log.level=info"]), 64, &["the dev that runs"]);
+    refused(&place.manager(&["dev", "--", "no-such-program"]), 64, &["no-such-program", "PATH"]);
     // A file that the environment names is for processes that serve.
     let mut kill = Command::new(manager_binary());
     kill.args(["dev", "kill", "executor-1"]).env("XDG_RUNTIME_DIR", place.path()).env("LEASEHOLD_CONFIG", "x");

@@ -153,6 +153,20 @@ fn a_standstill_never_takes_time_back() {
     }
 }
 
+#[test]
+fn u8_an_executor_that_is_vouched_for_keeps_its_lease_in_silence_and_is_reaped_one_lease_after_the_last_word() {
+    let mut w = at_work(&[1, 2]);
+    for _ in 0..12 {
+        w.step(Event::Vouch(executor(1)));
+        w.pass_time(LEASE / 4);
+    }
+    assert_eq!(w.registered(), [1]);
+    let renewal = w.renew(1);
+    assert_eq!(w.grant(renewal).ttl.as_duration(), LEASE);
+    w.pass_time(LEASE + SECOND);
+    assert_eq!(w.registered(), [0; 0]);
+}
+
 /// L1: whoever died meanwhile is reaped one lease after the wake, as after a take-over (R39), and not before.
 #[test]
 fn whoever_died_while_it_stood_still_is_reaped_one_lease_after_it_woke() {

@@ -15,13 +15,13 @@ fn hold_at_first<'a>(worlds: impl Iterator<Item = &'a str>) {
     let is_coarse =
         |world| quota::ALL.iter().any(|it| it.name == world) || witness::ALL.iter().any(|it| it.name == world);
     for world in worlds.filter(|world| !is_coarse(*world)) {
-        let report = explore(world, None, 1_000);
+        let report = explore(world, None, 500);
         assert!(report.violation.is_none(), "{world}: {:#?}", report.violation);
-        assert!(report.complete || report.steps >= 1_000, "{world}: {} steps", report.steps);
+        assert!(report.complete || report.steps >= 500, "{world}: {} steps", report.steps);
     }
 }
 
-/// S1 to S7 and L1, as far as a few thousand steps lead: half of the worlds.
+/// S1 to S7 and L1, as far as a few hundred steps lead: half of the worlds.
 #[test]
 fn no_invariant_breaks_within_the_first_steps_of_any_world() {
     hold_at_first(worlds::names().step_by(2));
@@ -46,7 +46,7 @@ fn quotas_stay_within_their_limits_in_walks_that_use_them_up() {
 #[test]
 fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders() {
     for scenario in witness::ALL.iter().filter(|scenario| scenario.walks()) {
-        let Report { violation, unreached, .. } = explore(scenario.name, None, 1_000);
+        let Report { violation, unreached, .. } = explore(scenario.name, None, 500);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }

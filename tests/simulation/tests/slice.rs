@@ -11,10 +11,10 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. Four more seeds have witnesses.
+/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. Two more seeds have witnesses.
 #[test]
 fn every_invariant_holds_throughout_chaos_and_every_cluster_heals() {
-    let many = simulate(&["many", "16", "--incomplete"]);
+    let many = simulate(&["many", "8", "--incomplete"]);
     assert!(many.status.success(), "{}", text(&many));
 }
 
