@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
-import { freePort, Processes } from "./processes.mjs";
+import { Processes } from "./processes.mjs";
 
 const [, version] = readFileSync("Cargo.toml", "utf8").match(/^version = "(.*)"/m);
 const tarballs = process.env.TARBALLS?.split(":") ?? [resolve(`target/dist/leasehold-${version}.tgz`)];
@@ -12,7 +12,8 @@ const KEYS = [...Array.from({ length: 200 }, (_, index) => `user-${index}`), "zo
 function withoutRust() {
   const { LEASEHOLD_EXECUTOR: _, PATH, ...rest } = process.env;
   const isClean = (folder) => ["cargo", "rustc", "shard-executor"].every((name) => !existsSync(join(folder, name)));
-  return { ...rest, PATH: PATH.split(":").filter(isClean).join(":") };
+  // npx must not fetch a package if the command is missing.
+  return { ...rest, npm_config_yes: "false", PATH: PATH.split(":").filter(isClean).join(":") };
 }
 
 function assertNoticesBesideBinaries(modules) {
@@ -25,52 +26,51 @@ function assertNoticesBesideBinaries(modules) {
   }
 }
 
-// Visits every key through the gateway, expects each count to be `round`, and returns the ports that answered.
+// Visits every key through the gateway, expects each count to be `round`, and returns the processes that answered.
 async function visitAll(gateway, round) {
-  const ports = new Set();
+  const pids = new Set();
   for (const key of KEYS) {
-    const headers = { "Leasehold-Key": encodeURIComponent(key) };
-    const response = await fetch(gateway, { headers, signal: AbortSignal.timeout(60_000) });
+    const response = await fetch(new URL(encodeURIComponent(key), gateway), { signal: AbortSignal.timeout(60_000) });
     const text = await response.text();
-    const [, count, answered, port] = text.match(/^visit (\d+) of (.*), at port (\d+)\n$/) ?? [];
+    const [, count, answered, pid] = text.match(/^visit (\d+) of (.*), in process (\d+)\n$/) ?? [];
     assert.deepEqual([response.status, answered, Number(count)], [200, key, round], text);
-    ports.add(Number(port));
+    pids.add(Number(pid));
   }
-  return ports;
+  return pids;
 }
 
-test("the manual's service runs from the tarball, and every count survives a kill of one copy", async (t) => {
+test("U8: one command runs the manual's service from the tarball, and every count survives dev kill", async (t) => {
   const project = new Processes(t, withoutRust());
   project.run("npm", "init", "-y");
   project.run("npm", "install", "--no-audit", "--no-fund", ...tarballs);
   assertNoticesBesideBinaries(join(project.folder, "node_modules"));
-  const [, example] = readFileSync("docs/typescript.md", "utf8").match(/```js\n(.*?)```/s);
-  writeFileSync(join(project.folder, "visits.mjs"), example);
+  const manual = readFileSync("docs/typescript.md", "utf8");
+  writeFileSync(join(project.folder, "visits.mjs"), manual.match(/```js\n(.*?)```/s)[1]);
+  const [command] = manual.match(/^npx shard-manager dev .* -- node visits\.mjs$/m);
+  // The executors have sessions of their own, so only dev can end them after a failure.
+  const start = () => project.dev("sh", ["-c", `exec ${command}`], { signal: "SIGTERM" });
 
-  const { child: dev, managers, gateway } = await project.dev("npx", ["--no", "shard-manager", "dev", "--bare"]);
-  const ports = [await freePort(), await freePort()];
-  const [first, second] = ports.map((port) => project.start("node", ["visits.mjs", managers, port]));
+  const { child: dev, managers, gateway } = await start();
+  const ask = (...args) => project.run("npx", "shard-manager", "dev", ...args, "--manager", managers);
   let round = 0;
-  await project.until("both copies to answer", async () => (await visitAll(gateway, ++round)).size === 2);
+  const both = await visitAll(gateway, ++round);
+  assert.equal(both.size, 2);
 
-  first.kill("SIGKILL");
-  await project.until("the first copy's holder to end", () => first.closed);
-  assert.deepEqual([...(await visitAll(gateway, ++round))], [ports[1]]);
+  ask("kill", "executor-1");
+  const [survivor, ...others] = await visitAll(gateway, ++round);
+  assert.deepEqual([both.has(survivor), others], [true, []]);
+  for (const path of ["/", "/%ff"]) assert.equal((await fetch(new URL(path, gateway))).status, 400);
 
-  for (const headers of [{}, { "Leasehold-Key": "%ff" }]) {
-    assert.equal((await fetch(`http://127.0.0.1:${ports[1]}`, { headers })).status, 400);
-  }
+  ask("start", "executor-1");
+  await project.until("both executors to answer", async () => (await visitAll(gateway, ++round)).size === 2);
 
-  second.kill("SIGTERM");
-  await project.until("the second copy and its holder to end", () => second.closed);
-  assert.equal(second.exitCode, 0, second.log);
-  assert.doesNotMatch(second.log, /lost|leasehold:/);
-
+  // The executors and their holders share dev's stderr, so it is `closed` only when they have ended too.
   dev.kill("SIGTERM");
   await project.until("SIGTERM to reach dev through npx", () => dev.closed);
   assert.match(dev.log, /SIGTERM: stopping/);
+  assert.doesNotMatch(dev.log, /leasehold: (shard|no holder|this process)/);
 
-  const { child: again } = await project.dev("npx", ["--no", "shard-manager", "dev", "--bare"]);
+  const { child: again } = await start();
   process.kill(-again.pid, "SIGINT"); // as Ctrl-C does
   await project.until("SIGINT to reach dev", () => again.closed);
   assert.match(again.log, /SIGINT: stopping/);

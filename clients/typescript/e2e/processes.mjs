@@ -48,8 +48,8 @@ export class Processes {
   }
 
   // Starts `dev`, which takes free ports if its own are in use, and reads its addresses.
-  async dev(program, args) {
-    const child = this.start(program, args);
+  async dev(program, args, options) {
+    const child = this.start(program, args, options);
     const banner = /manager +gRPC (\S+),.*\n +gateway .*HTTP ([^\s,]+).*\n/;
     const [, managers, gateway] = await this.until("dev", () => child.log.match(banner));
     return { child, managers, gateway };
