@@ -13,6 +13,11 @@ spec:
           image: registry.example/visits:1
           envFrom: [{secretRef: {name: visits}}]
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
 ---
 apiVersion: v1
 kind: Service

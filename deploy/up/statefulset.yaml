@@ -24,6 +24,11 @@ spec:
           env:
             - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
 ---
 # Gives each pod its name. A witness must be found before its unit is ready.
 apiVersion: v1
