@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # `api.sh write` rewrites the lists in api/. `api.sh test RELEASE` checks them, and fails on a break against that commit.
-# The pinned tools are kept in target/api-tools and target/tools.
+# The pinned tools are kept in target/api-tools and target/api-lines. Only micromamba may create target/tools.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 
 readonly tools=target/api-tools cargo=${CARGO:-cargo} manifest=scripts/api/lines/Cargo.toml
-readonly build=(--quiet --locked --manifest-path "$manifest" --target-dir target/tools/api-lines)
+readonly build=(--quiet --locked --manifest-path "$manifest" --target-dir target/api-lines)
 scripts/python-env.sh $tools/python scripts/api/requirements.txt
 # API Extractor does not run on the package's TypeScript 7, so it has a compiler of its own.
 if ! cmp -s scripts/api/package-lock.json $tools/node_modules/.installed; then

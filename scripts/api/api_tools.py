@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CARGO = os.environ.get("CARGO", "cargo")
 # scripts/api.sh installs these.
 TOOLS = ROOT / "target/api-tools"
-LINES = ROOT / "target/tools/api-lines/debug/api-lines"
+LINES = ROOT / "target/api-lines/debug/api-lines"
 # The first `cargo doc` checks every dependency.
 TIMEOUT_SECONDS = 3600
 
